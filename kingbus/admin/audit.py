@@ -22,7 +22,7 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.texts import plain
 
 NOTE: Final = "/internal/audit"
@@ -51,16 +51,16 @@ _log = get_logger("audit")
 class AuditRecords:
     """The leader's part of the audit log."""
 
-    def __init__(self, *, node: Node, relay: Relay) -> None:
+    def __init__(self, *, node: Node, relays: Relays) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._lock = trio.Lock()
 
     async def add(self, body: object) -> str:
         """Replicate lines. Repeating this adds nothing."""
         wanted = unpacked(body, AuditLines())
         async with self._lock:
-            state = self._relay.state
+            state = self._relays.state
             held = {(line.node, line.time) for line in state.audit}
             new = [line for line in wanted.lines if (line.node, line.time) not in held]
             if new:

@@ -33,7 +33,7 @@ from kingbus.pb.command_pb2 import (
     ServerConfig,
     UserChanges,
 )
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.secrets import ClusterSecret
 from kingbus.state.backups import limit_reached
 from kingbus.state.configuration import CHANNELS_MAX
@@ -59,25 +59,25 @@ class ClusterSettings:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         attached: Callable[[int], Awaitable[Sequence[str]]] = _nobody,
     ) -> None:
         """`attached` returns the uuids of a channel's replicas on all members."""
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._attached = attached
         # Two requests must not decide with the same state.
         self._channels_lock = trio.Lock()
         self._users_lock = trio.Lock()
-        self.recoveries = RecoveryRecords(node=node, relay=relay)
-        self.audit = AuditRecords(node=node, relay=relay)
-        self.users = UserRecords(node=node, relay=relay, lock=self._users_lock)
+        self.recoveries = RecoveryRecords(node=node, relays=relays)
+        self.audit = AuditRecords(node=node, relays=relays)
+        self.users = UserRecords(node=node, relays=relays, lock=self._users_lock)
 
     async def add_channel(self, wanted: schema.AddChannel) -> list[dict[str, Any]]:
         """Add a channel. An existing one is not an error, but may come from an earlier attempt."""
         name = wanted.name
         async with self._channels_lock:
-            state = self._relay.state
+            state = self._relays.state
             if name not in state.channels:
                 number = state.last_channel + 1
                 if len(state.channels) >= CHANNELS_MAX:
@@ -93,12 +93,12 @@ class ClusterSettings:
 
     def _channels(self) -> list[dict[str, Any]]:
         """For members of earlier versions. Without GTID sets, which may be too long for a call."""
-        return [each.model_dump() for each in views.channels(self._relay.state, {})]
+        return [each.model_dump() for each in views.channels(self._relays.state, {})]
 
     async def bind_user(self, wanted: schema.BindUser) -> str:
         """Bind all accounts with this name to a channel, or to none."""
         async with self._channels_lock, self._users_lock:
-            state = self._relay.state
+            state = self._relays.state
             stored = [user for user in state.users.values() if user.name == wanted.user]
             if not stored:
                 raise NotFoundError(
@@ -125,7 +125,7 @@ class ClusterSettings:
         """
         name = wanted.name
         async with self._channels_lock:
-            state = self._relay.state
+            state = self._relays.state
             number = state.channels.get(name)
             if number is None:
                 raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
@@ -150,7 +150,7 @@ class ClusterSettings:
 
     async def note_backup(self, wanted: schema.NoteBackup) -> str:
         """Register a backup with its GTID set. Raises BadRequestError and ConflictError."""
-        state = self._relay.state
+        state = self._relays.state
         try:
             gtids = GtidSet.parse(wanted.gtids)
         except MalformedGtidSetError as error:
@@ -171,7 +171,7 @@ class ClusterSettings:
 
     async def forget_backup(self, wanted: schema.ForgetBackup) -> str:
         """Forget a backup, so that the archive keeps no files for it. Raises NotFoundError."""
-        if wanted.name not in self._relay.state.backups:
+        if wanted.name not in self._relays.state.backups:
             raise NotFoundError(f"no such backup: {wanted.name}", hint="kingbus backup list")
         note = BackupNote(name=wanted.name, forgotten=True)
         await self._propose(Command(backup_note=note))
@@ -188,7 +188,7 @@ class ClusterSettings:
     async def change_users(self, order: schema.ChangeUsers) -> list[str]:
         """Change the cluster's users; returns the names of those that were left out."""
         async with self._users_lock:
-            change = plan_users(self._relay.state, order)
+            change = plan_users(self._relays.state, order)
             if change.changes is not None:
                 await self._propose(Command(user_changes=change.changes))
                 _log.info("users changed", action=order.action, users=",".join(order.names))
@@ -214,7 +214,7 @@ class ClusterSettings:
         await self._propose(Command(peer_tls=PeerTls(required=True)))
 
     async def _propose(self, command: Command) -> None:
-        await propose(self._node, self._relay.state, command)
+        await propose(self._node, self._relays.state, command)
 
 
 def _origins(gtids: GtidSet) -> set[bytes]:

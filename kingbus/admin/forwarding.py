@@ -27,7 +27,7 @@ from kingbus.log import get_logger
 from kingbus.node.errors import NotLeaderError, ProposalLostError
 from kingbus.node.node import Node
 from kingbus.raft.errors import ProposalDroppedError
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.transport.errors import PeerUnreachableError
 from kingbus.transport.transport import Transport
 
@@ -50,7 +50,7 @@ class _OutcomeUnknownError(KingbusError):
 class Forwarding:
     """The node that received the request, and the leader's side of its call.
 
-    `relay` applies all channels, `channels` returns all by name, and `files` the files of one.
+    `relays` applies all channels, `channels` returns all by name, and `files` the files of one.
     `node_ended` is set when this node no longer applies anything.
     """
 
@@ -58,7 +58,7 @@ class Forwarding:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         transport: Transport,
         leader: LeaderOperations,
         election_timeout: float,
@@ -66,7 +66,7 @@ class Forwarding:
         files: Callable[[str], AsyncIterator[Sequence[replies.FileData]]],
     ) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._transport = transport
         self._leader = leader
         self._election_timeout = election_timeout
@@ -181,7 +181,7 @@ class Forwarding:
         name = body.get("channel", "") if isinstance(body, dict) else ""
         return Applied(
             cluster=self._node.cluster,
-            state=self._relay.state,
+            state=self._relays.state,
             channel=channel_named(name, self._channels()).relay.state,
         )
 
@@ -236,7 +236,7 @@ class Forwarding:
             message = f"the outcome is unknown: {error}"
             answer = {"status": status, "body": {"message": message}, "applied_index": 0}
         except KingbusError as error:
-            index = self._relay.applied_index
+            index = self._relays.applied_index
             answer = {"status": status_of(error), "body": body_of(error), "applied_index": index}
         except Exception:  # noqa: BLE001 - a request's error ends that request only
             _log.exception("forwarded request failed", caller=f"{caller:x}", path=request["path"])

@@ -39,7 +39,7 @@ from kingbus.membership.errors import JointConfigurationError
 from kingbus.membership.member import Member, normalize_url
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import Command, JoinToken
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.secrets import Secret
 from kingbus.state.contents import copy_of
 from kingbus.state.join_tokens import limit_reached
@@ -65,13 +65,13 @@ class JoinTokens:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         keys: KeyDistribution,
         members: "MemberOperations",
         encrypts: bool,
     ) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._keys = keys
         self._members = members
         self._encrypts = encrypts
@@ -93,7 +93,7 @@ class JoinTokens:
             created=now,
             expires=now + wanted.ttl,
         )
-        if reason := limit_reached(self._relay.state, token):
+        if reason := limit_reached(self._relays.state, token):
             raise ConflictError(reason, hint="revoke some: kingbus token revoke ID")
         await self._propose(token)
         _log.info("join token created", id=token.id, learner=token.learner)
@@ -104,7 +104,7 @@ class JoinTokens:
 
     async def revoke(self, wanted: schema.NameToken) -> str:
         """Revoke a token. Raises NotFoundError."""
-        if wanted.id not in self._relay.state.join_tokens:
+        if wanted.id not in self._relays.state.join_tokens:
             raise NotFoundError(f"no such join token: {wanted.id}", hint="kingbus token list")
         await self._propose(JoinToken(id=wanted.id, revoked=True))
         _log.info("join token revoked", id=wanted.id)
@@ -118,7 +118,7 @@ class JoinTokens:
         """
         if self._node.cluster.named(name) is not None:
             return
-        used = [each for each in self._relay.state.join_tokens.values() if each.used_by == name]
+        used = [each for each in self._relays.state.join_tokens.values() if each.used_by == name]
         for token in used:
             await self._propose(JoinToken(id=token.id, revoked=True))
 
@@ -155,7 +155,7 @@ class JoinTokens:
             used.used_by, used.peer_url = member.name, normalize_url(member.peer_url)
             used.members_index = self._node.cluster.index
             await self._propose(used)
-            if self._relay.state.join_tokens.get(token.id) != used:
+            if self._relays.state.join_tokens.get(token.id) != used:
                 self._usable(wanted)  # another node was faster, or the token was revoked
             _log.info("join token used", id=token.id, member=member.name)
         return await self._members.add_checked(member, is_added=is_added)
@@ -167,7 +167,7 @@ class JoinTokens:
             self._node.cluster.check(MemberChange(kind=ChangeKind.ADD, member=member))
 
     def _find(self, token_id: str) -> JoinToken:
-        token = self._relay.state.join_tokens.get(token_id)
+        token = self._relays.state.join_tokens.get(token_id)
         if token is None:
             raise NotFoundError(
                 f"this cluster has no join token {token_id}: it was revoked, or belongs to"
@@ -195,10 +195,10 @@ class JoinTokens:
         known = self._node.cluster.named(member.name)
         if known is None:  # it was never added, or it was removed
             return self._node.cluster.index == token.members_index
-        return known.id not in self._relay.state.members
+        return known.id not in self._relays.state.members
 
     async def _propose(self, token: JoinToken) -> None:
-        await propose(self._node, self._relay.state, Command(join_token=token))
+        await propose(self._node, self._relays.state, Command(join_token=token))
 
 
 class Reception:

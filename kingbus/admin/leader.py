@@ -16,7 +16,7 @@ from kingbus.admin.routes import OPERATIONS, Performers
 from kingbus.admin.validation import validated
 from kingbus.errors import KingbusError
 from kingbus.node.node import Node
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.texts import for_channel
 
 NO_SUCH_OPERATION = "no such operation"
@@ -24,20 +24,20 @@ NO_SUCH_OPERATION = "no such operation"
 
 
 class LeaderOperations:
-    """`relay` applies all channels, `channels` returns all channels by name."""
+    """`relays` applies all channels, `channels` returns all channels by name."""
 
     def __init__(
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         members: MemberOperations,
         settings: ClusterSettings,
         channels: Callable[[], Mapping[str, Channel]],
         rotation: Rotation,
     ) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._members = members
         self.settings = settings
         self._channels = channels
@@ -67,7 +67,7 @@ class LeaderOperations:
         )
         wanted = validated(operation.body, body) if operation.body is not None else body
         try:
-            return await operation.perform(performers, wanted), self._relay.applied_index
+            return await operation.perform(performers, wanted), self._relays.applied_index
         except KingbusError as error:
             error.hint = for_channel(error.hint, name)
             raise

@@ -13,7 +13,7 @@ from kingbus.membership.errors import NotALearnerError
 from kingbus.membership.member import Member, normalize_url
 from kingbus.node.joining import dial_back
 from kingbus.node.node import Node
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.secrets import WrongKeyError
 
 _log = get_logger("admin")
@@ -32,21 +32,23 @@ class MemberOperations:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         keys: KeyDistribution,
         dial_back: Callable[..., Awaitable[None]] = dial_back,
         drain: Callable[[int], Awaitable[None]] = _nobody,
         encrypts: bool = True,
     ) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._keys = keys
         self._dial_back = dial_back
         self._drain = drain
-        self.tokens = JoinTokens(node=node, relay=relay, keys=keys, members=self, encrypts=encrypts)
+        self.tokens = JoinTokens(
+            node=node, relays=relays, keys=keys, members=self, encrypts=encrypts
+        )
 
     def _members(self) -> list[dict[str, Any]]:
-        found = views.members(self._node.cluster, self._relay.state)
+        found = views.members(self._node.cluster, self._relays.state)
         return [member.model_dump(by_alias=True) for member in found]
 
     def _find(self, name: str) -> Member:
@@ -91,7 +93,7 @@ class MemberOperations:
         """Check the cluster key first, because a member that cannot read sealed passwords stops."""
         if not wanted.key_id:
             return
-        announced = self._relay.state.cluster_key
+        announced = self._relays.state.cluster_key
         key_id = announced.key_id if announced is not None else (await self._keys.wait()).key_id
         if wanted.key_id != key_id:
             raise ConflictError(

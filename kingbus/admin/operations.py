@@ -50,7 +50,7 @@ from kingbus.node.status import NodeStatus
 from kingbus.pb.command_pb2 import ClusterKey, MemberAttributes, ServerConfig
 from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.file_content import FileChunk
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.relay.served_rows import Readable
 from kingbus.storage.at_rest import AtRestStatus
 from kingbus.transport.transport import Transport
@@ -85,7 +85,7 @@ class Operations:
         name: str,
         version: str,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         transport: Transport,
         leader: LeaderOperations,
         election_timeout: float,
@@ -102,7 +102,7 @@ class Operations:
         seen_replicas: Callable[[], Sequence["SeenReplica"]] = tuple,
         measures: Callable[[], replies.MeasuresData | None] = lambda: None,
     ) -> None:
-        """`relay` applies all channels, `channels` returns all that this node serves, by name,
+        """`relays` applies all channels, `channels` returns all that this node serves, by name,
         `digest` the hash of the applied state. `reload` reads password files again.
         """
         self._reload = reload
@@ -111,7 +111,7 @@ class Operations:
         self._name = name
         self._version = version
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._warnings = warnings
         self._at_rest = at_rest
         self._disk_full = disk_full
@@ -122,7 +122,7 @@ class Operations:
         self._file_lists = FileLists()
         self._forwarding = Forwarding(
             node=node,
-            relay=relay,
+            relays=relays,
             transport=transport,
             leader=leader,
             election_timeout=election_timeout,
@@ -134,7 +134,7 @@ class Operations:
         self.node_ended = self._forwarding.node_ended
         self.audit = Audit(
             node=name,
-            held=lambda: relay.state.audit,
+            held=lambda: relays.state.audit,
             forward=self.forward,
             ended=self.node_ended,
         )
@@ -145,9 +145,9 @@ class Operations:
             store_server=self.store_server,
         )
         self.logins = Logins(
-            users=lambda: relay.state.users,
-            listener=lambda: relay.state.servers.get(node.status().member_id),
-            channels=lambda: relay.state.channels,
+            users=lambda: relays.state.users,
+            listener=lambda: relays.state.servers.get(node.status().member_id),
+            channels=lambda: relays.state.channels,
             catch_up=self.catch_up,
         )
         self.cluster_status = ClusterStatus(
@@ -161,7 +161,7 @@ class Operations:
         )
         self.recoveries = Recoveries(
             node=node,
-            relay=relay,
+            relays=relays,
             channel=self._channel,
             forward=self.forward,
             received_until=self._received_until,
@@ -171,7 +171,7 @@ class Operations:
 
     def cluster(self) -> list[replies.ClusterMemberData]:
         """The members, and the leader."""
-        return views.cluster_members(self._node.cluster, self._relay.state, self._node.status())
+        return views.cluster_members(self._node.cluster, self._relays.state, self._node.status())
 
     def is_self(self, name: str, member_id: str = "") -> bool:
         """Whether the id, or the name if there is no id, is this node's."""
@@ -180,7 +180,7 @@ class Operations:
 
     def members(self) -> list[replies.MemberData]:
         """The members."""
-        return views.members(self._node.cluster, self._relay.state)
+        return views.members(self._node.cluster, self._relays.state)
 
     def channel_names(self) -> list[str]:
         """The channels' names, the default one's first, which is empty."""
@@ -189,15 +189,15 @@ class Operations:
     def channels(self) -> list[replies.ChannelData]:
         """All channels, the default one first."""
         held = {name: each.relay.state for name, each in self._channels().items()}
-        return views.channels(self._relay.state, held)
+        return views.channels(self._relays.state, held)
 
     def journal(self, *, after: int, limit: int) -> list[replies.JournalData]:
         """What happened after the line with the id `after`, oldest first."""
-        return journal.lines(self._relay.state.journal, after=after, limit=limit)
+        return journal.lines(self._relays.state.journal, after=after, limit=limit)
 
     def join_tokens(self) -> list[replies.TokenData]:
         """The join tokens, the newest first."""
-        tokens = self._relay.state.join_tokens.values()
+        tokens = self._relays.state.join_tokens.values()
         newest = sorted(tokens, key=lambda each: (-each.created, each.id))
         return [views.join_token(each, time.time()) for each in newest]
 
@@ -214,8 +214,8 @@ class Operations:
 
     async def backups(self) -> AsyncIterator[Sequence[replies.BackupData]]:
         """The registered backups by name, read in parts because their sets may be long."""
-        noted, checks = sorted(self._relay.state.backups.items()), self.archive_checks
-        purged = self._relay.state.purged if checks is None else checks.purged()
+        noted, checks = sorted(self._relays.state.backups.items()), self.archive_checks
+        purged = self._relays.state.purged if checks is None else checks.purged()
         for at in range(0, len(noted), BACKUPS_AT_ONCE):
             some = noted[at : at + BACKUPS_AT_ONCE]
             yield await trio.to_thread.run_sync(views.backups, some, purged)
@@ -259,7 +259,7 @@ class Operations:
 
         A set of 100,000 intervals takes 25 ms; its text is kept until the set changes.
         """
-        for gtids in (self._relay.state.executed, self._relay.state.purged):
+        for gtids in (self._relays.state.executed, self._relays.state.purged):
             str(gtids)
             await trio.lowlevel.checkpoint()
 
@@ -268,14 +268,14 @@ class Operations:
         return views.node_status(
             self._name,
             self._node.status(),
-            self._relay.state,
+            self._relays.state,
             cluster_id=self._node.cluster.cluster_id,
             version=self._version,
             warnings=self._warnings(),
             at_rest=self._at_rest(),
-            state_hash=self._digest() if self._digest else self._relay.state.digest(),
+            state_hash=self._digest() if self._digest else self._relays.state.digest(),
             recoveries=self.recoveries.all(),
-            peer_tls=views.peer_tls(self._node.cluster, self._relay.state),
+            peer_tls=views.peer_tls(self._node.cluster, self._relays.state),
             certificates=self._certificates(),
         )
 
@@ -388,7 +388,7 @@ class Operations:
         return await plan(
             channel,
             wanted,
-            addresses=addresses(channel.relay.state, self._node, self._relay.state.members),
+            addresses=addresses(channel.relay.state, self._node, self._relays.state.members),
             received_until=received_until,
         )
 
@@ -512,7 +512,7 @@ class Operations:
     @property
     def cluster_key(self) -> ClusterKey | None:
         """The announcement of the cluster key in the log."""
-        return self._relay.state.cluster_key
+        return self._relays.state.cluster_key
 
     async def reload(self) -> Sequence[str]:
         """Read this node's password files again; returns a sentence for each password that is not

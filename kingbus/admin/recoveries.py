@@ -31,7 +31,7 @@ from kingbus.recovery.ends import FoundEnd, find_end, find_moment
 from kingbus.recovery.plan_statements import each_gtid
 from kingbus.recovery.question import transactions
 from kingbus.recovery.whole_log import whole_log
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.relay.served_rows import gtids_of
 from kingbus.replicas.source_nodes import listening
 from kingbus.sql.users import new_user
@@ -52,13 +52,13 @@ _log = get_logger("admin")
 class RecoveryRecords:
     """The leader's part: the recoveries in the log."""
 
-    def __init__(self, *, node: Node, relay: Relay) -> None:
+    def __init__(self, *, node: Node, relays: Relays) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._lock = trio.Lock()  # two requests must not decide with the same state
 
     def _stored(self, name: str) -> User:
-        user = self._relay.state.users.get(name)
+        user = self._relays.state.users.get(name)
         if user is None or not user.HasField("end"):
             raise NotFoundError(f"no such recovery: {name}", hint="see kingbus recover list")
         return user
@@ -68,7 +68,7 @@ class RecoveryRecords:
         user = unpacked(body, User())
         assert user.HasField("end")
         async with self._lock:
-            users = self._relay.state.users
+            users = self._relays.state.users
             stored = users.get(user.name)
             if stored is not None and stored.sha2_verifier != user.sha2_verifier:
                 raise ConflictError(f"user {user.name} exists already")
@@ -84,7 +84,7 @@ class RecoveryRecords:
     async def renew(self, wanted: schema.RenewRecovery) -> str:
         """Change when a recovery expires. Does nothing if it was removed meanwhile."""
         async with self._lock:
-            stored = self._relay.state.users.get(wanted.name)
+            stored = self._relays.state.users.get(wanted.name)
             if stored is not None and stored.HasField("end") and stored.expires != wanted.expires:
                 user = copy_of(stored)
                 user.expires = wanted.expires
@@ -100,7 +100,7 @@ class RecoveryRecords:
         return ""
 
     async def _propose(self, changes: UserChanges) -> None:
-        await propose(self._node, self._relay.state, Command(user_changes=changes))
+        await propose(self._node, self._relays.state, Command(user_changes=changes))
 
 
 class Recoveries:
@@ -115,13 +115,13 @@ class Recoveries:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         channel: Callable[[str], Channel],
         forward: Forward,
         received_until: Callable[[str, float], Awaitable[float | None]],
     ) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._channel = channel
         self._forward = forward
         self._received_until = received_until
@@ -174,13 +174,13 @@ class Recoveries:
 
     def all(self) -> list[replies.RecoveryData]:
         """All recoveries, by name."""
-        return [self._data(user) for user in recoveries(self._relay.state.users)]
+        return [self._data(user) for user in recoveries(self._relays.state.users)]
 
     def _data(self, user: User) -> replies.RecoveryData:
-        names = {number: name for name, number in self._relay.state.channels.items()}
+        names = {number: name for name, number in self._relays.state.channels.items()}
         channel = names.get(user.channel, "")
         of_channel = self._channel(channel).relay.state
-        attributes = self._relay.state.members
+        attributes = self._relays.state.members
         return replies.RecoveryData(
             name=user.name,
             user=user.name,
@@ -193,7 +193,7 @@ class Recoveries:
             ),
             # All channels are reachable through the default channel's listeners.
             addresses=addresses(of_channel, self._node, attributes)
-            or addresses(self._relay.state, self._node, attributes),
+            or addresses(self._relays.state, self._node, attributes),
             expires=schema.time_text(user.expires),
             without=list(each_gtid(gtids_of(user.left_out))) if user.left_out else [],
         )

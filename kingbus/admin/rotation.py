@@ -40,7 +40,7 @@ from kingbus.pb.command_pb2 import (
     MemberAttributes,
     RevokedCertificates,
 )
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.sql.revoked import Revocations
 from kingbus.state.command import version_needed
 from kingbus.state.contents import copy_of
@@ -70,12 +70,12 @@ class Rotation:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         keys: KeyDistribution,
         channels: Callable[[], Mapping[str, Channel]],
     ) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self.keys = keys
         self._channels = channels
         self._lock = trio.Lock()
@@ -86,7 +86,7 @@ class Rotation:
         Does nothing if the key to replace is no longer in use.
         """
         async with self._lock:
-            former, present = await self.keys.wait(), self._relay.state.cluster_key
+            former, present = await self.keys.wait(), self._relays.state.cluster_key
             if wanted and wanted.key_id and present and present.key_id != wanted.key_id:
                 return self._changed(present)
             announced = self._settled()
@@ -140,7 +140,7 @@ class Rotation:
     @property
     def revoked(self) -> Revocations:
         """The revoked client certificates, as known to this node."""
-        return Revocations.of(self._relay.state.cluster_key)
+        return Revocations.of(self._relays.state.cluster_key)
 
     async def issue(self, wanted: schema.IssueCertificate) -> dict[str, Any]:
         """Issue a certificate for a client. Raises BadRequestError and ConflictError."""
@@ -184,14 +184,14 @@ class Rotation:
 
     async def step(self) -> None:
         """On the leader: replace seals of other keys, then complete the change. Returns soon."""
-        announced, secret = self._relay.state.cluster_key, self.keys.secret
+        announced, secret = self._relays.state.cluster_key, self.keys.secret
         if announced is None or secret is None or secret.key_id != announced.key_id:
             return
         if not announced.former_id or not self._node.leadership.is_ready:
             return
         for channel in self._channels().values():
             await channel.source.reseal_password()
-        certificate = self._relay.state.server_certificate
+        certificate = self._relays.state.server_certificate
         if certificate is not None and certificate.key.key_id != secret.key_id:
             return  # `ListenerCertificate` will do so soon
         if self._without(announced.key_id):
@@ -213,7 +213,7 @@ class Rotation:
         _log.info("every member has the new cluster key", key_id=announced.key_id)
 
     async def _revoke_tokens(self) -> None:
-        state = self._relay.state
+        state = self._relays.state
         for token in [each for each in state.join_tokens.values() if not each.used_by]:
             revoked = JoinToken(id=token.id, revoked=True)
             await propose(self._node, state, Command(join_token=revoked))
@@ -221,7 +221,7 @@ class Rotation:
 
     def warnings(self) -> Iterator[str]:
         """The members that a change waits for, in one sentence."""
-        announced = self._relay.state.cluster_key
+        announced = self._relays.state.cluster_key
         if announced is None or not announced.former_id:
             return
         if lacking := self._without(announced.key_id):
@@ -231,7 +231,7 @@ class Rotation:
             )
 
     def _announced(self) -> ClusterKey:
-        announced = self._relay.state.cluster_key
+        announced = self._relays.state.cluster_key
         if announced is None:
             raise UnavailableError("the cluster has no key yet")
         return announced
@@ -249,7 +249,7 @@ class Rotation:
 
     def _without(self, key_id: str) -> list[str]:
         """The names of the members that have not announced this key."""
-        known = self._relay.state.members
+        known = self._relays.state.members
         return sorted(
             member.name
             for member in self._node.cluster
@@ -257,7 +257,7 @@ class Rotation:
         )
 
     async def _propose(self, announced: ClusterKey) -> None:
-        await propose(self._node, self._relay.state, Command(cluster_key=announced))
+        await propose(self._node, self._relays.state, Command(cluster_key=announced))
 
 
 def _note_former(announced: ClusterKey, former: Authority, present: Authority) -> None:

@@ -24,7 +24,7 @@ from kingbus.log import get_logger
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import Command, SourceConfig, TlsOptions
 from kingbus.relay.purger import Purger
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.replicas.served_facts import ClusterIdentity
 from kingbus.secrets import SOURCE_PASSWORD, Secret, SecretError
 from kingbus.source.facts import (
@@ -57,7 +57,7 @@ class SourceOperations:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         channel: int,
         receiver: Receiver,
         identity: ClusterIdentity,
@@ -66,8 +66,8 @@ class SourceOperations:
     ) -> None:
         self._channel = channel
         self._node = node
-        self._relay = relay
-        self._channel_log = log = relay.channels[channel]
+        self._relays = relays
+        self._channel_log = log = relays.channels[channel]
         self._receiver = receiver
         self._identity = identity
         self._keys = keys
@@ -121,7 +121,7 @@ class SourceOperations:
         return reserve_warning(self._smallest_reserve(), size) if size else ""
 
     def _smallest_reserve(self) -> int:
-        members = self._relay.state.members.values()
+        members = self._relays.state.members.values()
         present = [each for each in members if self._node.cluster.get(each.member_id) is not None]
         return min((each.reserve_bytes for each in present if each.reserve_bytes), default=0)
 
@@ -409,7 +409,7 @@ class SourceOperations:
             files = self._channel_log.state.files[:-1]
             missing = [row.first_index for row in files if not archive.has(row)]
             lost = [each for each in lost if any(at >= each.need.index for at in missing)]
-        names = {number: name for name, number in self._relay.state.channels.items()}
+        names = {number: name for name, number in self._relays.state.channels.items()}
         name = names.get(self._channel, "")
         return [views.seen_replica(each, name, time.time()).model_dump() for each in lost]
 
@@ -417,7 +417,7 @@ class SourceOperations:
         kind = command.WhichOneof("kind")
         assert kind in {"source_config", "accept_gap", "history_differs"}, kind
         getattr(command, kind).channel = self._channel
-        await propose(self._node, self._relay.state, command)
+        await propose(self._node, self._relays.state, command)
 
 
 def checked_start(start_from: str, mode: str) -> str:

@@ -29,7 +29,7 @@ from kingbus.log import get_logger
 from kingbus.membership.cluster import Cluster
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import Command, ServerConfig, User, UserChanges
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.sql.users import is_native, new_user
 from kingbus.state.accounts import ANY_HOST
 from kingbus.state.contents import copy_of
@@ -54,16 +54,16 @@ _log = get_logger("admin")
 class UserRecords:
     """The leader's part. `lock` is held while users are changed."""
 
-    def __init__(self, *, node: Node, relay: Relay, lock: trio.Lock) -> None:
+    def __init__(self, *, node: Node, relays: Relays, lock: trio.Lock) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._lock = lock
 
     async def create(self, body: object) -> str:
         """Store a new user. Repeating this changes nothing."""
         user = unpacked(body, User())
         async with self._lock:
-            state = self._relay.state
+            state = self._relays.state
             stored = state.users.get(user.name)
             if stored == user:
                 return ""
@@ -82,7 +82,7 @@ class UserRecords:
         """Set a user's new rights and verifiers; the rest stays."""
         wanted = unpacked(body, User())
         async with self._lock:
-            stored = self._relay.state.users.get(wanted.name)
+            stored = self._relays.state.users.get(wanted.name)
             if stored is None:
                 raise no_user(wanted.name)
             user = copy_of(stored)
@@ -99,7 +99,7 @@ class UserRecords:
 
     async def _propose(self, user: User) -> None:
         command = Command(user_changes=UserChanges(users=[user]))
-        await propose(self._node, self._relay.state, command)
+        await propose(self._node, self._relays.state, command)
 
 
 def no_user(name: str) -> NotFoundError:

@@ -25,7 +25,7 @@ from kingbus.node.core import conf_state_of
 from kingbus.node.machine import AppliedBatch
 from kingbus.pb.command_pb2 import Command, EventBatch, ReceiverSession
 from kingbus.raft.types import Entry, EntryType, HardState, Snapshot
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row
 from kingbus.state.command import encode
@@ -69,7 +69,7 @@ class RestoredLog:
         self._log = log
         self._database = database
         self._begin(cluster, directory)
-        self.relay = Relay.load(database=database, log=log, runner=_no_threads)
+        self.relays = Relays.load(database=database, log=log, runner=_no_threads)
         self._next_sequence = 0
         self.newest = plan.files[-1]
         """The last restored file, which may have more than was planned."""
@@ -154,13 +154,13 @@ class RestoredLog:
         session = ReceiverSession()
         session.CopyFrom(self._plan.sources[epoch])
         session.epoch = epoch  # and not a member's, because none has received anything in it
-        if self.relay.state.is_empty:
+        if self.relays.state.is_empty:
             session.start_set = self._plan.files[0].before.encode()
         self._append([encode(Command(receiver_session=session))])
         self._next_sequence = 0
 
     def _store(self, batches: Sequence[tuple[Row, ServedBatch]]) -> None:
-        state = self.relay.state
+        state = self.relays.state
         data = []
         for _, batch in batches:
             meta = EventBatch()
@@ -181,11 +181,11 @@ class RestoredLog:
         )
         self._log.write(write)
         self._log.publish(write)
-        self.relay.apply(AppliedBatch(entries=entries))
+        self.relays.apply(AppliedBatch(entries=entries))
 
     def _check(self, file: ArchivedFile) -> None:
         """Raise RestoreError unless the relay now has this file as it is in the archive."""
-        state = self.relay.state
+        state = self.relays.state
         held = state.files[-1] if state.files else None
         if held is None or (held.ordinal, held.served_name, state.next_sequence) != (
             file.row.ordinal,

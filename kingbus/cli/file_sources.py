@@ -80,7 +80,7 @@ class DirectoryFiles:
         self._relay: ChannelLog
 
     def __enter__(self) -> Self:
-        from kingbus.relay.relay import Relay
+        from kingbus.relay.relays import Relays
         from kingbus.storage.directory import DataDirectory
         from kingbus.storage.log import LogStore
         from kingbus.storage.log_keys import log_keys_of_file
@@ -108,10 +108,10 @@ class DirectoryFiles:
                 keys=log_keys_of_file(self._path, self._key_file),
             )
             stack.callback(log.close)
-            relay = Relay.load(database=database, log=log, runner=_inline)
-            if self._channel and self._channel not in relay.named:
+            relays = Relays.load(database=database, log=log, runner=_inline)
+            if self._channel and self._channel not in relays.named:
                 raise ExportError(f"no such channel: {self._channel}")
-            self._relay = relay.named[self._channel] if self._channel else relay.default
+            self._relay = relays.named[self._channel] if self._channel else relays.default
             self._stack = stack.pop_all()
         return self
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from kingbus.daemon.new_voter import NewVoterCheck
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import Advertised, MemberAttributes
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 
 
 class OwnAttributes:
@@ -16,7 +16,7 @@ class OwnAttributes:
         wanted: MemberAttributes,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         new_voter: NewVoterCheck,
         store: Callable[[MemberAttributes], Awaitable[None]],
         shows_certificate: Callable[[], bool] = lambda: False,
@@ -31,7 +31,7 @@ class OwnAttributes:
         """
         self._wanted = wanted
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._new_voter = new_voter
         self._store = store
         self._shows_certificate = shows_certificate
@@ -48,7 +48,7 @@ class OwnAttributes:
         wanted.MergeFrom(self._wanted)
         if not self._new_voter.has_passed:
             return  # the check searches the log for traces of this member
-        if self._relay.state.members.get(wanted.member_id) == wanted:
+        if self._relays.state.members.get(wanted.member_id) == wanted:
             return
         if self._node.status().leader_id and self._node.cluster.get(wanted.member_id) is not None:
             await self._store(wanted)

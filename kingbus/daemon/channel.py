@@ -57,7 +57,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.file_content import FileChunk, read_chunk
 from kingbus.relay.purger import Purger
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.replicas.binlog_server import BinlogServer, Dumper
 from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_output import DumpSink
@@ -97,12 +97,12 @@ class Extras:
 class Shared:
     """The objects that the channels of a node share.
 
-    `relay` applies the log of all channels. The cluster's server id is derived from `served_id`.
+    `relays` applies the log of all channels. The cluster's server id is derived from `served_id`.
     """
 
     options: Options
     node: Node
-    relay: Relay
+    relays: Relays
     served_id: int
     operations: Callable[[], Operations]
     purger: Purger
@@ -142,7 +142,7 @@ class Channel:
             own_users=lambda: self.listener.own_users,
             users_applied=shared.users_applied,
             runner=shared.runner,
-            users=lambda: shared.relay.state.users,
+            users=lambda: shared.relays.state.users,
             channel=name,
             others=lambda: {name: each.administration for name, each in self._others().items()},
         )
@@ -165,7 +165,7 @@ class Channel:
                 relay.state,
                 shared.node.cluster,
                 shared.node.status(),
-                attributes=shared.relay.state.members,
+                attributes=shared.relays.state.members,
                 neighbours=shared.neighbours,
                 isolation=isolation,
             ),
@@ -205,12 +205,12 @@ class Channel:
             state=lambda: relay.state,
             store=self._store_server,
             runner=shared.runner,
-            users=lambda: shared.relay.state.users,
+            users=lambda: shared.relays.state.users,
             neighbours=shared.neighbours,
         )
         self.source = SourceOperations(
             node=shared.node,
-            relay=shared.relay,
+            relays=shared.relays,
             channel=self.number,
             receiver=self.receiver,
             identity=self.facts,

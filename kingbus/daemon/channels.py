@@ -20,7 +20,7 @@ import trio
 from kingbus import log, metrics
 from kingbus.daemon.channel import Channel, Others
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 
 _log = log.get_logger("daemon")
 
@@ -33,23 +33,23 @@ RESTART_SECONDS: Final = 5.0
 class Channels:
     """The channels of a node.
 
-    `relay` has the logs of all channels, `build` creates a channel by its name, `changed` is as for
+    `relays` has the logs of all channels, `build` creates a channel by name, `changed` is as for
     `reconcile`.
     """
 
     def __init__(
         self,
         *,
-        relay: Relay,
+        relays: Relays,
         build: Callable[[str, ChannelLog, Others], Channel],
         changed: Callable[[], trio.Event],
     ) -> None:
-        self._relay = relay
+        self._relays = relays
         self._build = build
         self._changed = changed
-        self.default = build(DEFAULT, relay.default, self._named)
+        self.default = build(DEFAULT, relays.default, self._named)
         self._channels = {DEFAULT: self.default}
-        self._relays: Mapping[str, ChannelLog] = {}
+        self._served: Mapping[str, ChannelLog] = {}
 
     def all(self) -> Mapping[str, Channel]:
         """All channels by name, in the order in which they were added, the default one first.
@@ -57,18 +57,18 @@ class Channels:
         Every change replaces the mapping. After a removal, the same name may belong to another
         channel.
         """
-        relays = self._relay.named
-        if relays != self._relays:
+        named = self._relays.named
+        if named != self._served:
             channels = {DEFAULT: self.default}
-            for name in self._relays:
-                if relays.get(name) is not self._relays[name]:
+            for name in self._served:
+                if named.get(name) is not self._served[name]:
                     metrics.forget_channel(name)
-            for name, relay in relays.items():
-                is_there = name in self._relays and self._relays[name] is relay
+            for name, relay in named.items():
+                is_there = name in self._served and self._served[name] is relay
                 channels[name] = (
                     self._channels[name] if is_there else self._build(name, relay, dict)
                 )
-            self._channels, self._relays = channels, relays
+            self._channels, self._served = channels, named
         return self._channels
 
     def _named(self) -> Mapping[str, Channel]:

@@ -27,7 +27,7 @@ from kingbus.node.machine import Runner
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.secrets import Secret
 from kingbus.source.facts import stored_timeout
 from kingbus.sql.users import fast_digest_of, has_password
@@ -233,7 +233,7 @@ class ConfiguredChannels:
         config: Config,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         settings: ClusterSettings,
         passwords: PasswordMemory,
         runner: Runner,
@@ -243,7 +243,7 @@ class ConfiguredChannels:
         self._forgotten: frozenset[str] = frozenset()
         self._names = [channel.name for channel in config.channels]
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._settings = settings
 
     async def seed(self) -> None:
@@ -259,12 +259,12 @@ class ConfiguredChannels:
         if not self._node.leadership.is_ready:
             return
         for name in self._names:
-            if name not in {*self._relay.state.channels, *self._removed}:
+            if name not in {*self._relays.state.channels, *self._removed}:
                 await self._settings.add_channel(schema.AddChannel(name=name))
 
     @property
     def _removed(self) -> Iterable[str]:
-        removed = self._relay.state.removed_channels
+        removed = self._relays.state.removed_channels
         return removed.names if removed is not None else ()
 
     def differences(self) -> Iterator[str]:

@@ -129,7 +129,7 @@ class Member:
         self._config = opened.options.config
         self._directory = opened.directory
         self._store = opened.store
-        self._relay = opened.relay
+        self._relays = opened.relays
         self._identity = opened.prepared.identity
         self._sockets = sockets
         self._runner = runner
@@ -166,7 +166,7 @@ class Member:
             member_id=member_id,
             cluster=prepared.cluster,
             log=self._store,
-            machine=self._relay,
+            machine=self._relays,
             transport=self._transport,
             random=generator,
             runner=Threads(4),  # appends never wait behind readers for a thread
@@ -177,14 +177,14 @@ class Member:
             bootstrap=prepared.bootstrap,
             foreseen=prepared.foreseen,
             snapshots=RelaySnapshots(
-                relay=self._relay,
+                relays=self._relays,
                 database=opened.database,
                 runner=self._runner,
-                installed=self._relay.notify,
+                installed=self._relays.notify,
                 keep=partial(keep_start, opened.directory),
             ),
             room=self._room,
-            weigh=self._relay.weigh,
+            weigh=self._relays.weigh,
         )
         self._transport.attach(self._node)
 
@@ -198,7 +198,7 @@ class Member:
         )
         self._purger = Purger(
             node=self._node,
-            relay=self._relay.default,
+            relay=self._relays.default,
             disk=self._disk,
             transport=self._transport,
             others=self._other_members,
@@ -217,7 +217,7 @@ class Member:
             held_bytes=self._disk.held_bytes,
             reach_seconds=self._purger.reach_seconds,
             replicas_seconds=retain.replicas_for,
-            applied_until=lambda: self._relay.state.last_event_time,
+            applied_until=lambda: self._relays.state.last_event_time,
             runner=self._runner,
         )
 
@@ -230,7 +230,7 @@ class Member:
 
     def _read_by_archive(self) -> Iterator[tuple[str, str]]:
         """On the leader: the oldest file that the archive still has to read, as for a replica."""
-        files = self._relay.state.files
+        files = self._relays.state.files
         if self._archiving is not None and files and self._node.leadership.is_ready:
             behind = self._archiving.archiver.behind()
             yield ARCHIVE, (behind or files[-1:])[0].served_name
@@ -244,7 +244,7 @@ class Member:
         archiving = Archiving(
             opened.archive,
             self._config.archive,
-            relay=self._relay.default,
+            relay=self._relays.default,
             leads=lambda: self._node.leadership.is_ready,
             quiet_at=lambda: self._channels.default.receiver.quiet_at,
             transport=self._transport,
@@ -262,7 +262,7 @@ class Member:
         """A dumper with the dump workers and the archive, as configured."""
         if self._workers_wanted:
             dumper = self._dump_workers = self._make_dump_workers(dumper, facts)
-            self._relay.on_applied = self._dump_workers.note
+            self._relays.on_applied = self._dump_workers.note
         if self._archiving is not None:
             dumper = self._archiving.served(dumper, facts)
         return dumper
@@ -275,7 +275,7 @@ class Member:
         assert server is not None
         return DumpWorkers(
             count=server.workers,
-            relay=self._relay.default,
+            relay=self._relays.default,
             log=self._store,
             directory=self._directory.log_path,
             identity=facts,
@@ -287,14 +287,14 @@ class Member:
 
     def _build_channels(self) -> None:
         self._cluster_settings = ClusterSettings(
-            node=self._node, relay=self._relay, attached=self._purger.replicas_now
+            node=self._node, relays=self._relays, attached=self._purger.replicas_now
         )
         self._keys = KeyDistribution(
             path=self._directory.path / KEY_FILE,
             configured=self._config.cluster_key_file,
             node=self._node,
             transport=self._transport,
-            state=lambda: self._relay.state,
+            state=lambda: self._relays.state,
             announce=self._cluster_settings.announce_key,
             runner=self._runner,
         )
@@ -312,7 +312,7 @@ class Member:
         shared = Shared(
             options=self._options,
             node=self._node,
-            relay=self._relay,
+            relays=self._relays,
             served_id=self._identity.served_id,
             operations=lambda: self._operations,
             purger=self._purger,
@@ -324,7 +324,7 @@ class Member:
             runner=self._runner,
             is_full=self._is_full,
             lowest_version=self._lowest_version,
-            changed=lambda: self._relay.changed,
+            changed=lambda: self._relays.changed,
             users_applied=self._apply_users,
             extras=Extras(
                 archive=self._archiving.archiver if self._archiving is not None else None,
@@ -333,9 +333,9 @@ class Member:
             ),
         )
         self._channels = Channels(
-            relay=self._relay,
+            relays=self._relays,
             build=partial(Channel, shared),
-            changed=lambda: self._relay.changed,
+            changed=lambda: self._relays.changed,
         )
         self._tls.listeners = lambda: [each.server for each in self._channels.all().values()]
 
@@ -376,29 +376,29 @@ class Member:
 
     def _accepts_certificates(self) -> bool:
         """Whether a certificate that the cluster has issued stands for an account's password."""
-        announced = self._relay.state.cluster_key
+        announced = self._relays.state.cluster_key
         names = [each.name for each in announced.issued] if announced is not None else []
         return self._operations.logins.accept_certificates(names)
 
     def _build_admin(self) -> None:
         self._build_certificates()
-        config, relay, node = self._config, self._relay, self._node
+        config, relays, node = self._config, self._relays, self._node
         self._reloading = Reloading(config, take=self._use_credentials, runner=self._runner)
         self._rotation = Rotation(
-            node=node, relay=relay, keys=self._keys, channels=self._channels.all
+            node=node, relays=relays, keys=self._keys, channels=self._channels.all
         )
         self._operations = Operations(
             name=self._identity.name,
             version=__version__,
             node=node,
-            relay=relay,
+            relays=relays,
             transport=self._transport,
             leader=LeaderOperations(
                 node=node,
-                relay=relay,
+                relays=relays,
                 members=MemberOperations(
                     node=node,
-                    relay=relay,
+                    relays=relays,
                     keys=self._keys,
                     dial_back=partial(dial_back, dial=PeerTls(None, secret=lambda: None).dial),
                     drain=self._neighbours.drain,
@@ -415,11 +415,11 @@ class Member:
             disk_full=lambda: self._room.reason,
             storage=StorageQuestions(
                 log=self._store,
-                applied=lambda: relay.applied_index,
-                digest_at=relay.digest_at,
+                applied=lambda: relays.applied_index,
+                digest_at=relays.digest_at,
                 runner=self._runner,
             ),
-            digest=relay.digest,
+            digest=relays.digest,
             archive_checks=self._archiving.checks if self._archiving is not None else None,
             reload=self._reloading.reload,
             certificates=self._certificates.states,
@@ -430,7 +430,7 @@ class Member:
         register_calls(
             self._transport,
             node,
-            took_part=lambda each: each in relay.state.members,
+            took_part=lambda each: each in relays.state.members,
             key_id=self._announced_key_id,
             origin_id=self._identity.origin_id,
             requires_tls=lambda: self._peer_trust.is_required,
@@ -443,7 +443,7 @@ class Member:
         self._transport.register(END_METHOD, self._operations.cluster_status.handle_end)
         self._journal = Journal(
             node=node,
-            relay=relay,
+            relays=relays,
             channels=self._channels.all,
             seen=self._purger.seen,
             status=self._operations.cluster_status,
@@ -466,7 +466,7 @@ class Member:
             token=self._options.credentials.events_token,
             cluster_id=member_id_text(self._identity.cluster_id),
             leadership=self._node.leadership,
-            state=lambda: self._relay.state,
+            state=lambda: self._relays.state,
         )
 
     def _build_keeping(self, opened: OpenedNode) -> None:
@@ -474,7 +474,7 @@ class Member:
         self._certificate = ListenerCertificate(
             node=self._node,
             keys=self._keys,
-            state=lambda: self._relay.state,
+            state=lambda: self._relays.state,
             lowest_version=self._lowest_version,
             announce=self._cluster_settings.announce_certificate,
             listeners=self._tls,
@@ -485,29 +485,29 @@ class Member:
             opened.prepared,
             opened.directory,
             node=self._node,
-            relay=self._relay,
+            relays=self._relays,
             runner=self._runner,
-            passed=self._relay.notify,
+            passed=self._relays.notify,
             ask=opened.ask if opened.first_key is None else None,
         )
         self._configured_channels = ConfiguredChannels(
             self._config,
             node=self._node,
-            relay=self._relay,
+            relays=self._relays,
             settings=self._cluster_settings,
             passwords=self._passwords,
             runner=self._runner,
         )
         self._recoveries = RecoveryLeases(
             node=self._node,
-            relay=self._relay,
+            relays=self._relays,
             operations=self._operations.recoveries,
             channels=self._channels.all,
         )
         self._peer_trust = PeerTrust(
-            state=lambda: self._relay.state,
+            state=lambda: self._relays.state,
             cluster=lambda: self._node.cluster,
-            applied=lambda: self._relay.applied_index,
+            applied=lambda: self._relays.applied_index,
             has_heard=self._has_heard,
             leads=lambda: self._node.leadership.is_ready and not self._options.standalone,
             assumed=opened.first_key is not None,
@@ -524,7 +524,7 @@ class Member:
                 reserve_bytes=self._config.reserve_data_size,
             ),
             node=self._node,
-            relay=self._relay,
+            relays=self._relays,
             new_voter=self._new_voter,
             store=self._operations.store_attributes,
             shows_certificate=lambda: (
@@ -545,7 +545,7 @@ class Member:
         return self._disk.is_full(pending, only_open_left=lambda: self._purger.has_purged_all)
 
     def _lowest_version(self) -> int:
-        return self._relay.state.lowest_version(member.id for member in self._node.cluster)
+        return self._relays.state.lowest_version(member.id for member in self._node.cluster)
 
     def _has_heard(self, member_id: int) -> bool:
         return member_id == self._identity.member_id or self._node.peers.took_part(member_id)
@@ -579,7 +579,7 @@ class Member:
             yield from channel.server.connections.certificates()
 
     def _announced_key_id(self) -> str:
-        announced = self._relay.state.cluster_key
+        announced = self._relays.state.cluster_key
         return announced.key_id if announced is not None else ""
 
     async def load_keys(self) -> None:
@@ -643,7 +643,7 @@ class Member:
             await nursery.start(self._endpoints.run, self._operations, self._refresh_metrics)
             await nursery.start(self._reloading.run, stop)
             nursery.start_soon(self._keep)
-            nursery.start_soon(self._room.run, self._node, self._relay.notify)
+            nursery.start_soon(self._room.run, self._node, self._relays.notify)
             nursery.start_soon(self._measures.run)
             nursery.start_soon(self._new_voter.run)
             nursery.start_soon(self._watch_leadership)
@@ -696,12 +696,12 @@ class Member:
             "channels": self._configured_channels.seed,
             "recoveries": self._recoveries.step,
         }
-        await reconcile(steps, lambda: self._relay.changed)
+        await reconcile(steps, lambda: self._relays.changed)
 
     async def _watch_leadership(self) -> None:
         while True:
             term = await self._node.leadership.wait_ready()
-            self._relay.notify()
+            self._relays.notify()
             await self._node.leadership.wait_lost(term)
 
     def _say_ready(self) -> None:

@@ -16,7 +16,7 @@ from kingbus.errors import KingbusError
 from kingbus.node.bootstrap import Ask, Prepared, forgotten, mark_forgotten
 from kingbus.node.errors import NodeError
 from kingbus.node.node import Node
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.storage.directory import DataDirectory
 
 _RETRY_SECONDS = 1.0  # without a leader there is nothing to compare
@@ -35,7 +35,7 @@ class NewVoterCheck:
         directory: DataDirectory,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         runner: Threads,
         passed: Callable[[], None],
         ask: Ask | None = None,
@@ -46,7 +46,7 @@ class NewVoterCheck:
         ]
         self._directory = directory
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._runner = runner
         self._passed = passed
         self._ask = ask
@@ -64,7 +64,7 @@ class NewVoterCheck:
             except NodeError:
                 await self._ask_others()
                 await trio.sleep(_RETRY_SECONDS)
-        if self._identity.member_id in self._relay.state.members:
+        if self._identity.member_id in self._relays.state.members:
             await self._forgotten("the log")
         self.has_passed = True
         self._passed()

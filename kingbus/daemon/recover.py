@@ -16,7 +16,7 @@ from kingbus.errors import KingbusError
 from kingbus.node.bootstrap import FORGOT_FILE, check_owner, forgotten, is_marked_removed
 from kingbus.node.recover import READ_BYTES, Survivor, examine, perform
 from kingbus.relay.check import apply_entry
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.at_rest import AS_THEY_ARE, AtRest, Keyring
 from kingbus.storage.directory import DataDirectory, Identity
@@ -121,8 +121,8 @@ def _finish_install(
 def _facts(
     survivor: Survivor, directory: DataDirectory, database: StateStore, log: LogStore
 ) -> dict[str, Any]:
-    relay = Relay.load(database=database, log=log, runner=_no_threads)
-    state = relay.state
+    relays = Relays.load(database=database, log=log, runner=_no_threads)
+    state = relays.state
     applied_set = str(state.executed)
     _apply_rest(state, log)
     facts = {

@@ -16,7 +16,7 @@ from kingbus.admin.recoveries import UNUSED_SECONDS, Recoveries
 from kingbus.daemon.channel import Channel
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import User
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.replicas.dump_request import ALL_SENT
 from kingbus.state.recoveries import recoveries
 from kingbus.state.retention import Calendar
@@ -34,12 +34,12 @@ class RecoveryLeases:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         operations: Recoveries,
         channels: Callable[[], Mapping[str, Channel]],
     ) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._operations = operations
         self._channels = channels
         self._calendar = Calendar()
@@ -47,7 +47,7 @@ class RecoveryLeases:
 
     async def step(self) -> None:
         """Renew, end and remove recoveries; call this often."""
-        users = self._relay.state.users
+        users = self._relays.state.users
         connections = [
             connection
             for channel in self._channels().values()

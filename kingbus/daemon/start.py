@@ -22,7 +22,7 @@ from kingbus.daemon.refused_start import cleanup_of
 from kingbus.daemon.threads import Threads
 from kingbus.membership.cluster import Cluster
 from kingbus.node.bootstrap import Ask, BootstrapConfig, Prepared, check_not_stale, prepare
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.secrets import ClusterSecret
 from kingbus.state.retention import index_share, segment_bytes_within
 from kingbus.storage.at_rest import AtRest, RestKey
@@ -56,7 +56,7 @@ class OpenedNode:
     database: StateStore
     ballast: Ballast
     store: LogStore
-    relay: Relay
+    relays: Relays
     archive: "Store | None"
     first_key: ClusterSecret | None
     """The cluster key, if members need certificates before the log says anything."""
@@ -156,10 +156,10 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
             await check_not_stale(
                 prepared, store.initial_state()[0], store.last_index(), ask=questions.cluster
             )
-        relay = await runner(
-            partial(Relay.load, database=database, log=store, runner=runner, files=store)
+        relays = await runner(
+            partial(Relays.load, database=database, log=store, runner=runner, files=store)
         )
-        stored = relay.state.peer_tls
+        stored = relays.state.peer_tls
         if stored is not None and stored.required and peer_mode == "disabled":
             raise RefusedError(
                 "tls.peer.mode is disabled, but this cluster lets no member in without a "
@@ -173,7 +173,7 @@ async def _open_node(options: Options, runner: Threads, stack: ExitStack) -> Ope
             database=database,
             ballast=ballast,
             store=store,
-            relay=relay,
+            relays=relays,
             archive=await runner(_open_archive, options) if options.config.archive else None,
             first_key=questions.first_key,
             seen=questions.seen,

@@ -2,7 +2,7 @@
 
 | module | contains |
 |---|---|
-| `relay` | the node's state machine, which applies committed entries for all channels |
+| `relays` | the node's state machine, which applies committed entries for all channels |
 | `pending_write` | the changes of applied entries, for one write to the database |
 | `channel_log` | the applied log of one channel, for everything that reads it |
 | `served_rows`, `served_batch`, `stored_packets` | the rows and batches that readers get |

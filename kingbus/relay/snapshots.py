@@ -18,7 +18,7 @@ from kingbus.pb.record_pb2 import FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Snapshot
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.state.records import CHANNELS_VERSION
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.errors import NoRoomError
@@ -38,13 +38,13 @@ class RelaySnapshots:
     def __init__(
         self,
         *,
-        relay: Relay,
+        relays: Relays,
         database: StateStore,
         runner: Runner,
         installed: Callable[[], None] = lambda: None,
         keep: Callable[[Snapshot], None] | None = None,
     ) -> None:
-        self._relay = relay
+        self._relays = relays
         self._database = database
         self._runner = runner
         self._installed = installed
@@ -56,14 +56,14 @@ class RelaySnapshots:
 
         1 as long as no file was purged and no channel removed.
         """
-        firsts, removed = self._first_files(), self._relay.state.removed_channels
+        firsts, removed = self._first_files(), self._relays.state.removed_channels
         removed_at = removed.index if removed is not None else 0
         if not removed_at and not any(row.ordinal > 1 or row.cut_position for row in firsts):
             return 1
         return min((row.first_index for row in firsts), default=removed_at)
 
     def _first_files(self) -> list[FileRow]:
-        states = [channel.state for channel in self._relay.channels.values()]
+        states = [channel.state for channel in self._relays.channels.values()]
         return [state.files[0] for state in states if state.files]
 
     def make(self) -> tuple[int, bytes]:
@@ -73,18 +73,18 @@ class RelaySnapshots:
         those of removed channels, the state is the current one.
         """
         firsts = self._first_files()
-        if not firsts and self._relay.state.removed_channels is None:
+        if not firsts and self._relays.state.removed_channels is None:
             raise SnapshotTemporarilyUnavailableError
-        whole = self._record_of(self._relay.state)
-        for _, channel in sorted(self._relay.channels.items())[1:]:
+        whole = self._record_of(self._relays.state)
+        for _, channel in sorted(self._relays.channels.items())[1:]:
             whole.version = max(whole.version, CHANNELS_VERSION)
             whole.others.append(self._record_of(channel.state))
         before = (row.first_index - 1 for row in firsts)
-        return min(before, default=self._relay.applied_index), whole.SerializeToString()
+        return min(before, default=self._relays.applied_index), whole.SerializeToString()
 
     def _record_of(self, state: RelayState) -> StateRecord:
         if not state.files:
-            state.skip(self._relay.applied_index)
+            state.skip(self._relays.applied_index)
             return state.to_record()
         first = state.files[0]
         start = self._database.start(state.channel, first.ordinal)
@@ -99,7 +99,7 @@ class RelaySnapshots:
 
     async def begin(self, snapshot: Snapshot) -> None:
         """Stop all readers, then durably record that an installation has begun."""
-        self._relay.begin_install()
+        self._relays.begin_install()
         await self._runner(self._database.begin_install, snapshot)
 
     async def finish(self, snapshot: Snapshot) -> None:
@@ -112,7 +112,7 @@ class RelaySnapshots:
         if self._keep is not None:
             await self._store_start(self._keep, snapshot)
         await self._runner(write)
-        self._relay.install(state, applied=snapshot.index, others=others)
+        self._relays.install(state, applied=snapshot.index, others=others)
         self._installed()
 
     async def sync(self) -> None:

@@ -70,7 +70,7 @@ _NAMES: Mapping[int, str] = {
 
 
 class Log(Protocol):
-    """The applied log, implemented by `relay.Relay`."""
+    """The applied log, implemented by `channel_log.ChannelLog`."""
 
     @property
     def state(self) -> ServedState: ...

@@ -88,7 +88,7 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
 def pack_closed(state: RelayContents) -> None:
     """Compress the GTID sets of the last closed file. The first file keeps its sets.
 
-    This happens by the start of the next file, or earlier: see `Relay.do_postponed`.
+    This happens by the start of the next file, or earlier: see `Relays.do_postponed`.
     """
     if len(state.files) > 2:
         state.files[-2] = state.packed_sets.pack(state.files[-2])

@@ -19,7 +19,7 @@ from kingbus.membership.cluster import Cluster
 from kingbus.node.bootstrap import BootstrapConfig, Restart, decide
 from kingbus.node.core import initial_hard_state
 from kingbus.raft.types import HardState
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.installing import finish_interrupted
@@ -105,7 +105,7 @@ def live(
         database = machine.database(directory.state_path)
         log = _open_log(machine, directory)
         try:
-            relay = Relay.load(database=database, log=log, runner=run_inline)
+            relay = Relays.load(database=database, log=log, runner=run_inline)
             for step in history.steps:
                 promised.under_way = step
                 _perform(step, log, relay, database, promised)
@@ -129,7 +129,7 @@ def _open_log(machine: Machine, directory: DataDirectory) -> LogStore:
 
 
 def _perform(
-    step: Any, log: LogStore, relay: Relay, database: StateStore, promised: Promised
+    step: Any, log: LogStore, relay: Relays, database: StateStore, promised: Promised
 ) -> None:
     match step:
         case Write():
@@ -148,7 +148,7 @@ def _perform(
             log.note_idle()
 
 
-def _apply(log: LogStore, relay: Relay, index: int) -> None:
+def _apply(log: LogStore, relay: Relays, index: int) -> None:
     while relay.applied_index < index:
         entries = log.read(relay.applied_index + 1, index + 1, READ_BYTES)
         members = {1: CLUSTER.to_record()} if entries[0].index == 1 else {}
@@ -209,7 +209,7 @@ def _look(machine: Machine, history: History, promised: Promised) -> Verdict:
 
 
 def _serve(log: LogStore, database: StateStore, history: History, promised: Promised) -> Verdict:
-    relay = Relay.load(database=database, log=log, runner=run_inline)
+    relay = Relays.load(database=database, log=log, runner=run_inline)
     recorded, _ = log.initial_state()
     state = initial_hard_state(recorded, applied=relay.applied_index, log=log)
     lost = _lost(log, state, promised)
@@ -240,7 +240,7 @@ def _lost(log: LogStore, state: HardState, promised: Promised) -> str:
     return ""
 
 
-def _dump(relay: Relay) -> list[bytes]:
+def _dump(relay: Relays) -> list[bytes]:
     if not relay.state.files:
         return []
     replica = Replica(by_position(relay.state.files[0].served_name))
@@ -259,7 +259,7 @@ def _dump(relay: Relay) -> list[bytes]:
     return replica.stored
 
 
-def _expected(history: History, relay: Relay, commit: int) -> list[bytes]:
+def _expected(history: History, relay: Relays, commit: int) -> list[bytes]:
     events = history.events()[: history.visible[commit]]
     if not relay.state.files:
         return [data for _, data in events]

@@ -35,7 +35,7 @@ from kingbus.raft.types import (
     Snapshot,
     decode_conf_change,
 )
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.state.command import decode
 from kingbus.storage.log import LogWrite
 from tests.simulation.receiver import Receiver
@@ -102,7 +102,7 @@ class Host:
         assert options.joint or conf_state == conf_state_of(cluster), (
             f"{self.id} comes back with {conf_state} and the membership {cluster}"
         )
-        self.relay = Relay.load(database=database, log=_Packets(log), runner=run_inline)
+        self.relay = Relays.load(database=database, log=_Packets(log), runner=run_inline)
         self.applied = self.relay.applied_index
         hard_state = initial_hard_state(log.hard_state, applied=self.applied, log=log)
         self.saved = self.latest = log.hard_state
@@ -491,7 +491,7 @@ class Host:
         data = SnapshotData.decode(snapshot.data)
         assert snapshot.index > self.applied, (snapshot.index, self.applied)
         self.database.install(data)
-        self.relay = Relay.load(database=self.database, log=_Packets(self.log), runner=run_inline)
+        self.relay = Relays.load(database=self.database, log=_Packets(self.log), runner=run_inline)
         self.applied = self.relay.applied_index
         assert self.applied == snapshot.index
         record = self.database.members_record

@@ -13,7 +13,7 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Heartbeat, Rotate
 from kingbus.binlog.header import FIRST_POSITION, EventHeader
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row, clipped
 from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest
@@ -45,7 +45,7 @@ class _Dump:
     """One dump on its way."""
 
     host: "Host"
-    relay: Relay
+    relay: Relays
     """The node's when it began: another after a restart, and after a snapshot was installed."""
     session: DumpSession
     index: int = 0

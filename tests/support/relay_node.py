@@ -16,7 +16,7 @@ from kingbus.pb.record_pb2 import BatchRow, FileRow, Members
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
 from kingbus.state.command import encode
@@ -163,8 +163,8 @@ class RelayNode:
         self.cutter: Cutter | None = None
         self.received_time = 0
 
-    def load(self) -> Relay:
-        return Relay.load(database=self.database, log=self.log, runner=run_inline)
+    def load(self) -> Relays:
+        return Relays.load(database=self.database, log=self.log, runner=run_inline)
 
     def restart(self) -> None:
         """The process dies; what its database and log have is there again."""

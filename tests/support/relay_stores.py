@@ -8,7 +8,7 @@ import trio
 
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.raft.types import Entry
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import encode
 from kingbus.storage.directory import DataDirectory
@@ -94,10 +94,10 @@ class RelayStores:
         self.database = SteppedDatabase.open(directory / "state")
         self.finished = finish_interrupted(self.directory, self.database, self.log)
         rebuild_database(self.directory, self.database, self.log)
-        self.machine = Relay.load(database=self.database, log=self.log, runner=run_in_thread)
+        self.machine = Relays.load(database=self.database, log=self.log, runner=run_in_thread)
         self.relay = self.machine.default
         self.snapshots = RelaySnapshots(
-            relay=self.machine,
+            relays=self.machine,
             database=self.database,
             runner=run_in_thread,
             keep=partial(keep_start, self.directory),

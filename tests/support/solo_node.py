@@ -18,7 +18,7 @@ from tests.support.relay_node import RelayNode
 
 
 class SoloNode:
-    """The receiver's `Node` and, through `relay`, its `Relay`."""
+    """The receiver's `Node` and, through `relay`, its `ChannelLog`."""
 
     member_id = 1
 

@@ -14,7 +14,7 @@ import trio
 
 from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import ConfState, Entry, Snapshot
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.relay.streams import SendingSink
 from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
@@ -57,8 +57,8 @@ class WorkerNode(RelayNode):
         self.cutter: Cutter | None = None
         self.applied: Callable[[], None] = lambda: None
 
-    def load(self) -> Relay:
-        return Relay.load(database=self.rows, log=self.store, runner=in_thread, files=self.store)
+    def load(self) -> Relays:
+        return Relays.load(database=self.rows, log=self.store, runner=in_thread, files=self.store)
 
     def _open_log(self, directory: Path) -> LogStore:
         return LogStore.open(

@@ -26,7 +26,7 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import Command, JournalLine, JournalLines
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.state.journal import JOURNAL_VERSION
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ _log = get_logger("journal")
 
 
 class Journal:
-    """Writes the journal. `relay` is the default channel's, `channels` returns all by name, `seen`
+    """Writes the journal. `channels` returns all channels by name, `seen`
     the replicas that were seen on any member.
     """
 
@@ -49,14 +49,14 @@ class Journal:
         self,
         *,
         node: Node,
-        relay: Relay,
+        relays: Relays,
         channels: Callable[[], Mapping[str, Channel]],
         seen: Callable[[], Sequence["SeenReplica"]],
         status: ClusterStatus,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._node = node
-        self._relay = relay
+        self._relays = relays
         self._channels = channels
         self._seen = seen
         self._status = status
@@ -67,7 +67,7 @@ class Journal:
         leadership = self._node.leadership
         while True:
             term = await leadership.wait_ready()
-            news = News(self._relay.state.journal)
+            news = News(self._relays.state.journal)
             next_replicas = next_warnings = trio.current_time()
             while leadership.term == term:
                 now = trio.current_time()
@@ -87,14 +87,14 @@ class Journal:
     @property
     def _is_understood(self) -> bool:
         members = (member.id for member in self._node.cluster)
-        return self._relay.state.lowest_version(members) >= JOURNAL_VERSION
+        return self._relays.state.lowest_version(members) >= JOURNAL_VERSION
 
     def _looked_at(self, news: News) -> Iterator[Fact]:
         cluster, status, now = self._node.cluster, self._node.status(), self._clock()
         channels = self._channels().items()
         yield from news.of(LEADER, list(facts.leader(cluster, status)), now)
         yield from news.of(
-            MEMBER, list(facts.members(cluster, status, self._relay.state.members)), now
+            MEMBER, list(facts.members(cluster, status, self._relays.state.members)), now
         )
         sources = [
             fact
@@ -115,7 +115,7 @@ class Journal:
 
     async def _store(self, news: News, found: Sequence[Fact]) -> bool:
         """Replicate the lines. If that fails, returns false, and the next check tries again."""
-        state, now = self._relay.state, self._clock()
+        state, now = self._relays.state, self._clock()
         last = state.journal[-1].time if state.journal else 0
         lines = lines_of(found, last, now)
         try:

@@ -27,7 +27,7 @@ asks for them."""
 
 
 class RecentRelay(Protocol):
-    """The part of `relay.Relay` that is sent to workers."""
+    """The part of `channel_log.ChannelLog` that is sent to workers."""
 
     @property
     def state(self) -> RelayState: ...

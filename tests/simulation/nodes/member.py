@@ -23,7 +23,7 @@ from kingbus.node.machine import AppliedBatch
 from kingbus.node.node import Node
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.types import ConfState, Entry, EntryType, Message
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.source.receiver import Receiver
 from kingbus.storage.directory import DataDirectory
@@ -118,7 +118,7 @@ class Member:
     """See the module; also what the checks of the first layer call a host."""
 
     node: Node
-    relay: Relay
+    relay: Relays
     store: WatchedLog
     transport: WatchedTransport
     database: _Rows
@@ -290,10 +290,10 @@ class Member:
             partial(disk.open_log, cluster_id=identity.cluster_id, member_id=identity.member_id)
         )
         self.store = store
-        relay = await runner(partial(Relay.load, database=database, log=store, runner=runner))
+        relay = await runner(partial(Relays.load, database=database, log=store, runner=runner))
         self.id = identity.member_id
         self.relay, self.database = relay, _Rows(database)
-        self.snapshots = RelaySnapshots(relay=relay, database=database, runner=runner)
+        self.snapshots = RelaySnapshots(relays=relay, database=database, runner=runner)
         store.wrote = self._note_written
         store.was_cut = partial(world.note, "cut", self.name)
         self.transport = WatchedTransport(

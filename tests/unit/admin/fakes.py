@@ -599,7 +599,7 @@ class Pair:
         keys = FakeKeys(self.secret)
         source = SourceOperations(
             node=node,
-            relay=node,
+            relays=node,
             channel=0,
             receiver=receiver,
             identity=identity,
@@ -609,13 +609,13 @@ class Pair:
         channel = FakeChannel(relay=node, listener=listener, source=source)
         leader = LeaderOperations(
             node=node,
-            relay=node,
+            relays=node,
             members=MemberOperations(
-                node=node, relay=node, keys=keys, dial_back=self._dial_back, drain=self._drain
+                node=node, relays=node, keys=keys, dial_back=self._dial_back, drain=self._drain
             ),
-            settings=ClusterSettings(node=node, relay=node, attached=self._replicas_of),
+            settings=ClusterSettings(node=node, relays=node, attached=self._replicas_of),
             channels=lambda: {"": channel},
-            rotation=Rotation(node=node, relay=node, keys=keys, channels=lambda: {"": channel}),
+            rotation=Rotation(node=node, relays=node, keys=keys, channels=lambda: {"": channel}),
         )
         operations = Operations(
             seen_replicas=lambda: purger.lost,
@@ -624,7 +624,7 @@ class Pair:
             name=name,
             version="1.2.3",
             node=node,
-            relay=node,
+            relays=node,
             transport=self.transport,
             leader=leader,
             channels=lambda: {"": channel},

@@ -44,7 +44,7 @@ class Member:
         source._keys = self.keys
         self.rotation = Rotation(
             node=self.made.node,  # type: ignore[arg-type]
-            relay=self.made.node,  # type: ignore[arg-type]
+            relays=self.made.node,  # type: ignore[arg-type]
             keys=self.keys,
             channels=lambda: {"": self.made.channel},  # type: ignore[dict-item]
         )

@@ -15,7 +15,7 @@ from kingbus.archive.restored_log import RestoredLog
 from kingbus.archive.restoring import LOG_SHARE, Plan, RestoreError, plan_restore, renewed
 from kingbus.membership.cluster import Cluster
 from kingbus.relay.check import check_state
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore
 from kingbus.storage.state_store import StateStore
@@ -67,7 +67,7 @@ class Restored:
                 self.parts = list(made.write(store, pause=pause, renewed=renewed))
                 self.newest = made.newest
                 self.close()
-        relay = Relay.load(database=self.database, log=self.log, runner=run_inline)
+        relay = Relays.load(database=self.database, log=self.log, runner=run_inline)
         self.relay = relay.default
 
     def close(self) -> None:

@@ -70,7 +70,7 @@ def two_channels(failing: str) -> Channels:
     """The default channel and a named one; `failing` is the name of the one that fails."""
     never = trio.Event()
     return Channels(
-        relay=SimpleNamespace(default=None, named={"orders": None}),  # type: ignore[arg-type]
+        relays=SimpleNamespace(default=None, named={"orders": None}),  # type: ignore[arg-type]
         build=lambda name, _relay, _others: FailingChannel(name, fails=name == failing),  # type: ignore[arg-type,return-value]
         changed=lambda: never,
     )
@@ -97,7 +97,7 @@ async def test_a_channel_of_a_removed_one_s_name_is_another_one(autojump_clock: 
     relay = SimpleNamespace(default=None, named={"orders": "first", "other": "other"})
     changes = [trio.Event()]
     channels = Channels(
-        relay=relay,  # type: ignore[arg-type]
+        relays=relay,  # type: ignore[arg-type]
         build=lambda name, _relay, _others: FailingChannel(name, fails=False),  # type: ignore[arg-type,return-value]
         changed=lambda: changes[-1],
     )

@@ -45,7 +45,7 @@ class Kept:
         server = SimpleNamespace(connections=self.connections, recovered=self.recovered)
         self.keeper = RecoveryLeases(
             node=member.node,  # type: ignore[arg-type]
-            relay=member.node,  # type: ignore[arg-type]
+            relays=member.node,  # type: ignore[arg-type]
             operations=member.operations.recoveries,
             channels=lambda: {"": SimpleNamespace(server=server)},  # type: ignore[dict-item]
         )

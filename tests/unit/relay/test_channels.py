@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from kingbus.pb.command_pb2 import Channel, Command, MemberAttributes, Purge, ServerConfig
 from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import ConfState, Snapshot
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import decode, encode
 from kingbus.state.configuration import CHANNELS_MAX
@@ -374,7 +374,7 @@ class Inert:
     def snapshots(self) -> RelaySnapshots:
         assert isinstance(self.node.database, StateStore)
         return RelaySnapshots(
-            relay=self.node.machine, database=self.node.database, runner=run_inline
+            relays=self.node.machine, database=self.node.database, runner=run_inline
         )
 
 
@@ -487,7 +487,7 @@ async def test_a_member_that_begins_from_a_snapshot_comes_to_the_same_state(
     last = node.machine.applied_index
     assert await new.node.machine.digest_at(last) == await node.machine.digest_at(last)
     assert new.node.relay.state.channels == {"one": 1, "two": 2, "three": 3}
-    again: Relay = new.node.load()
+    again: Relays = new.node.load()
     assert await again.digest_at(last) == await node.machine.digest_at(last)
     rows = new.node.machine.channels[1]
     assert [each.index for each in await rows.read_rows(0, 100)] == [

@@ -15,8 +15,8 @@ from kingbus.pb.command_pb2 import AcceptGap, Command, MemberAttributes, Purge
 from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import Entry, EntryType
 from kingbus.relay import channel_log
-from kingbus.relay import relay as relay_module
-from kingbus.relay.relay import Relay, RelayLoadError
+from kingbus.relay import relays as relay_module
+from kingbus.relay.relays import RelayLoadError, Relays
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.replicas.dump_request import DumpRequest
 from kingbus.state import packed_sets
@@ -123,11 +123,11 @@ def test_a_crash_between_two_writes_of_a_run_leaves_a_whole_state(writes: int) -
     entries, members = node.log.entries, Members(cluster_id=7, index=1)
 
     database = CutDatabase(writes)
-    relay = Relay.load(database=database, log=node.log, runner=run_inline)
+    relay = Relays.load(database=database, log=node.log, runner=run_inline)
     with contextlib.suppress(PowerCutError):
         relay.apply(Applied(entries=entries, members={1: members}))
     database.writes = 1000
-    again = Relay.load(database=database, log=node.log, runner=run_inline)
+    again = Relays.load(database=database, log=node.log, runner=run_inline)
 
     applied = again.applied_index
     assert (applied == len(entries)) == (writes >= 3)
@@ -426,11 +426,11 @@ def test_entries_of_one_run_across_a_gap_leave_no_row_of_before() -> None:
     assert sorted(node.database.files) == [row.ordinal for row in alone.files[:-1]]
 
     database = MemoryDatabase()
-    together = Relay.load(database=database, log=node.log, runner=run_inline)
+    together = Relays.load(database=database, log=node.log, runner=run_inline)
     together.apply(Applied(entries=node.log.entries))
     assert together.state.digest() == alone.digest()
     assert database.rows == node.database.rows and database.files == node.database.files
-    again = Relay.load(database=database, log=node.log, runner=run_inline)
+    again = Relays.load(database=database, log=node.log, runner=run_inline)
     assert again.state.digest() == alone.digest()
 
 
@@ -485,8 +485,8 @@ class StoredNode(RelayNode):
         super().__init__()
         self.database = MemoryDatabase()
 
-    def load(self) -> Relay:
-        return Relay.load(database=self.states, log=self.store, runner=trio.to_thread.run_sync)
+    def load(self) -> Relays:
+        return Relays.load(database=self.states, log=self.store, runner=trio.to_thread.run_sync)
 
     def commit(self, *data: bytes) -> None:
         entries = [self.entry(each) for each in data]

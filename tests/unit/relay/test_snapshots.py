@@ -82,7 +82,7 @@ async def test_reading_says_why_it_ended(autojump_clock):
 def test_only_a_purge_makes_the_beginning_needless():
     """Entries before the first file may still be needed by a member that is far behind."""
     node = RelayNode()
-    snapshots = RelaySnapshots(relay=node.machine, database=Starts({}), runner=run_inline)
+    snapshots = RelaySnapshots(relays=node.machine, database=Starts({}), runner=run_inline)
     with pytest.raises(SnapshotTemporarilyUnavailableError):
         snapshots.make()
     node.hold(*files(3))
@@ -117,7 +117,7 @@ def snapshot_of(state, *, index=50, members=None):
 
 def test_what_could_not_be_installed_is_found_before():
     """A snapshot of another index, of a later version, or without a relay state."""
-    snapshots = RelaySnapshots(relay=RelayNode().machine, database=Starts({}), runner=run_inline)
+    snapshots = RelaySnapshots(relays=RelayNode().machine, database=Starts({}), runner=run_inline)
     record = RelayState().to_record()
     record.index = 50
     snapshots.check(snapshot_of(record.SerializeToString()))
@@ -141,7 +141,10 @@ async def test_an_installed_state_is_served(autojump_clock):
     assert await node.relay.read_rows(0, 10)
     told = []
     snapshots = RelaySnapshots(
-        relay=node.machine, database=Starts({}), runner=run_inline, installed=lambda: told.append(1)
+        relays=node.machine,
+        database=Starts({}),
+        runner=run_inline,
+        installed=lambda: told.append(1),
     )
     record = RelayState().to_record()
     record.index = 50

@@ -13,7 +13,7 @@ from kingbus.binlog.checksum import is_intact
 from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
-from kingbus.relay.relay import Relay
+from kingbus.relay.relays import Relays
 from kingbus.replicas import dump
 from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
@@ -405,8 +405,8 @@ class InterruptedNode(RelayNode):
         super().__init__()
         self.then: list[Callable[[], object]] = []
 
-    def load(self) -> Relay:
-        relay = Relay.load(database=self.database, log=self.log, runner=self._run)
+    def load(self) -> Relays:
+        relay = Relays.load(database=self.database, log=self.log, runner=self._run)
         relay.default._recent.first = 1 << 60  # so that every row is read by the runner
         return relay
 

@@ -103,8 +103,8 @@ class Log(PacketLog, Protocol):
     def last_index(self) -> int: ...
 
 
-class Relay:
-    """Implements `node.machine.StateMachine`.
+class Relays:
+    """The relays of all channels of a node. Implements `node.machine.StateMachine`.
 
     Created by `load`, which blocks; use everything else only on the event loop.
     """
@@ -147,8 +147,8 @@ class Relay:
         log: Log,
         runner: Runner,
         files: EntryFiles | None = None,
-    ) -> "Relay":
-        """The relay as of the stored applied index. Blocks while up to 64 MiB of the log are read.
+    ) -> "Relays":
+        """The relays as of the stored applied index. Blocks while it reads up to 64 MiB of log.
 
         The state is that of the checkpoint, and what was applied after it is applied again, in
         memory only. Without `files`, all packets have to be read before they are sent. Raises
@@ -165,12 +165,12 @@ class Relay:
                 f"the checkpoint in {database.path} is of index {at}, the database was "
                 f"applied up to {applied}, and the log ends at index {log.last_index()}"
             )
-        relay = cls(database=database, log=log, runner=runner, state=state, files=files)
-        relay._applied = at
+        relays = cls(database=database, log=log, runner=runner, state=state, files=files)
+        relays._applied = at
         if record is not None and record.version >= CHANNELS_VERSION:
-            relay._load_channels()
-        relay._replay(applied)
-        return relay
+            relays._load_channels()
+        relays._replay(applied)
+        return relays
 
     def _load_channels(self) -> None:
         """Load the named channels from their checkpoints. No later entry concerns them."""
