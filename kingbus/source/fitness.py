@@ -24,6 +24,7 @@ WARNING: Final = "warning"
 ERROR: Final = "error"
 
 _RETENTION_HINT_SECONDS: Final = 7 * 86400
+_KEEPS_NOTHING: Final = "it deletes binary logs at once, so a short interruption causes a gap"
 _RDS_RETENTION: Final = "CALL mysql.rds_set_configuration('binlog retention hours', 168)"
 
 
@@ -138,12 +139,12 @@ def _checks(facts: SourceFacts, survey: Survey, *, clock: float, own_id: int) ->
     yield Check(
         name="log_bin",
         value="ON" if facts.has_binlog else "OFF",
-        hint="" if facts.has_binlog else "Set log_bin in its configuration file and restart it.",
+        hint="" if facts.has_binlog else _binlog_hint(facts, survey),
     )
     if is_mariadb:
         yield _strict_mode(facts, survey)
     else:
-        yield _gtid_mode(facts)
+        yield _gtid_mode(facts, survey)
         yield Check(name="server_uuid", value=facts.server_uuid)
     yield _server_id(facts, survey, own_id)
     if not facts.has_binlog:
@@ -158,13 +159,29 @@ def _checks(facts: SourceFacts, survey: Survey, *, clock: float, own_id: int) ->
     yield _clock(facts, clock)
 
 
-def _gtid_mode(facts: SourceFacts) -> Check:
+def _binlog_hint(facts: SourceFacts, survey: Survey) -> str:
+    """How to switch the binary log on. Providers have no parameter of that name."""
+    if "aurora_version" in survey.variables:
+        return f"{_set(facts, survey, 'binlog_format', 'ROW')} Reboot it, and name the writer."
+    if survey.is_rds:
+        return "Switch its automated backups on: a backup retention period above 0."
+    if "-google" in facts.version:
+        return "gcloud sql instances patch NAME --enable-bin-log"
+    return "Set log_bin in its configuration file and restart it."
+
+
+def _gtid_mode(facts: SourceFacts, survey: Survey) -> Check:
     value = facts.gtid_mode.upper() or "OFF"
     steps = (
         "Online, step by step: SET GLOBAL enforce_gtid_consistency = ON, then gtid_mode = "
         "OFF_PERMISSIVE, ON_PERMISSIVE and ON; and both in its configuration file. Or relay it "
         "without GTIDs: --mode position"
     )
+    if place := _console(facts, survey):
+        steps = (
+            f"In {place}, step by step: enforce_gtid_consistency = ON, then gtid_mode = "
+            "OFF_PERMISSIVE, ON_PERMISSIVE and ON. Or relay it without GTIDs: --mode position"
+        )
     return Check(name="gtid_mode", value=value, hint=steps if value != "ON" else "")
 
 
@@ -283,7 +300,7 @@ def _retention(facts: SourceFacts, survey: Survey) -> Check:
                 name=name,
                 value="binlog retention hours: NULL",
                 verdict=WARNING if is_aurora else ERROR,
-                problem="it deletes binary logs at once, so a short interruption causes a gap",
+                problem=_KEEPS_NOTHING,
                 hint=_RDS_RETENTION,
             )
         seconds, hint = int(survey.rds_retention) * 3600.0, _RDS_RETENTION
@@ -293,6 +310,14 @@ def _retention(facts: SourceFacts, survey: Survey) -> Check:
             hint = _set(facts, survey, "binlog_expire_logs_seconds", str(_RETENTION_HINT_SECONDS))
         else:
             hint = _set(facts, survey, "expire_logs_days", str(_RETENTION_HINT_SECONDS // 86400))
+    if not seconds and _is_azure(facts, survey):  # its default, and the opposite of MySQL's 0
+        return Check(
+            name=name,
+            value="binlog_expire_logs_seconds: 0",
+            verdict=ERROR,
+            problem=_KEEPS_NOTHING,
+            hint=_set(facts, survey, "binlog_expire_logs_seconds", str(_RETENTION_HINT_SECONDS)),
+        )
     if not seconds:
         return Check(name=name, value="until purged")
     if seconds >= RETENTION_SECONDS_MIN:
@@ -374,12 +399,27 @@ def _setting(
 
 def _set(facts: SourceFacts, survey: Survey, name: str, value: str) -> str:
     """How to set a variable permanently."""
-    if survey.is_rds:
-        return f"Set {name} = {value} in its parameter group."
+    if place := _console(facts, survey):
+        return f"Set {name} = {value} in {place}."
     number = re.match(r"\d+", facts.version)
     if facts.flavor == MYSQL and number is not None and int(number[0]) >= 8:
         return f"SET PERSIST {name} = {value}"
     return f"SET GLOBAL {name} = {value}, and the same in its configuration file"
+
+
+def _console(facts: SourceFacts, survey: Survey) -> str:
+    """Where a provider's server is configured, as nobody may SET GLOBAL there; "" for others."""
+    if "aurora_version" in survey.variables:
+        return "its cluster's parameter group"
+    if survey.is_rds:
+        return "its parameter group"
+    if _is_azure(facts, survey):
+        return "its server parameters"
+    return "its database flags" if "-google" in facts.version else ""
+
+
+def _is_azure(facts: SourceFacts, survey: Survey) -> bool:
+    return "aad_auth_only" in survey.variables or "-azure" in facts.version
 
 
 def _span(seconds: float) -> str:

@@ -16,6 +16,7 @@ from kingbus.source.facts import flavor_of
 from kingbus.source.fitness import Survey
 
 _VARIABLES: Final = (
+    "aad_auth_only",
     "aurora_version",
     "basedir",
     "binlog_checksum",

@@ -153,3 +153,31 @@ def test_mariadb_has_settings_of_its_own() -> None:
     assert (found["retention"].value, found["retention"].verdict) == ("12 hours", "warning")
     assert "expire_logs_days = 7" in found["retention"].hint
     assert "gtid_mode" not in found and "server_uuid" not in found
+
+
+def test_azure_keeps_nothing_by_default() -> None:
+    """There 0 seconds are not "for ever"."""
+    for seconds, verdict in (("0", "error"), ("600", "warning"), ("604800", "ok")):
+        variables = RIGHT | {"aad_auth_only": "OFF", "binlog_expire_logs_seconds": seconds}
+        found = checks(replace(SURVEY, variables=variables))["retention"]
+        assert found.verdict == verdict
+        assert ("604800 in its server parameters" in found.hint) == (verdict != "ok")
+
+
+@pytest.mark.parametrize(
+    ("version", "is_rds", "more", "place", "binlog"),
+    [
+        ("8.0.40", True, {}, "its parameter group", "automated backups"),
+        ("8.0.39", True, {"aurora_version": "3.08.0"}, "cluster's parameter", "binlog_format"),
+        ("8.0.31-google", False, {}, "database flags", "--enable-bin-log"),
+    ],
+)
+def test_hints_can_be_followed_at_a_provider(
+    version: str, is_rds: bool, more: dict[str, str], place: str, binlog: str
+) -> None:
+    """There is neither SET GLOBAL nor a configuration file."""
+    survey = replace(SURVEY, is_rds=is_rds, variables=RIGHT | more | {"sync_binlog": "0"})
+    found = checks(survey, version=version, gtid_mode="OFF")
+    assert place in found["gtid_mode"].hint
+    assert place in found["sync_binlog"].hint
+    assert binlog in checks(survey, version=version, has_binlog=False)["log_bin"].hint
