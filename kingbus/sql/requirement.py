@@ -73,15 +73,16 @@ def secured(protocol: str, cipher: str, certificate: Mapping[str, Any] | None) -
 
 
 def one_line(name: Iterable[Iterable[tuple[str, str]]]) -> str:
-    """A name as MySQL compares it: /C=SE/O=Example/CN=client."""
+    """A name as MySQL compares it: /C=SE/O=Example/CN=client, in the form of OpenSSL 3."""
     return "".join(
-        f"/{_SHORT.get(attribute, attribute)}={_printable(value)}"
+        "/" + "+".join(f"{_SHORT.get(kind, kind)}={_printable(value)}" for kind, value in part)
         for part in name
-        for attribute, value in part
     )
 
 
 def _printable(value: str) -> str:
+    # Otherwise one value could pass for two attributes.
+    value = value.replace("/", "\\/").replace("+", "\\+")
     return "".join(
         chr(byte) if 0x20 <= byte <= 0x7E else f"\\x{byte:02X}" for byte in value.encode()
     )
@@ -116,7 +117,7 @@ class Requirement:
 
     @property
     def needs_certificate(self) -> bool:
-        """Whether it requires a certificate. In MySQL, CIPHER alone does not."""
+        """Whether it requires a certificate. As in MySQL, CIPHER alone does, too."""
         return self.kind in {"X509", "SPECIFIED"}
 
     def is_met(self, by: Secured) -> bool:

@@ -51,3 +51,11 @@ def test_as_it_is_shown() -> None:
     told = Requirement(kind="SPECIFIED", cipher="c", issuer="/CN=b", subject="/CN=it's")
     assert str(told) == r"SUBJECT '/CN=it\'s' ISSUER '/CN=b' CIPHER 'c'"
     assert [str(Requirement(kind=kind)) for kind in ("", "ANY", "X509")] == ["NONE", "SSL", "X509"]
+
+
+def test_separators_in_a_name() -> None:
+    """The text is that of `openssl x509 -subject -nameopt compat`, version 3.0."""
+    units = (("organizationalUnitName", "a"), ("organizationalUnitName", "b"))
+    subject = ((("organizationName", "Foo A/S"),), units, (("commonName", "x+y"),))
+    shown = secured("TLSv1.3", "c", CERTIFICATE | {"subject": subject})
+    assert shown.subject == r"/O=Foo A\/S/OU=a+OU=b/CN=x\+y"
