@@ -177,12 +177,23 @@ class ServedFacts(ClusterIdentity):
         """Set if there is an archive."""
         self.hostname = hostname
 
+    def _own_address(self) -> Address | None:
+        own, advertised = self._listening(), self._advertised()
+        if own is None or advertised is None:
+            return own
+        return Address(host=advertised.host, port=advertised.port or own.port)
+
+    @property
+    def reached_at(self) -> tuple[str, int]:
+        """Host and port of this node's listener, by which failover tools name it."""
+        own = self._own_address()
+        if own is None:
+            return self.hostname, 0
+        return self.hostname if own.is_wildcard else own.host, own.port
+
     def reported(self, source: str) -> tuple[str, int]:
         """The cluster's listeners, this node's first."""
-        own, servers = self._listening(), dict(self._state().servers)
-        advertised = self._advertised()
-        if own is not None and advertised is not None:
-            own = Address(host=advertised.host, port=advertised.port or own.port)
+        own, servers = self._own_address(), dict(self._state().servers)
         if own is not None:
             servers[0] = ServerConfig(started=True, address=str(own))  # not the id of any member
         return reported_address(servers, 0, hostname=self.hostname, source=source)

@@ -41,6 +41,8 @@ class VariableFacts(Protocol):
     @property
     def port(self) -> int: ...
     @property
+    def reached_at(self) -> tuple[str, int]: ...
+    @property
     def flavor(self) -> str: ...
     @property
     def group_name(self) -> str: ...
@@ -219,8 +221,8 @@ TABLE: Final[Mapping[str, Variable]] = {
     "read_only": _fixed("ON"),
     "relay_log_info_repository": _of_old_mysql(_fixed("TABLE")),
     "replica_net_timeout": _fixed(60),
-    "report_host": _fixed(""),
-    "report_port": _fixed(0),
+    "report_host": _relay(lambda facts: facts.reached_at[0]),
+    "report_port": _relay(lambda facts: facts.reached_at[1]),
     "rpl_semi_sync_master_enabled": _of_semi_sync(_fixed("ON")),
     "rpl_semi_sync_source_enabled": _of_semi_sync(_fixed("ON")),
     "server_id": _relay(lambda facts: facts.server_id),

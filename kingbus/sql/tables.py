@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.errors import MySQLError, holds_no_tables, not_supported
 from kingbus.mysql.resultset import Column, Value
 from kingbus.sql import server_lists
@@ -151,12 +152,19 @@ _DESCRIPTIONS: Final = {
     MYSQL: {"user": USER_TABLE},
 }
 
+_MOVED: Final = frozenset(
+    {"global_variables", "session_variables", "global_status", "session_status"}
+)
+"""Tables of performance_schema that MariaDB and MySQL 5 have in information_schema."""
+
 
 def check_tables(query: Select) -> None:
     """Raises error 1235 for a query of tables with data, whatever the current database is."""
     for table in query.tables:
         if table.query is not None:
             check_tables(table.query)
+        elif table.database.lower() == INFORMATION_SCHEMA and table.name.lower() in _MOVED:
+            continue
         elif not any(
             table.name.lower() in names and table.database.lower() in {"", schema}
             for schema, names in _DESCRIPTIONS.items()
@@ -164,6 +172,10 @@ def check_tables(query: Select) -> None:
             raise holds_no_tables(f"SELECT from {table.name}")
     for other, _ in query.union:
         check_tables(other)
+
+
+def _has_old_tables(session: Session) -> bool:
+    return session.facts.flavor == MARIADB or session.facts.version.startswith("5.")
 
 
 def generated_table(
@@ -174,6 +186,10 @@ def generated_table(
     Raises error 1235 for a table that could have data, and 1109 if MySQL has no such table.
     """
     schema, table = (database or session.database).lower(), name.lower()
+    if schema == INFORMATION_SCHEMA and table in _MOVED and _has_old_tables(session):
+        moved = generated_table(PERFORMANCE_SCHEMA, table, session, connections)
+        named = [[str(variable).upper(), value] for variable, value in moved.rows]
+        return GeneratedTable(moved.columns, named)
     description = _DESCRIPTIONS.get(schema, {}).get(table)
     if description is None:
         if (schema, table) == (INFORMATION_SCHEMA, "files"):  # for programs that copy tables

@@ -69,7 +69,7 @@ SAME = (
     "SELECT 1",
     "SELECT 1 LIMIT 1",
     "SELECT IFNULL(NULL, 'x')",
-    "select ifnull(@@global.report_host, '') as a, @@global.log_bin",
+    "select @@global.log_bin",
     "SHOW VARIABLES LIKE 'lower_case_table_names'",
     "SHOW VARIABLES LIKE 'enforce_gtid_consistency'",
     "SHOW VARIABLES LIKE 'log_slave_updates'",

@@ -85,6 +85,7 @@ class MemorySource:
     binlog_checksum: str = "CRC32"
     hostname: str = "relay-1"
     port: int = 3390
+    reached_at: tuple[str, int] = ("10.0.0.1", 3390)
     executed: str = f"{UUID}:1-29"
     purged: str = f"{UUID}:1-4"
     files: list[tuple[str, int]] = field(

@@ -117,3 +117,12 @@ async def test_the_facts_of_the_log_as_it_was_have_one_end() -> None:
     node.command(Command(purge=Purge(first_index=node.relay.state.files[2].first_index)))
     assert facts.binlog_files() == []
     assert facts.gtid_purged() == facts.gtid_executed()
+
+
+def test_tools_are_told_the_address_that_the_source_is_told() -> None:
+    """Otherwise they would draw two servers."""
+    facts = facts_of(RelayNode())
+    facts._listening = lambda: Address(host="0.0.0.0", port=3390)
+    assert facts.reached_at == facts.reported("10.0.0.9:3306") == ("relay-1", 3390)
+    facts._advertised = lambda: Address(host="outside", port=13390)
+    assert facts.reached_at == facts.reported("10.0.0.9:3306") == ("outside", 13390)

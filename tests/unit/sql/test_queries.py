@@ -277,7 +277,7 @@ async def test_a_java_connector() -> None:
     assert await ask("SET autocommit=1", on) is None
     assert await ask("SHOW WARNINGS", on) == []
     assert await ask("SELECT @@hostname, ifnull(@@global.report_host, '') AS h", on) == [
-        ["relay-1", ""]
+        ["relay-1", "10.0.0.1"]
     ]
 
 
@@ -683,3 +683,14 @@ async def test_a_reset_connection_forgets() -> None:
     on.reset()
 
     assert await ask("SELECT @a, @@autocommit", on) == [[None, 1]]
+
+
+@pytest.mark.parametrize(("flavor", "version"), [("mariadb", "10.11.8"), ("mysql", "5.6.51")])
+async def test_variables_are_where_the_version_has_them(flavor: str, version: str) -> None:
+    """replication-manager chooses the schema by the version."""
+    on = session(MemorySource(flavor=flavor, version=version))
+    question = "SELECT * FROM information_schema.GLOBAL_VARIABLES WHERE variable_name = 'port'"
+    assert await ask(question, on) == [["PORT", "3390"]]
+    assert await ask("SELECT UPPER(Variable_name) FROM information_schema.global_status", on)
+    with pytest.raises(MySQLError, match="Unknown table"):
+        await ask(question, session(MemorySource()))
