@@ -11,6 +11,7 @@ AES-GCM as in NIST SP 800-38D: a 256-bit key and a new random 96-bit nonce for e
 """
 
 import hashlib
+import os
 import secrets as random_source
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -126,7 +127,7 @@ class ClusterSecret:
                 text = file.read(FILE_BYTES_MAX + 1)
         except OSError as error:
             raise SecretError(f"cluster key file {path}: {error.strerror}") from error
-        if status.st_mode & 0o077:
+        if not is_private(mode=status.st_mode, owner=status.st_uid, reader=os.geteuid()):
             raise SecretError(
                 f"cluster key file {path} is readable by other users", hint=f"chmod 600 {path}"
             )
@@ -243,6 +244,15 @@ class ClusterSecret:
         """Raise WrongKeyError unless this key opens the announced text."""
         if self.open(announced.check, _CHECK_PURPOSE) != _CHECK_TEXT:
             raise WrongKeyError(f"cluster key {self.key_id} opens the announcement to another text")
+
+
+def is_private(*, mode: int, owner: int, reader: int) -> bool:
+    """Whether a file's mode is narrow enough for a key.
+
+    root may hand one to a service through a group: Kubernetes mounts a Secret like that.
+    """
+    is_handed_over = owner == 0 and reader != 0
+    return not mode & (0o037 if is_handed_over else 0o077)
 
 
 def read_secret_file(path: Path) -> Secret:

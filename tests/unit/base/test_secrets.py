@@ -13,6 +13,7 @@ from kingbus.secrets import (
     Secret,
     SecretError,
     WrongKeyError,
+    is_private,
     read_secret_file,
 )
 from tests.support.small_disk import FILLER, small_disk
@@ -114,3 +115,10 @@ def test_a_password_file_is_its_first_line(tmp_path: Path) -> None:
     assert read_secret_file(path).reveal() == " pass word "
     with pytest.raises(SecretError, match="No such file"):
         read_secret_file(tmp_path / "none")
+
+
+def test_root_may_hand_a_key_to_a_service() -> None:
+    """As Kubernetes does with `fsGroup`, whatever mode the manifest asks for."""
+    assert is_private(mode=0o440, owner=0, reader=999)
+    for mode, owner in ((0o444, 0), (0o660, 0), (0o440, 999), (0o440, 1000)):
+        assert not is_private(mode=mode, owner=owner, reader=999)
