@@ -27,6 +27,7 @@ class LongReply(Response):
     ) -> None:
         super().__init__(media_type=media_type, headers=headers)
         del self.headers["content-length"]
+        self.headers["x-accel-buffering"] = "no"  # or nginx holds parts back until a buffer is full
         self._places = places
         self._busy = busy
 
