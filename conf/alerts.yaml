@@ -61,12 +61,14 @@ groups:
 
       - alert: KingbusSemiSyncOff
         expr: >-
-          max by (job) (kingbus_receiver_semi_sync_active) == 0
-          and max by (job) (max_over_time(kingbus_receiver_semi_sync_active[1d])) == 1
+          max by (job, channel) (
+          kingbus_receiver_semi_sync_active or kingbus_channel_receiver_semi_sync_active) == 0
+          and max by (job, channel) (max_over_time(kingbus_receiver_semi_sync_active[1d])
+          or max_over_time(kingbus_channel_receiver_semi_sync_active[1d])) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The source of {{ $labels.job }} no longer uses semi-sync"
+          summary: "The source of {{ with $labels.channel }}channel {{ . }} of {{ end }}{{ $labels.job }} no longer uses semi-sync"
           description: >-
             Transactions are committed there without being stored here, and would be lost with the
             source. Look at `Rpl_semi_sync_source_status` and the timeout at the source.

@@ -122,6 +122,18 @@ FAULTS = {
         nodes=("n1",),
         alerts={"KingbusSemiSyncOff": of_job("The source of kingbus no longer uses semi-sync")},
     ),
+    "semi-sync of a channel ended": Fault(
+        changes={
+            "kingbus_receiver_semi_sync_active": "1",
+            'kingbus_channel_receiver_semi_sync_active{channel="orders"}': "1x15 0",
+        },
+        nodes=("n1",),
+        alerts={
+            "KingbusSemiSyncOff": of_job(
+                "The source of channel orders of kingbus no longer uses semi-sync", channel="orders"
+            )
+        },
+    ),
     "a replica lags": Fault(
         changes={f"kingbus_replica_lag_seconds{REPLICA}": "5400"},
         nodes=("n2",),
