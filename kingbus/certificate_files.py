@@ -141,6 +141,8 @@ class Authorities:
         """Make a context verify others with them. Raises OSError."""
         with _in_memory(self.text) as (file,):
             context.load_verify_locations(file)
+        if self.can_sign:
+            set_chain_rules(context)
 
     def outdated(self, now: datetime) -> str:
         """A message if all of them, or a revocation list, have expired; otherwise empty."""
@@ -206,6 +208,16 @@ def read_authorities_of_clients(path: Path) -> Authorities:
     found = read_authorities(path)
     lists = [_revocation_list(path, each, found.chain) for each in _LIST.findall(found.text)]
     return replace(found, lists=tuple(lists))
+
+
+def set_chain_rules(context: ssl.SSLContext) -> None:
+    """Make a context accept the same chains on every port, and with every Python.
+
+    An intermediate authority is trusted without its root, as `has_signed` assumes. The strict
+    rules, a default since Python 3.13, refuse an authority made by a plain `openssl req -x509`.
+    """
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
 
 def load_pem(context: ssl.SSLContext, certificates: bytes, key: bytes) -> None:

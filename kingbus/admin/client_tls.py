@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.certificate_files import load_pem
+from kingbus.certificate_files import load_pem, set_chain_rules
 from kingbus.secrets import Secret
 
 _UNKNOWN_ISSUER: Final = frozenset({18, 19, 20, 21})
@@ -40,6 +40,7 @@ class ClientTls:
     def context(self) -> ssl.SSLContext:
         """For connections; loading the system's authorities takes 0.1 s."""
         context = ssl.create_default_context(cadata=self.authorities or None)
+        set_chain_rules(context)
         if self.authorities and self.also_system:
             context.load_default_certs()
         if self.certificate:

@@ -4,6 +4,7 @@ Each line is sent at least once. After a change of leader, those of the last min
 because the previous leader may have stored them without sending them. Their ids stay the same.
 """
 
+import ssl
 import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
@@ -13,6 +14,7 @@ import trio
 from kingbus.addresses import IMPOSSIBLE_HOST
 from kingbus.admin import replies
 from kingbus.admin.journal.keeping import lines
+from kingbus.certificate_files import set_chain_rules
 from kingbus.log import get_logger
 from kingbus.node.leadership import Leadership
 from kingbus.state.relay_state import RelayState
@@ -63,7 +65,10 @@ class Webhook:
 
         token = f"Bearer {self._token.reveal()}".strip().encode() if self._token else b""
         headers = {b"authorization": token} if token else {}
-        async with httpx.AsyncClient(timeout=ANSWER_SECONDS_MAX, headers=headers) as client:
+        context = await trio.to_thread.run_sync(_tls_context)
+        async with httpx.AsyncClient(
+            timeout=ANSWER_SECONDS_MAX, headers=headers, verify=context
+        ) as client:
             while True:
                 term = await self._leadership.wait_ready()
                 await self._send_while(client, term)
@@ -99,3 +104,10 @@ class Webhook:
             _log.info("events are delivered again", url=self._url)
         self._problem = problem
         return not problem
+
+
+def _tls_context() -> ssl.SSLContext:
+    """Trusts the system's authorities: those that httpx brings lack a company's own. Blocks."""
+    context = ssl.create_default_context()
+    set_chain_rules(context)
+    return context

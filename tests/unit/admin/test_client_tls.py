@@ -19,7 +19,7 @@ from tests.support.issued import (
     authority_file,
     issue,
 )
-from tests.unit.admin.test_https import serving
+from tests.unit.admin.test_https import get, serving
 
 TRUSTING = ClientTls(authorities=AUTHORITY.certificate(), origin="ca.pem")
 
@@ -82,3 +82,24 @@ async def told(context: ssl.SSLContext, tls: ClientTls) -> str:
 
     async with serving(context) as address:
         return await trio.to_thread.run_sync(ask, address.port)
+
+
+async def test_an_intermediate_authority_needs_no_root(tmp_path: Path) -> None:
+    """At both ends; what its root has signed otherwise is not trusted."""
+    file = tmp_path / "intermediate.pem"
+    file.write_text(ssl.DER_cert_to_PEM_cert(OTHER_AUTHORITY.followed_by(AUTHORITY).successor))
+    context = read_pair(*issue(tmp_path)).server_context()
+    read_authorities(file).load_into(context)
+    context.verify_mode = ssl.CERT_REQUIRED
+
+    def client(cert: Path, key: Path) -> ClientTls:
+        return ClientTls(
+            authorities=file.read_text(), certificate=cert.read_text(), key=Secret(key.read_text())
+        )
+
+    own = client(*issue(tmp_path, name="own")).context()
+    assert not own.verify_flags & ssl.VERIFY_X509_STRICT
+    async with serving(context) as address:
+        assert (await get(address, own)).text == "fine"
+    stranger = client(*issue(tmp_path, name="other", authority=OTHER_AUTHORITY))
+    assert "it refuses the client certificate" in await told(context, stranger)
