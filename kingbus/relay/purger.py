@@ -280,10 +280,23 @@ class Purger:
         self._note_attached()
         for each in self._all():
             each.end_overtaken()
+        self._forget_promoted()
         self._needs.forget(
             unseen_seconds=self._policy.replica_seconds,
             channels={each.number for each in self._all()},
         )
+
+    def _forget_promoted(self) -> None:
+        """A replica that has become the source is not away, and needs no files."""
+        sources = {
+            (source.source_uuid, each.number): each.state.files[-1].first_index
+            for each in self._all()
+            if (source := each.state.source) is not None and each.state.files
+        }
+        for need in self._needs.all():
+            index = sources.get((need.replica, need.channel))
+            if index is not None and need.seen_seconds_ago > 2 * IDLE_ASK_SECONDS:
+                self._needs.forget_replica(need.replica, index, need.channel)
 
     async def _keep_asking(self) -> None:
         while True:

@@ -262,6 +262,16 @@ async def test_a_forgotten_replica_is_not_waited_for(autojump_clock) -> None:
         assert told[3:] == [0, "", 1]
 
 
+async def test_a_replica_that_became_the_source_is_not_waited_for(autojump_clock) -> None:
+    rig = Rig(policy=Policy(keep_seconds=60, replica_seconds=3600), others=(SECOND,))
+    rig.now = LATER
+    promoted = [rig.node.state.source.source_uuid, rig.index_of(2), 60.0]
+    rig.members.says(SECOND, replicas=[promoted, ["there", rig.index_of(3), 60.0]])
+    async with running(rig):
+        await look(200)
+        assert rig.files == rig.all[2:]
+
+
 async def test_who_would_be_cut_off_by_hand(autojump_clock) -> None:
     """Replicas that went away, by name; attached ones are waited for. Nothing is purged."""
     rig = Rig(others=(SECOND,))
