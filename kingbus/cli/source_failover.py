@@ -1,5 +1,7 @@
 """`kingbus source candidates` and `failover`: the next source."""
 
+import os
+import sys
 import time
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -27,6 +29,8 @@ if TYPE_CHECKING:
 
 NOT_READY = 3
 """The exit code if the candidate was not ready in time."""
+HOOK_FAILED = 4
+"""The exit code if the relay pulls from the new source, but the hook failed."""
 LOOK_SECONDS = 1.0
 REPORT_SECONDS = 5.0
 CLOSE_SECONDS = 2
@@ -75,6 +79,14 @@ def failover(
             help="Let the candidate catch up from the relay first, at most this long (120s, 10m).",
         ),
     ] = "",
+    hook: Annotated[
+        str,
+        typer.Option(
+            "--hook",
+            help="A shell command to run here afterwards, such as one that promotes the server. "
+            "It gets NEW_SOURCE_HOST and NEW_SOURCE_PORT.",
+        ),
+    ] = "",
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -82,7 +94,7 @@ def failover(
 ) -> None:
     """Pull from another source once it has everything in the relay.
 
-    Exit code 3: it was not ready within --wait, and nothing has changed.
+    Exit code 3: it was not ready within --wait, and nothing has changed. 4: only --hook failed.
     """
     seconds = seconds_of("--wait", wait) if wait else 0.0
     with client(admin, token_file) as api:
@@ -92,10 +104,27 @@ def failover(
             facts = _fail_over(api, channel, to)
     if as_json:
         show_json(facts)
-        return
-    say(f"pulling from {facts['mysql_addr']}")
-    for note in facts["notes"]:
-        complain(f"kingbus: note: {note}")
+    else:
+        say(f"pulling from {facts['mysql_addr']}")
+        for note in facts["notes"]:
+            complain(f"kingbus: note: {note}")
+    if hook:
+        _run_hook(hook, facts["mysql_addr"])
+
+
+def _run_hook(command: str, address: str) -> None:
+    """Its output goes to standard error, so that `--json` stays readable."""
+    import subprocess
+
+    from kingbus.addresses import Address
+
+    new = Address.parse(address)
+    environment = {**os.environ, "NEW_SOURCE_HOST": new.host, "NEW_SOURCE_PORT": str(new.port)}
+    sys.stdout.flush()
+    status = subprocess.call(command, shell=True, env=environment, stdout=2)  # noqa: S602
+    if status:
+        complain(f"kingbus: the relay pulls from {address}, but the hook ended with {status}")
+        raise typer.Exit(HOOK_FAILED)
 
 
 def _fail_over(api: "AdminClient", channel: str, to: str) -> dict[str, Any]:
@@ -152,6 +181,9 @@ class _Waiting:
                 try:
                     return _fail_over(self._api, self._channel, self._to)
                 except AdminApiError as error:
+                    if "already pulls from" in str(error):
+                        # The relay took it by itself, or a script is run again.
+                        return {"mysql_addr": self._to, "notes": []}
                     # It may not have received the rest while the receiver waited for it.
                     found = self._look() if error.status in PASSING else None
                     if found is None or found["verdict"] not in {"behind", "unreachable"}:

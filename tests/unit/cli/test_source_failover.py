@@ -75,6 +75,26 @@ def test_when_the_time_is_over_nothing_has_changed(api: RunningApi, capsys: Capt
     assert first(api) == "h:1"
 
 
+@pytest.mark.parametrize(
+    ("candidate", "status", "code"), [(READY, 0, 0), (READY, 7, 4), (behind(60), 0, 3)]
+)
+def test_the_hook_runs_only_after_the_change(
+    api: RunningApi, capfd: Captured, candidate: Compared, status: int, code: int
+) -> None:
+    api.pair.n1.receiver.comparison.known = [candidate]
+    hook = f"echo promote $NEW_SOURCE_HOST $NEW_SOURCE_PORT; exit {status}"
+    assert invoke(["source", "failover", "--wait", "10ms", "--hook", hook]) == code
+    assert ("promote h 2\n" in capfd.readouterr().err) == (code != 3)
+
+
+def test_waiting_for_the_present_source_succeeds(api: RunningApi, capsys: Captured) -> None:
+    """So a script that was interrupted before the promotion can be run again."""
+    present = Compared(address="h:1", verdict="source", version="9.7.4", seconds_behind=0)
+    api.pair.n1.receiver.comparison.known = [present]
+    assert invoke(["source", "failover", "--wait", "1m", "--to", "h:1"]) == 0
+    assert capsys.readouterr().out == "pulling from h:1\n"
+
+
 def test_who_cannot_become_the_source_is_not_waited_for(api: RunningApi, capsys: Captured) -> None:
     """Nor is a wrong duration taken for no waiting."""
     refused = Compared(address="h:2", verdict="unfit", reason="h:2: Access denied", hint="GRANT")
