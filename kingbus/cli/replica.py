@@ -1,6 +1,8 @@
 """`kingbus replica ...`: attaches replicas, and forgets those that will not return."""
 
+import math
 import os
+import re
 from typing import Annotated, Any
 
 import typer
@@ -16,6 +18,7 @@ from kingbus.cli.common import (
     of_channel,
     query_of,
     say,
+    seconds_of,
 )
 
 app = typer.Typer(help="Replicas of the relay.", no_args_is_help=True)
@@ -25,6 +28,7 @@ GROUP_TYPE = "GroupReplication"
 WEIGHTS = "60, 80"
 """The weights of nodes that a replica should leave, and of the others: it moves to a larger
 weight."""
+_VERSION_HINT = "give the replica's SELECT VERSION(), such as 8.0.36"
 
 
 @app.command()
@@ -48,6 +52,14 @@ def sql(
         bool,
         typer.Option("--tls", help="For users and nodes that require TLS; not needed for MySQL 9."),
     ] = False,
+    net_timeout: Annotated[
+        str,
+        typer.Option(
+            "--net-timeout",
+            help="Give up a silent node after this time (3s), instead of the replica's own minute. "
+            "It applies to all sources of the replica.",
+        ),
+    ] = "",
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
@@ -57,6 +69,7 @@ def sql(
     MySQL 8.0.23 and later then follows all changes of the nodes by itself. The password is that in
     KINGBUS_SERVER_PASSWORD, otherwise a placeholder.
     """
+    seconds = math.ceil(seconds_of("--net-timeout", net_timeout)) if net_timeout else None
     with client(admin, token_file) as api:
         found = api.ask("GET", "/binlog/server/nodes" + query_of(channel))
     nodes = sorted(
@@ -67,7 +80,9 @@ def sql(
         raise UsageError(
             "no node listens for replicas", hint="kingbus server start on each node, or server.addr"
         )
-    for statement in _statements(found, nodes, user, replica_version, for_channel, tls=tls):
+    for statement in _statements(
+        found, nodes, user, replica_version, for_channel, tls=tls, net_timeout=seconds
+    ):
         say(f"{statement};")
 
 
@@ -104,11 +119,18 @@ def _statements(
     for_channel: str,
     *,
     tls: bool,
+    net_timeout: int | None = None,
 ) -> list[str]:
     from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
     from kingbus.recovery.plan_statements import PASSWORD, Dialect, quoted
 
     password = os.environ.get("KINGBUS_SERVER_PASSWORD") or PASSWORD
+    if replica_version.isdecimal():
+        replica_version += ".0"
+    if replica_version and not re.search(r"\d+\.\d+|(?i:mariadb)", replica_version):
+        raise UsageError(f"--replica-version {replica_version} is no version", hint=_VERSION_HINT)
+    if replica_version == "8.0":
+        complain(f"kingbus: 8.0 is taken as its first release; {_VERSION_HINT}")
     version = replica_version or found["version"]
     if "mariadb" in version.lower() and found["flavor"] != MARIADB:
         raise UsageError(
@@ -119,7 +141,14 @@ def _statements(
     first = nodes[0]
     moves = dialect.has_source_lists
     attach = dialect.attach(first["host"], first["port"], user, password, tls=tls, moves=moves)
-    start = dialect.start
+    start, settings = dialect.start, []
+    if net_timeout is not None:
+        if net_timeout < 1:
+            raise UsageError("--net-timeout must be at least 1s")
+        scope = "GLOBAL" if dialect.is_mariadb or dialect.version < (8,) else "PERSIST"
+        settings = [f"SET {scope} {dialect.net_timeout} = {net_timeout}"]
+        word = "SOURCE" if attach.startswith("CHANGE REPLICATION") else "MASTER"
+        attach += f", {word}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"
     if for_channel:
         if not dialect.has_channels:
             raise UsageError(f"MySQL {version} replicates from one source only")
@@ -129,10 +158,10 @@ def _statements(
             "kingbus: this version has no source lists: change the node manually, or use a DNS "
             "name or load balancer that leads to available nodes"
         )
-        return [attach, start]
+        return [*settings, attach, start]
     node = f"{quoted(first['host'])}, {first['port']}"
     listed = (
         "SELECT asynchronous_connection_failover_add_managed("
         f"{quoted(for_channel)}, '{GROUP_TYPE}', '{found['group_name']}', {node}, '', {WEIGHTS})"
     )
-    return [attach, listed, start]
+    return [*settings, attach, listed, start]

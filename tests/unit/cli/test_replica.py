@@ -26,3 +26,19 @@ def test_a_mariadb_source_has_mariadb_replicas() -> None:
         assert "MASTER_USE_GTID=slave_pos" in attach and start == "START SLAVE"
     with pytest.raises(UsageError, match="does not know the GTIDs"):
         _statements(FOUND, NODES, "repl", "10.11.18-MariaDB", "", tls=False)
+
+
+@pytest.mark.parametrize(
+    ("version", "setting", "word"),
+    [("8.4.2", "PERSIST replica", "SOURCE"), ("5.7.44", "GLOBAL slave", "MASTER")],
+)
+def test_a_short_timeout_comes_with_its_heartbeat(version: str, setting: str, word: str) -> None:
+    first, attach, *_ = _statements(FOUND, NODES, "repl", version, "c", tls=False, net_timeout=3)
+    assert first == f"SET {setting}_net_timeout = 3"
+    assert attach.endswith(f", {word}_HEARTBEAT_PERIOD=1.0 FOR CHANNEL 'c'")
+
+
+def test_a_version_is_not_guessed() -> None:
+    assert _statements(FOUND, NODES, "repl", "5", "", tls=False)[-1] == "START SLAVE"
+    with pytest.raises(UsageError, match="is no version"):
+        _statements(FOUND, NODES, "repl", "newest", "", tls=False)
