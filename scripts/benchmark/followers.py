@@ -67,6 +67,7 @@ class Pauses(threading.Thread):
 
     def take(self) -> list[float]:
         """The longest pause of each replica since the last call."""
+        assert self.is_alive(), "a replica could not be asked, so its pauses are unknown"
         with self._lock:
             found, self._longest = self._longest, [0.0] * len(self._replicas)
         return found
@@ -137,7 +138,7 @@ def measure(count: int, directory: Path) -> bool:
         writer = stack.enter_context(Writer(source, pause_seconds=WRITE_SECONDS))
         wait_spread(count, cluster, seconds=SPREAD_SECONDS_MAX)
         report = Report(stack.enter_context(Pauses([*replicas, beside])))
-        writer.wait_for_more(100)
+        writer.wait_for_more(60)  # each replica asks for the nodes once
         report.tell("nothing happens", DRAINED_SECONDS_MAX)
         for node in list(cluster):
             assert node.stop() == 0

@@ -1,5 +1,8 @@
 """Channels that are removed while nodes are down and replicas attached, and leave no trace."""
 
+import contextlib
+import http.client
+import json
 import socket
 
 import httpx
@@ -112,36 +115,62 @@ def stored_bytes(node: KingbusNode) -> int:
     return sum(taken_by(node.data_dir / each) for each in ("log", "state"))
 
 
+def change_while_one_dies(cluster: KingbusCluster, method: str, killed: KingbusNode) -> None:
+    """Add or remove the channel: the node dies while the leader has the request, which is then
+    repeated, as by somebody who got no answer."""
+    body = {"name": "orders"}
+    address = cluster.leader().admin_url.removeprefix("http://")
+    with contextlib.closing(http.client.HTTPConnection(address, timeout=30)) as connection:
+        headers = {"Content-Type": "application/json"}
+        connection.request(method, "/channels", json.dumps(body), headers)
+        killed.kill9()
+        with contextlib.suppress(ConnectionError):
+            assert connection.getresponse().status in {200, 503}
+
+    def is_done() -> bool:
+        leader = cluster.leader()
+        leader.request(method, "/channels", body)
+        return ("orders" in [each["name"] for each in leader.get("/channels")]) == (
+            method == "POST"
+        )
+
+    wait_for(is_done, what=f"{method} /channels", tolerate=(httpx.HTTPError,), explain=cluster.logs)
+
+
 @pytest.mark.parametrize(
     "times", [3, pytest.param(100, marks=[pytest.mark.thorough, pytest.mark.timeout(1800)])]
 )
 def test_channels_come_and_go_while_nodes_die(
     world: World, modern: Installation, times: int
 ) -> None:
-    """Each time another node is killed in the middle, the leader too; what is left is what was
-    there before, and equal everywhere."""
+    """Each time another node is killed, the leader too, while the channel is added or removed. Each
+    channel gets 1 MiB; what is left is what was there before, and equal everywhere."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
-    cluster = world.cluster(reserve_data_size="64MB", segment_size="4MB")
+    workload.large_transactions(source, 1, row_bytes=workload.MIB // 8)
+    cluster = world.cluster(segment_size="4MB")  # and a reserve so large that it deletes nothing
     channel = NamedChannel(cluster, "orders")
-    sizes = []
+    before = [stored_bytes(node) for node in cluster]
     for number in range(times):
-        channel.add()
-        channel.start_receiver(source)
-        workload.small_transactions(source, 10)
         killed = cluster.nodes[number % 3]
+        if number % 2:
+            change_while_one_dies(cluster, "POST", killed)
+        else:
+            channel.add()
+        channel.start_receiver(source)
         channel.wait_for_gtids(source.gtid_executed(), source)
-        killed.kill9()
-        wait_for(
-            lambda: channel.remove() is None,
-            what="the channel to be removed",
-            tolerate=(httpx.HTTPError,),
-            explain=cluster.logs,
-        )
+        if number % 2:
+            channel.remove()
+        else:
+            change_while_one_dies(cluster, "DELETE", killed)
         killed.start()
-        sizes.append(sum(map(stored_bytes, cluster)))
     cluster.wait_equal()
-    assert max(sizes) < sizes[0] + 3 * (16 << 20), sizes
+
+    def grown() -> list[int]:
+        return [stored_bytes(node) - size for node, size in zip(cluster, before, strict=True)]
+
+    # Only whole segments are deleted, and the next one is allocated in advance.
+    wait_for(lambda: max(grown()) < 12 * workload.MIB, what="the space to be free", explain=grown)
     scrubbed = cluster.leader().command("cluster", "scrub")
     assert scrubbed.returncode == 0, scrubbed.stdout + scrubbed.stderr
     cluster.stop()

@@ -82,13 +82,15 @@ def test_each_version_replicates_from_this_one(world: World, name: str) -> None:
     ]
     for replica in replicas:
         attach(replica, leader)
-    with Writer(source) as writer:
-        writer.wait_for_more(200)
+    assert_equal(replicas, source)  # so each has a stream to lose
+    with Writer(source, pause_seconds=0.005) as writer:
+        writer.wait_for_more(100)
         leader.kill9()
-        writer.wait_for_more(200)
+        wait_pulling(cluster, source)  # by another leader
+        writer.wait_for_more(100)
         source.execute("FLUSH BINARY LOGS")
         leader.start()
-        writer.wait_for_more(200)
+        writer.wait_for_more(100)
     assert_equal(replicas, source)
 
 

@@ -19,6 +19,7 @@ SMALL: Final = (
     "loose_innodb_log_writer_threads=OFF",
     "key_buffer_size=64K",
     "max_connections=16",
+    "replica_net_timeout=60",  # the default: with less, all reconnect whenever the machine stalls
 )
 """Settings of a replica of which there are many: few threads and little memory."""
 
