@@ -135,7 +135,10 @@ def follow_accounts(
 ) -> None:
     """People and replicas log in."""
     (fingerprint,) = re.findall(r"public key: (\S+)", reader.typed("security.md"))
+    as_ana = reader.next("security.md", "sh", {"3f9a…": fingerprint})
+    machines.typed(as_ana)
     reader.typed("security.md", {"3f9a…": fingerprint})
+    machines.typed(as_ana)  # ben may not issue certificates
     (name, secret) = (machines.place / "ana.token").read_text().strip().split(":")
 
     def administer(commands: Sequence[str]) -> None:
