@@ -16,6 +16,7 @@ COMMANDS = add_options(typer.main.get_command(app))
 OPTION = re.compile(r"(?<![\w-])--[a-z][a-z-]*\b")
 NOT_TYPED = frozenset({"kingbus cluster key", "kingbus cluster CA"})
 """Begins like a command and is none: what the key's check is made of, and an authority's name."""
+OTHER_PROGRAMS = ("gcloud ",)
 
 
 def texts(tree: ast.AST) -> Iterator[tuple[int, str]]:
@@ -66,7 +67,7 @@ def test_what_messages_name_exists() -> None:
         (f"{path.relative_to(PACKAGE)}:{line}", wrong)
         for path in sorted(PACKAGE.rglob("*.py"))
         for line, text in texts(ast.parse(path.read_text()))
-        if text not in NOT_TYPED
+        if text not in NOT_TYPED and not text.startswith(OTHER_PROGRAMS)
         for wrong in problems(text)
     ]
     assert found == []
