@@ -18,6 +18,7 @@ command line.
 | `access`, `callers`, `logins`, `roles`, `rules` | who may use the API |
 | `recoveries`, `recovery_plan` | recoveries to a chosen end |
 | `status`, `verdict`, `urgent`, `journal` | the state of the cluster, and what has happened |
+| `member_warnings`, `refused_replicas` | warnings that need the facts of all members |
 | `audit` | who changed what |
 | `file_list`, `finding`, `storage`, `archive_checks` | questions about files, log and archive |
 | `schema`, `validation` | the bodies of requests |

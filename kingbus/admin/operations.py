@@ -49,6 +49,7 @@ from kingbus.node.node import Node
 from kingbus.node.status import NodeStatus
 from kingbus.pb.command_pb2 import ClusterKey, MemberAttributes, ServerConfig
 from kingbus.recovery.whole_log import whole_log
+from kingbus.relay.attempts import Attempt
 from kingbus.relay.file_content import FileChunk
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_rows import Readable
@@ -76,7 +77,8 @@ class Operations:
     `warnings` returns what an operator should know although nothing failed, `at_rest` the form in
     which the log is stored, `certificates` those in use, `authority` the cluster's. `disk_full`
     returns why this node accepts nothing new, if its disk is full. `seen_replicas` returns those of
-    all members, `measures` the measurements of this node's machine.
+    all members, `measures` the measurements of this node's machine, `attempts` those of replicas to
+    attach here.
     """
 
     def __init__(
@@ -101,6 +103,7 @@ class Operations:
         authority: Callable[[], replies.AuthorityData | None] = lambda: None,
         seen_replicas: Callable[[], Sequence["SeenReplica"]] = tuple,
         measures: Callable[[], replies.MeasuresData | None] = lambda: None,
+        attempts: Callable[[], Iterable[Attempt]] = tuple,
     ) -> None:
         """`relays` applies all channels, `channels` returns all that this node serves, by name,
         `digest` the hash of the applied state. `reload` reads password files again.
@@ -158,6 +161,7 @@ class Operations:
             warnings=warnings,
             seen=seen_replicas,
             measures=measures,
+            attempts=attempts,
         )
         self.recoveries = Recoveries(
             node=node,

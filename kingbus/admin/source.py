@@ -15,6 +15,7 @@ from kingbus.admin.errors import (
     UnavailableError,
 )
 from kingbus.admin.failover import SourceFailover, next_candidate, with_addresses
+from kingbus.admin.member_warnings import small_reserve
 from kingbus.admin.proposing import propose
 from kingbus.admin.source_change import changed_source, merged_source
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
@@ -38,7 +39,6 @@ from kingbus.source.facts import (
 from kingbus.source.group import candidates_of
 from kingbus.source.receiver import Receiver, ReceiverStatus
 from kingbus.state.contents import copy_of
-from kingbus.state.retention import reserve_warning
 
 if TYPE_CHECKING:
     from kingbus.archive.archiver import Archiver
@@ -118,12 +118,7 @@ class SourceOperations:
             config, password = self._wanted_source(wanted(stored))
             await self._propose_source(config, password)
         size = await self._receiver.ask_binlog_size(config, password)
-        return reserve_warning(self._smallest_reserve(), size) if size else ""
-
-    def _smallest_reserve(self) -> int:
-        members = self._relays.state.members.values()
-        present = [each for each in members if self._node.cluster.get(each.member_id) is not None]
-        return min((each.reserve_bytes for each in present if each.reserve_bytes), default=0)
+        return small_reserve(self._node.cluster, self._relays.state.members, size or 0)
 
     async def stop(self) -> str:
         """Stop pulling."""

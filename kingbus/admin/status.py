@@ -15,9 +15,11 @@ from pydantic import ValidationError
 from kingbus.addresses import Address
 from kingbus.admin import replies, schema, views
 from kingbus.admin.channel import Channel
+from kingbus.admin.refused_replicas import refusal_warnings
 from kingbus.admin.urgent import ENDED, NOT_ARCHIVED
 from kingbus.errors import KingbusError
 from kingbus.node.node import Node
+from kingbus.relay.attempts import Attempt, latest
 from kingbus.texts import plain
 from kingbus.transport.transport import Transport
 
@@ -51,12 +53,13 @@ class MemberAnswer(replies.Data):
     replicas: list[replies.AttachedReplicaData]
     left_out: int = 0
     measures: replies.MeasuresData | None = None
+    attempts: Sequence[Attempt] = ()
 
 
 class ClusterStatus:
     """Collects the status. `channels` returns all that this node serves, by name, `warnings` what
     an operator should know, `seen` the replicas that were seen on any member, `measures` the
-    measurements of this node's machine.
+    measurements of this node's machine, `attempts` those of replicas to attach here.
     """
 
     def __init__(
@@ -69,6 +72,7 @@ class ClusterStatus:
         warnings: Callable[[], Iterable[str]],
         seen: Callable[[], Sequence["SeenReplica"]],
         measures: Callable[[], replies.MeasuresData | None],
+        attempts: Callable[[], Iterable[Attempt]],
     ) -> None:
         self._version = version
         self._node = node
@@ -77,6 +81,7 @@ class ClusterStatus:
         self._warnings = warnings
         self._seen = seen
         self._measures = measures
+        self._attempts = attempts
         self._started = time.time()
         self._ends: dict[int, tuple[float, str]] = {}
         """When members told why they end, and what."""
@@ -113,6 +118,7 @@ class ClusterStatus:
             warnings=[*self._warnings(), *_archive_warnings(channels[""])],
             replicas=[],
             measures=self._measures(),
+            attempts=latest(self._attempts()),
         )
         replicas = await trio.to_thread.run_sync(_attached, attached)
         return told.model_copy(update={"replicas": replicas})
@@ -273,6 +279,14 @@ def _together(
     attached = {
         (each.channel, each.seen_as) for answer in answers.values() for each in answer.replicas
     }
+    refusals = refusal_warnings(
+        {name: answer.attempts for name, answer in answers.items()},
+        [each.need for each, channel in known if (channel, each.need.replica) not in attached],
+        has_replicas=bool(replicas),
+    )
+    for member in members:
+        if member.name in refusals:
+            member.warnings.append(refusals[member.name])
     return replies.ClusterStatusData(
         members=members,
         replicas=replicas,

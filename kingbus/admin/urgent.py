@@ -3,8 +3,9 @@
 The facts are the data of `GET /cluster/status`, `GET /archive` and `GET /binlog/syncer/status`.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from kingbus.units import parse_time
 
@@ -16,6 +17,10 @@ ARCHIVE_SECONDS: Final = 600
 """The open file is archived every 30 s, if the store keeps up."""
 NOT_ARCHIVED: Final = "the archive is not written"
 """So begins the warning of the member that archives."""
+DISK_FULL: Final = "the disk is full"
+NO_LOGIN: Final = "replicas cannot log in"
+NO_REDUNDANCY: Final = "the cluster has had no redundancy since its recovery"
+"""So begin other warnings of members."""
 ENDED: Final = "it has ended"
 """So begins the problem of a member that told why."""
 _UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
@@ -54,9 +59,39 @@ def urgent(told: Facts) -> list[str]:
     ]
 
 
-def replica_name(replica: Facts) -> str:
-    """Its host, else its uuid."""
-    return str(replica["host"] or replica["uuid"])
+def lacks_listener(told: Facts) -> bool:
+    """Whether replicas are away and have no member to return to.
+
+    Members report only the listener of the default channel.
+    """
+    listens = any(each["isUp"] and each["listener"] for each in told["members"])
+    return not listens and any(not each["channel"] for each in told["away"])
+
+
+class ReplicaNames:
+    """Names that tell these replicas apart: the host, with the uuid if others have that host."""
+
+    def __init__(self, replicas: Iterable[Facts]) -> None:
+        distinct = {(each["host"], _identity(each)) for each in replicas}
+        self._on_host = Counter(host for host, _ in distinct)
+
+    @classmethod
+    def in_cluster(cls, told: Facts) -> Self:
+        """For all replicas, attached or away."""
+        return cls((*told["replicas"], *told["away"]))
+
+    def of(self, replica: Facts) -> str:
+        """The name of one of them."""
+        host, channel = replica["host"], replica.get("channel")
+        name: str = host or _identity(replica)
+        if host and self._on_host[host] > 1:
+            name += f" ({_identity(replica)})"
+        return f"{name} of channel {channel}" if channel else name
+
+
+def _identity(replica: Facts) -> str:
+    """Attached MariaDB replicas have no uuid."""
+    return str(replica["uuid"] or f"server id {replica['server_id']}")
 
 
 def urgency(replica: Facts) -> tuple[float, str]:
@@ -74,8 +109,9 @@ def _soon_cut_off(told: Facts) -> list[str]:
     """Replicas that have to be helped within the hour. One that only just lags has time."""
     slow = [each for each in told["replicas"] if (each["lag_seconds"] or 0) > LAG_SECONDS]
     away = [each for each in told["away"] if not each["is_cut_off"]]
+    names = ReplicaNames.in_cluster(told)
     return [
-        f"replica {replica_name(each)} {what}, and {cut_off_in(each['seconds_until_cut_off'])}"
+        f"replica {names.of(each)} {what}, and {cut_off_in(each['seconds_until_cut_off'])}"
         for what, replicas in (("lags", slow), ("is away", away))
         for each in replicas
         if each["seconds_until_cut_off"] is not None

@@ -1,9 +1,11 @@
 """Summarizes the state of the cluster in one sentence and an exit code. Pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final
+
+from kingbus.admin.urgent import DISK_FULL, NO_LOGIN, Facts, lacks_listener
 
 OK: Final = "OK"
 DEGRADED: Final = "DEGRADED"
@@ -32,11 +34,12 @@ def verdict_of(
     members: Sequence[Mapping[str, Any]],
     source: Mapping[str, Any],
     named: Mapping[str, Mapping[str, Any]] = MappingProxyType({}),
+    told: Facts | None = None,
 ) -> Verdict:
     """The verdict on one node's `GET /cluster` and `GET /binlog/syncer/status`.
 
     `named` has the sources of the named channels. Members of an older version do not say which
-    others are up; they count as up.
+    others are up; they count as up. `told` is `GET /cluster/status`, which they lack too.
     """
     voters = [member for member in members if not member["isLearner"]]
     lost = [member["name"] for member in members if not member.get("isUp", True)]
@@ -55,9 +58,30 @@ def verdict_of(
     for channel, each in {"": source, **named}.items():
         if fault := _source_fault(each):
             faults.append(f"channel {channel}: {fault}" if channel else fault)
+    if told is not None:
+        faults += _faults_of_members(told)
     if faults:
         return Verdict(status=DEGRADED, reason="; ".join(faults))
     return Verdict(status=OK, reason=f"{counted}; {_can_lose(spare)}")
+
+
+def _faults_of_members(told: Facts) -> Iterator[str]:
+    """Members that are up and do not do their work."""
+
+    def warning_of(beginning: str) -> str:
+        return ", ".join(
+            member["name"]
+            for member in told["members"]
+            if any(each.startswith(beginning) for each in member["warnings"])
+        )
+
+    if names := warning_of(DISK_FULL):
+        yield f"{DISK_FULL} on {names}"
+    if lacks_listener(told):
+        yield "no member listens for replicas"
+    # While all known replicas are attached, a refused stranger is only a warning.
+    if (told["away"] or not told["replicas"]) and (names := warning_of(NO_LOGIN)):
+        yield f"{NO_LOGIN} to {names}"
 
 
 def _can_lose(spare: int) -> str:

@@ -19,6 +19,7 @@ from kingbus.cli.common import (
     show_json,
 )
 from kingbus.cli.diagnosis.finding import BROKEN, EXIT_CODES, Finding, worst_first, worst_of
+from kingbus.cli.glance import replica_names
 from kingbus.cli.status import facts_of
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ def doctor(
 
     secret = _password_of(replica_user, password_file)
     silent: list[dict[str, str]] = []
+    is_alone = False
     try:
         facts = facts_of(admin, token_file)
     except AdminApiError as error:
@@ -62,6 +64,7 @@ def doctor(
         findings = [_unanswered(admin, error)]
     else:
         findings = examined(facts, time.time())
+        is_alone = len(facts["cluster"]) == 1
         if secret is not None:
             of_replicas, silent = _ask_replicas(facts, replica_user, secret)
             findings = worst_first([*findings, *of_replicas])
@@ -72,7 +75,7 @@ def doctor(
         told = [_told(each) for each in findings]
         show_json({"status": status, "findings": told, "not_asked": silent})
     else:
-        _show(findings)
+        _show(findings, is_alone=is_alone)
         for each in silent:
             complain(f"kingbus: not checked: {each['subject']}: {each['reason']}")
     if code := EXIT_CODES[status]:
@@ -99,17 +102,18 @@ def _ask_replicas(
     facts: dict[str, Any], user: str, secret: "Secret"
 ) -> tuple[list[Finding], list[dict[str, str]]]:
     """The replicas' own status, and the replicas that did not provide it."""
-    from kingbus.admin.urgent import replica_name
     from kingbus.cli.diagnosis.applying import applying, of_relay
     from kingbus.cli.replica_servers import ask_all
 
     findings: list[Finding] = []
     silent = []
+    names = replica_names(facts)
     for replica, answer in ask_all(_attached(facts), user, secret):
+        name = f"replica {names.of(replica)}"
         if isinstance(answer, str):
-            silent.append({"subject": f"replica {replica_name(replica)}", "reason": answer})
+            silent.append({"subject": name, "reason": answer})
         else:
-            findings += applying(replica, of_relay(answer, facts))
+            findings += applying(name, of_relay(answer, facts))
     return findings, silent
 
 
@@ -135,9 +139,9 @@ def _told(finding: Finding) -> dict[str, str | None]:
     return {name: text or None for name, text in asdict(finding).items()}
 
 
-def _show(findings: "Sequence[Finding]") -> None:
+def _show(findings: "Sequence[Finding]", *, is_alone: bool) -> None:
     if not findings:
-        say("OK nothing found")
+        say("OK nothing found" + ("; a single member has no redundancy" if is_alone else ""))
     for each in findings:
         say(f"{each.severity} {each.subject}: {each.problem}")
         if each.cause:

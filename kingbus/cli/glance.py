@@ -6,7 +6,7 @@ version, which only knows its own replicas.
 
 from typing import Any, Final
 
-from kingbus.admin.urgent import Facts, duration, urgency, urgent, warnings_by_members
+from kingbus.admin.urgent import Facts, ReplicaNames, duration, urgency, urgent, warnings_by_members
 
 MEMBER_COLUMNS: Final = {
     "name": "NAME",
@@ -108,6 +108,12 @@ def replica_rows(facts: Facts) -> list[dict[str, Any]]:
         for each in found
     ]
     return sorted(rows, key=urgency)
+
+
+def replica_names(facts: Facts) -> ReplicaNames:
+    """What the replicas are called in sentences."""
+    told = facts["cluster_status"]
+    return ReplicaNames.in_cluster(told) if told else ReplicaNames(facts["server"]["slaves"])
 
 
 def away_rows(facts: Facts) -> list[dict[str, Any]]:

@@ -163,7 +163,9 @@ def _as_of(status: dict[str, Any] | None, cluster: list[dict[str, Any]]) -> list
 
 
 def _verdict(facts: dict[str, Any]) -> Verdict:
-    return verdict_of(facts["cluster"], facts["source"], facts["named_sources"])
+    return verdict_of(
+        facts["cluster"], facts["source"], facts["named_sources"], facts["cluster_status"]
+    )
 
 
 def _show(facts: dict[str, Any], *, verbose: bool) -> None:

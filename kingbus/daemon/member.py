@@ -50,6 +50,7 @@ from kingbus.admin.join_tokens import Reception
 from kingbus.admin.journal.keeping import Journal
 from kingbus.admin.journal.webhook import Webhook
 from kingbus.admin.leader import LeaderOperations
+from kingbus.admin.member_warnings import lost_redundancy, small_reserve
 from kingbus.admin.members import MemberOperations
 from kingbus.admin.operations import Operations
 from kingbus.admin.replies import AuthorityData
@@ -96,6 +97,7 @@ from kingbus.node.discovery import register_calls
 from kingbus.node.joining import dial_back
 from kingbus.node.node import Node, NodeSettings, Removed
 from kingbus.pb.command_pb2 import Advertised, MemberAttributes, TlsOptions
+from kingbus.relay.attempts import Attempt
 from kingbus.relay.purger import CALL_METHOD as RETENTION_METHOD
 from kingbus.relay.purger import Purger
 from kingbus.relay.replica_needs import ARCHIVE
@@ -106,7 +108,7 @@ from kingbus.replicas.neighbours import DRAIN_METHOD, Neighbours
 from kingbus.replicas.served_facts import ServedFacts
 from kingbus.source.pump import RESERVE_FULL
 from kingbus.state.command import ADVERTISED_VERSION, COMMAND_VERSION
-from kingbus.state.retention import Policy, reserve_warning
+from kingbus.state.retention import Policy
 from kingbus.storage.installing import keep_start
 from kingbus.storage.log_keys import KEY_FILE
 from kingbus.transport.transport import Transport
@@ -224,6 +226,10 @@ class Member:
     def _hosts_of_replicas(self) -> Iterator[tuple[str, str]]:
         for channel in self._channels.all().values():
             yield from channel.server.connections.hosts()
+
+    def _attempts_of_replicas(self) -> Iterator[Attempt]:
+        for channel in self._channels.all().values():
+            yield from channel.server.attempts.all(trio.current_time())
 
     def _other_members(self) -> list[int]:
         return [each.id for each in self._node.cluster if each.id != self._identity.member_id]
@@ -426,6 +432,7 @@ class Member:
             authority=self._authority,
             seen_replicas=self._purger.seen,
             measures=self._measures.now,
+            attempts=self._attempts_of_replicas,
         )
         register_calls(
             self._transport,
@@ -604,9 +611,10 @@ class Member:
         if is_full and not self._room.reason:
             yield "reserve-data-size is used up: the receiver is paused"
         largest = max(each.source_binlog_size for each in receivers)
-        too_small = reserve_warning(self._config.reserve_data_size, largest)
-        if too_small:
+        if too_small := small_reserve(self._node.cluster, self._relays.state.members, largest):
             yield too_small
+        if self._identity.former_ids and (too_few := lost_redundancy(self._node.cluster)):
+            yield too_few
         yield from self._configured_channels.differences()
         for channel in channels:
             yield from channel.differences()

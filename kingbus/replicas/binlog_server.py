@@ -27,6 +27,7 @@ from kingbus.mysql.errors import MySQLError, too_many_connections
 from kingbus.mysql.messages import encode_err
 from kingbus.mysql.packet import encode_payload
 from kingbus.open_files import REPLICAS_MAX, PortLimits
+from kingbus.relay.attempts import Attempts
 from kingbus.relay.streams import SendingSink
 from kingbus.replicas.client import FAREWELL_SECONDS_MAX, Client
 from kingbus.replicas.connections import Connection, ConnectionRegistry, ReplicaFacts
@@ -119,6 +120,7 @@ class BinlogServer:
         self.revoked = Revocations()
         """Revoked client certificates."""
         self.failed_logins = FailedLogins()
+        self.attempts = Attempts()
         self.connections = ConnectionRegistry(
             facts, clock=clock, first_thread_id=first_thread_id(channel)
         )

@@ -305,9 +305,15 @@ class Client:
             metrics.SERVER_LOGINS_DELAYED.inc()
             await trio.sleep(seconds)
 
+    def _note_attempt(self, *, is_refused: bool) -> None:
+        if self._is_server:  # a person's typing error is no fault of the cluster
+            host = self._connection.host
+            self._server.attempts.note(host, is_refused=is_refused, now=trio.current_time())
+
     async def _refuse(self, refused: LoginRefused, **more: str) -> bool:
         host = self._connection.host
         metrics.SERVER_LOGIN_FAILURES.inc()
+        self._note_attempt(is_refused=True)
         _log.warning("a login was refused", user=refused.user[:64], host=host, **more)
         await self._delay(self._server.failed_logins.failed(host))
         error = refused.error or access_denied(
@@ -404,6 +410,7 @@ class Client:
         session = self._session
         if REPLICATION not in session.rights:
             # A source answers 1045 here, and 1227 to a dump command.
+            self._note_attempt(is_refused=True)
             raise access_denied(session.user, session.host, using_password=True)
         self._connection.registered = event
         return self._protocol.send_ok()
@@ -419,6 +426,7 @@ class Client:
         except MySQLError as error:
             await self._farewell(error)
             return
+        self._note_attempt(is_refused=False)
         self._protocol.begin_dump(command)
         dump = ClientDump(self._server, self._connection, self._stream, request)
         with dump.registered():

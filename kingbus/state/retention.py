@@ -16,7 +16,7 @@ that decisions are easy to test.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import accumulate
@@ -24,6 +24,7 @@ from math import inf
 from typing import Final
 
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.units import format_size
 
 INDEX_BYTES: Final = 64 << 20
 INDEX_SHARE: Final = 0.02
@@ -52,13 +53,22 @@ def segment_bytes_within(reserve_bytes: int, wanted: int) -> int:
     return max(min(wanted, room // SEGMENTS_MIN), min(wanted, SEGMENT_BYTES_MIN))
 
 
-def reserve_warning(reserve_bytes: int, max_binlog_size: int) -> str:
-    """Why a reserve is too small for the source's files, in one sentence; "" if it is not."""
-    if reserve_bytes >= FILES_WANTED * max_binlog_size:
+def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
+    """Why a reserve is too small for the source's files, in one sentence; "" if it is not.
+
+    `reserves` are by member, 0 if unknown. All members keep what fits the smallest one.
+    """
+    smallest = min(filter(None, reserves.values()), default=0)
+    if not 0 < smallest < FILES_WANTED * max_binlog_size:
         return ""
+    names = sorted(name for name, each in reserves.items() if each == smallest)
+    size = format_size(smallest)
+    which = f"reserve-data-size ({size})"
+    if smallest < max(reserves.values()):
+        which = f"the smallest reserve-data-size ({size}, on {', '.join(names)})"
     return (
-        f"reserve-data-size ({reserve_bytes}) is less than {FILES_WANTED} x the source's "
-        f"max_binlog_size ({max_binlog_size}): the open file is never purged"
+        f"{which} is less than {FILES_WANTED} x the source's max_binlog_size "
+        f"({format_size(max_binlog_size)}): the open file is never purged"
     )
 
 

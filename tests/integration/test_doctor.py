@@ -17,7 +17,7 @@ pytestmark = pytest.mark.mysql
 
 
 def test_a_password_and_an_applier(world: World, modern: Installation) -> None:
-    """A source that has another password now, and a replica that receives but cannot apply."""
+    """Wrong passwords of a replica and for the source, and a replica that cannot apply."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     cluster = world.cluster(count=1)
@@ -31,6 +31,18 @@ def test_a_password_and_an_applier(world: World, modern: Installation) -> None:
     replica.start_replica()
     replica.wait_for_gtids(source.gtid_executed())
     assert not {code for code in found(node) if code.startswith(("source", "replica"))}
+
+    replica.stop_replica()
+    replica.execute("CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = 'an old one'")
+    replica.execute("START REPLICA")
+    wait_for(lambda: "replicas-login" in found(node), what="the refused replica")
+    checked = node.command("status", "--check")
+    assert checked.returncode == 1
+    assert checked.stdout.startswith("DEGRADED replicas cannot log in to n1\n")
+    replica.stop_replica()
+    replica.execute(f"CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = '{LISTENER_PASSWORD}'")
+    replica.start_replica()
+    wait_for(lambda: "replicas-login" not in found(node), what="the replica to be back")
 
     source.execute(f"ALTER USER {REPLICATION_USER} IDENTIFIED BY 'another'")
     for (dump,) in source.execute(

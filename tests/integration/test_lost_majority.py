@@ -6,6 +6,7 @@ import pytest
 
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode, run_kingbus
+from tests.support.doctor import found
 from tests.support.installations import Installation
 from tests.support.raw_reader import RawReader
 from tests.support.servers import assert_same_binlog, fetch_binlogs
@@ -58,6 +59,7 @@ def test_a_survivor_goes_on_as_a_new_cluster(world: World, modern: Installation)
     assert survivor.status()["cluster_id"] != old_id
     assert [member["name"] for member in survivor.get("/members")] == [survivor.name]
     assert own_uuid(survivor) == uuid
+    assert "no-redundancy" in found(survivor)
     cluster.wait_for_gtids(source.gtid_executed(), source)
     replica.wait_for_gtids(source.gtid_executed())
     assert replica.checksums() == source.checksums()
@@ -80,6 +82,7 @@ def test_a_survivor_goes_on_as_a_new_cluster(world: World, modern: Installation)
     workload.small_transactions(source, 20)
     cluster.wait_for_gtids(source.gtid_executed(), source)
     cluster.wait_equal()
+    assert "no-redundancy" not in found(survivor)
     login = {"user": LISTENER_USER, "password": LISTENER_PASSWORD}
     for node in cluster:
         assert own_uuid(node) == uuid

@@ -1,10 +1,11 @@
 """The facts for the journal: the present state of members, sources, files and replicas. Pure."""
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from kingbus.admin import replies
 from kingbus.admin.journal.news import LEADER, MEMBER, PURGE, REPLICA, SOURCE, WARNING, Fact
+from kingbus.admin.urgent import ReplicaNames
 from kingbus.membership.cluster import Cluster
 from kingbus.node.status import NodeStatus
 from kingbus.state.relay_state import RelayState
@@ -49,7 +50,8 @@ def source(channel: str, state: RelayState, receiver: "ReceiverStatus") -> Itera
     if receiver.status == "running":
         found, text = f"running, {receiver.address}", f"pulling from {receiver.address}"
     elif receiver.status == "stopped":
-        found, text = "stopped", "the receiver is stopped"
+        # A new leader's receiver is stopped for a moment, though nobody stopped it.
+        found, text = "" if state.source_config.started else "stopped", "the receiver is stopped"
     elif receiver.error:
         # Most errors begin with the address.
         reason = receiver.error.removeprefix(f"{receiver.address}: ")
@@ -72,14 +74,15 @@ def _of(channel: str) -> str:
     return f"channel {channel}: " if channel else ""
 
 
-def replicas(seen: Iterable["SeenReplica"], names: dict[int, str]) -> Iterator[Fact]:
+def replicas(seen: Sequence["SeenReplica"], names: dict[int, str]) -> Iterator[Fact]:
     """The replicas of all channels; `names` are those of the channels by number."""
+    shown = ReplicaNames({"host": each.need.host, "uuid": each.need.replica} for each in seen)
     for replica in seen:
         need = replica.need
         channel = names.get(need.channel)
         if channel is None:
             continue
-        name = need.host or need.replica
+        name = shown.of({"host": need.host, "uuid": need.replica, "channel": channel})
         if replica.is_cut_off:
             state, more = "cut off", ": a file that it needs was purged"
         else:

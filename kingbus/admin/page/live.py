@@ -9,7 +9,14 @@ import trio
 
 from kingbus.admin import replies
 from kingbus.admin.operations import Operations
-from kingbus.admin.urgent import Facts, archive_lateness, urgency, urgent, warnings_by_members
+from kingbus.admin.urgent import (
+    Facts,
+    ReplicaNames,
+    archive_lateness,
+    urgency,
+    urgent,
+    warnings_by_members,
+)
 from kingbus.admin.verdict import verdict_of
 from kingbus.errors import KingbusError
 
@@ -30,6 +37,7 @@ _SOURCE_FACTS: Final = (
     "seconds_behind_source",
     "semi_sync",
     "semi_sync_active",
+    "tls",
     "current_gtid",
 )
 """What the page shows of a source."""
@@ -104,19 +112,20 @@ def shown(
     `/archive`. `now` is in seconds since 1970.
     """
     named = {name: source for name, source in sources.items() if name}
-    verdict = verdict_of(members, sources[""], named)
+    verdict = verdict_of(members, sources[""], named, told)
     warnings = urgent(told)
     if late := archive_lateness(archive, sources[""], warnings_by_members(told["members"]), now):
         warnings.append(f"archive: {late}")
     urls = {each["name"]: each["adminURLs"] for each in members}
     replicas, away = (sorted(told[key], key=urgency) for key in ("replicas", "away"))
+    names = ReplicaNames.in_cluster(told)
     return {
         "verdict": {"status": verdict.status, "reason": verdict.reason},
         "warnings": warnings,
         "sources": [{"channel": name, **source} for name, source in sources.items()],
         "members": [{**each, "adminURLs": urls.get(each["name"], [])} for each in told["members"]],
-        "replicas": replicas[:REPLICAS_MAX],
-        "away": away[:REPLICAS_MAX],
+        "replicas": [{**each, "name": names.of(each)} for each in replicas[:REPLICAS_MAX]],
+        "away": [{**each, "name": names.of(each)} for each in away[:REPLICAS_MAX]],
         "left_out": max(0, len(replicas) - REPLICAS_MAX) + max(0, len(away) - REPLICAS_MAX),
     }
 
@@ -125,7 +134,9 @@ def lately(
     audit: Sequence[replies.AuditData], journal: Sequence[replies.JournalData]
 ) -> list[dict[str, str]]:
     """Who changed what, and what happened: the newest lines of both, the newest first."""
-    lines = [(each.time, each.text) for each in journal]
+    lines = [
+        (each.time, each.text + (" (over)" if each.state == "over" else "")) for each in journal
+    ]
     for each in audit:
         refusal = "" if each.done else f", refused: {each.refusal}"
         lines.append((each.time, f"{each.who}: {each.action}{refusal}"))

@@ -112,7 +112,7 @@ function duration(seconds) {
   return `${Math.floor(seconds)} s`;
 }
 
-const nameOf = (replica) => replica.host || replica.uuid || `server ${replica.server_id}`;
+const nameOf = (replica) => replica.name ?? `${replica.host} (${replica.uuid})`;
 const behind = (seconds) => (seconds === null || seconds === undefined ? "" : `${duration(seconds)} behind`);
 const lagOf = (replica) => (replica.lag_bytes === 0 ? "up to date" : behind(replica.lag_seconds));
 const mayOperate = () => ["operate", "admin"].includes(facts.viewer?.role);
@@ -140,11 +140,13 @@ function sourceCard(source, number) {
     source.channel && `channel ${source.channel}`,
     source.status ?? "unknown",
     source.error,
+    behind(source.seconds_behind_source), // a phone has no lines between the cards
     source.source_version && `version ${source.source_version}`,
     semiSync,
+    address && source.tls && `TLS ${source.tls}`,
   ];
   const actions = [["Fail over", () => askFailover(source)], ["Purge files", () => askPurge(source.channel)]];
-  return card(`source-${number}`, address || "none", lines, {
+  return card(`source-${number}`, address || (source.error ? "not known now" : "none"), lines, {
     isOff: Boolean(address) && source.status !== "running",
     actions: mayOperate() && address ? actions : [],
   });
@@ -167,11 +169,11 @@ function memberCard(member) {
 function replicaCard(replica, number) {
   const left = replica.seconds_until_cut_off;
   const isAway = !replica.node;
+  const cutOff = `cut off in ${duration(left)}${replica.lag_bytes === 0 ? " if it stops" : ""}`;
   const lines = [
     isAway ? `away since ${new Date(replica.last_seen).toLocaleString()}` : `at ${replica.node}`,
-    replica.channel && `channel ${replica.channel}`,
     isAway ? "" : lagOf(replica),
-    replica.is_cut_off ? "is cut off: what it needs is purged" : left !== null && `cut off in ${duration(left)}`,
+    replica.is_cut_off ? "is cut off: what it needs is purged" : left !== null && cutOff,
   ];
   return card(`replica-${number}`, nameOf(replica), lines, { isOff: isAway });
 }

@@ -5,7 +5,7 @@ A relay only knows what it has sent.
 
 from collections.abc import Iterator, Sequence
 
-from kingbus.admin.urgent import LAG_SECONDS, duration, replica_name
+from kingbus.admin.urgent import LAG_SECONDS, duration
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding
 from kingbus.cli.glance import sources_of
 
@@ -23,9 +23,8 @@ def of_relay(rows: Sequence[Facts], facts: Facts) -> list[Facts]:
     return found or list(rows)
 
 
-def applying(replica: Facts, rows: Sequence[Facts]) -> Iterator[Finding]:
+def applying(name: str, rows: Sequence[Facts]) -> Iterator[Finding]:
     """Whether a replica applies what it receives, and how late."""
-    name = f"replica {replica_name(replica)}"
     for row in rows:
         error, behind = row.get("Last_SQL_Error") or "", row.get("Seconds_Behind_Source") or 0
         behind -= row.get("SQL_Delay") or 0

@@ -14,10 +14,22 @@ OPEN_FILES_SHARE: Final = 0.75
 """From this share on, ports refuse connections."""
 
 
+def _smallest_reserve(facts: Facts) -> tuple[int, str]:
+    """The reserve that counts for all members, also in words that say whose it is."""
+    reserves = {name: each["reserve_bytes"] for name, each in measures_of(facts)}
+    smallest = min(reserves.values(), default=0)
+    names = [name for name, each in reserves.items() if each == smallest]
+    if len(names) == len(reserves):
+        return smallest, f"reserve-data-size is {format_size(smallest)}"
+    whose = ", ".join(names)
+    return smallest, f"the smallest reserve-data-size is {format_size(smallest)} (on {whose})"
+
+
 def room(facts: Facts) -> Iterator[Finding]:
     """Disks that will be full before the reserve is, so before old files are purged."""
+    reserve, described = _smallest_reserve(facts)
     for name, measures in measures_of(facts):
-        free, reserve = measures["free_bytes"], measures["reserve_bytes"]
+        free = measures["free_bytes"]
         if free is not None and measures["held_bytes"] + free < reserve:
             yield Finding(
                 severity=WARNING,
@@ -25,7 +37,7 @@ def room(facts: Facts) -> Iterator[Finding]:
                 subject=name,
                 problem=f"its disk has {format_size(free)} free, and will be full before the "
                 "oldest files are purged",
-                cause=f"reserve-data-size is {format_size(reserve)}, of which log and index have "
+                cause=f"{described}, of which log and index have "
                 f"{format_size(measures['held_bytes'])} so far",
                 action="free space there, or set a smaller reserve-data-size and restart the "
                 "member",
@@ -56,8 +68,9 @@ def reach(facts: Facts) -> Iterator[Finding]:
         code="reserve-short",
         subject="cluster",
         problem=f"a replica that is disconnected for longer than {lasts} is cut off",
-        cause=f"the source writes the whole reserve in {lasts} at the rate of the last ten "
-        f"minutes; files should be kept for replicas for {wanted} (retain.replicas-for)",
+        cause=f"{_smallest_reserve(facts)[1]}, which the source writes in {lasts} at the rate of "
+        f"the last ten minutes; files should be kept for replicas for {wanted} "
+        "(retain.replicas-for)",
         action="a larger reserve-data-size on every member, or an archive that serves older files",
     )
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.admin.urgent import ENDED, LAG_SECONDS, duration
+from kingbus.admin.urgent import ENDED, LAG_SECONDS, duration, lacks_listener
 from kingbus.admin.verdict import DOWN, verdict_of
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding, measures_of
 from kingbus.cli.glance import member_rows
@@ -95,14 +95,15 @@ def behind(facts: Facts) -> Iterator[Finding]:
 
 
 def listeners(facts: Facts) -> Iterator[Finding]:
-    """Members to which replicas cannot attach, although others accept them."""
+    """Members to which replicas cannot attach, although others accept them or some are away."""
     told = facts["cluster_status"]
     up = [each for each in told["members"] if each["isUp"]] if told else []
-    if any(each["listener"] for each in up):
+    is_needed = bool(told) and lacks_listener(told)
+    if is_needed or any(each["listener"] for each in up):
         for member in up:
             if not member["listener"]:
                 yield Finding(
-                    severity=WARNING,
+                    severity=BROKEN if is_needed else WARNING,
                     code="listener-stopped",
                     subject=member["name"],
                     problem="no replica can attach to it",

@@ -7,32 +7,33 @@ from kingbus.admin.urgent import (
     SOON_SECONDS,
     cut_off_in,
     duration,
-    replica_name,
     urgency,
 )
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding
+from kingbus.cli.glance import replica_names
 
 
 def lost(facts: Facts) -> Iterator[Finding]:
     """Disconnected replicas that were reading files which are purged, and not archived."""
+    names = replica_names(facts)
     for replica in _away(facts):
         if _is_lost(facts, replica):
-            channel = f" --channel {replica['channel']}" if replica["channel"] else ""
             yield Finding(
                 severity=BROKEN,
                 code="replica-cut-off",
-                subject=f"replica {replica_name(replica)}",
+                subject=f"replica {names.of(replica)}",
                 problem="it is cut off: the file that it was reading is purged",
                 cause=f"it was last attached at {replica['last_seen']}, and the reserve does not "
                 "reach back that far",
                 action="on the replica: `START REPLICA`. If that fails with error 1236, it lacks "
-                "purged transactions: rebuild it from a backup or another replica. If it is gone "
-                f"for good: `kingbus replica forget {replica['uuid']}{channel}`",
+                "purged transactions: rebuild it from a backup or another replica. "
+                + _if_gone(replica),
             )
 
 
 def away(facts: Facts) -> Iterator[Finding]:
     """Other disconnected replicas."""
+    names = replica_names(facts)
     for replica in _away(facts):
         if _is_lost(facts, replica):
             continue
@@ -41,13 +42,19 @@ def away(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             severity=WARNING,
             code="replica-cut-off-soon" if is_urgent else "replica-away",
-            subject=f"replica {replica_name(replica)}",
+            subject=f"replica {names.of(replica)}",
             problem="it is attached to no member"
             + (f", and {cut_off_in(left)}" if is_urgent else ""),
             cause=f"it was last attached at {replica['last_seen']}: it was stopped, got an error, "
             "or cannot reach the members",
-            action="on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`",
+            action="on the replica: `SHOW REPLICA STATUS` has Last_IO_Error; then `START REPLICA`. "
+            + _if_gone(replica),
         )
+
+
+def _if_gone(replica: Facts) -> str:
+    channel = f" --channel {replica['channel']}" if replica["channel"] else ""
+    return f"If it is gone for good: `kingbus replica forget {replica['uuid']}{channel}`"
 
 
 def _away(facts: Facts) -> list[Facts]:
@@ -60,6 +67,7 @@ def slow(facts: Facts) -> Iterator[Finding]:
     """Attached replicas that have not received everything available."""
     told = facts["cluster_status"]
     attached = told["replicas"] if told else facts["server"]["slaves"]
+    names = replica_names(facts)
     for replica in sorted(attached, key=urgency):
         behind, left = replica["lag_seconds"] or 0, replica.get("seconds_until_cut_off")
         if behind <= LAG_SECONDS:
@@ -68,7 +76,7 @@ def slow(facts: Facts) -> Iterator[Finding]:
         yield Finding(
             severity=WARNING,
             code="replica-cut-off-soon" if is_urgent else "replica-slow",
-            subject=f"replica {replica_name(replica)}",
+            subject=f"replica {names.of(replica)}",
             problem=f"it is {duration(behind)} behind in receiving transactions"
             + (f", and {cut_off_in(left)}" if is_urgent else ""),
             cause="it is catching up after a pause, the network is slow, or its relay logs are "

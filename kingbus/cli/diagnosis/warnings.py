@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from kingbus.admin.urgent import NOT_ARCHIVED
+from kingbus.admin.urgent import DISK_FULL, NO_LOGIN, NO_REDUNDANCY, NOT_ARCHIVED
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding, measures_of
 from kingbus.cli.glance import members_warnings
 from kingbus.units import format_size
@@ -22,10 +22,9 @@ class _Known(NamedTuple):
     action: str
 
 
-_DISK_FULL: Final = "the disk is full"
 _RESERVE_FULL: Final = "reserve-data-size is used up"
 _AT_START: Final = "less than the reserve of"
-NO_ROOM: Final = f"{_DISK_FULL}|{_RESERVE_FULL}"
+NO_ROOM: Final = f"{DISK_FULL}|{_RESERVE_FULL}"
 """Both stop the receiver."""
 SYNCHRONIZE: Final = (
     "synchronize the clocks: `chronyc tracking` or `timedatectl` shows whether they are"
@@ -36,7 +35,7 @@ _BYTES: Final = re.compile(r"\((\d+)\)")
 
 _KNOWN: Final = (
     _Known(
-        _DISK_FULL,
+        DISK_FULL,
         BROKEN,
         "disk-full",
         "the file system of data-dir is full, so the member accepts nothing new; it serves what "
@@ -53,7 +52,7 @@ _KNOWN: Final = (
         "max_binlog_size at the source keeps it from happening again",
     ),
     _Known(
-        r"reserve-data-size \(\d+\) is less than",
+        r"reserve-data-size .*\) is less than",
         WARNING,
         "reserve-small",
         "only complete files are purged, never the open one; once that fills the reserve, the "
@@ -109,6 +108,24 @@ _KNOWN: Final = (
         "files may be purged before they are archived",
         "make the archive writable: missing files are then written automatically; `kingbus archive "
         "status` shows the progress",
+    ),
+    _Known(
+        NO_LOGIN,
+        BROKEN,
+        "replicas-login",
+        "their user, password or certificate is not accepted, or the user may not replicate; "
+        "`kingbus audit` shows what was changed",
+        "on each replica: `STOP REPLICA; CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = '...'; "
+        "START REPLICA`. Or set the password that they have: `kingbus user set NAME "
+        "--password-file FILE`",
+    ),
+    _Known(
+        NO_REDUNDANCY,
+        WARNING,
+        "no-redundancy",
+        "the recovery removed all other members; one more failure stops the cluster",
+        "add members until three vote: `kingbus token create`, then `kingbus join` with an "
+        "empty data-dir",
     ),
     _Known(
         r"replicas were refused",

@@ -25,7 +25,9 @@ from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.node.leadership import Leadership
 from kingbus.pb.command_pb2 import JournalLine, SourceConfig
+from kingbus.relay.purger import SeenReplica
 from kingbus.state.relay_state import RelayState
+from kingbus.state.retention import Need
 from tests.support.memory_node import eventually
 from tests.unit.admin.fakes import FakeReceiverStatus, FakeStatus
 
@@ -125,6 +127,23 @@ def test_errors_name_the_source_once() -> None:
         receiver = FakeReceiverStatus(status="connecting", error=error, address="h:1")
         (fact,) = facts.source("", state, receiver)
         assert fact.text == "h:1: Connection refused"
+
+
+def test_a_receiver_that_is_about_to_start_was_not_stopped() -> None:
+    state = RelayState()
+    for started, expected in ((True, ""), (False, "stopped")):
+        state.source_config = SourceConfig(addresses=["h:1"], started=started)
+        (fact,) = facts.source("", state, FakeReceiverStatus(status="stopped"))
+        assert fact.state == expected
+
+
+def test_replicas_of_one_host_are_told_apart() -> None:
+    needs = [
+        Need(replica=uuid, index=1, seen_seconds_ago=0, host=host)
+        for uuid, host in (("a", "db1"), ("b", "db1"), ("c", "db2"))
+    ]
+    seen = [SeenReplica(need=each, bytes_left=1, seconds_left=None) for each in needs]
+    assert [each.name for each in facts.replicas(seen, {0: ""})] == ["db1 (a)", "db1 (b)", "db2"]
 
 
 def test_who_comes_and_goes_does_not_fill_the_journal() -> None:

@@ -53,6 +53,8 @@ def test_what_happened_lately():
     later = change.model_copy(update={"time": "2026-01-01T00:00:03Z", "done": True})
     texts = [each["text"] for each in live.lately([change, later], [event])]
     assert texts == ["ana: purge", "n1 is up", "ana: purge, refused: no such file"]
+    over = event.model_copy(update={"state": "over", "text": "n1: the disk is full"})
+    assert live.lately([], [over])[0]["text"] == "n1: the disk is full (over)"
     assert len(live.lately([change] * 30, [event])) == live.LATELY_MAX
 
 

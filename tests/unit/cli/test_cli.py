@@ -384,7 +384,7 @@ def test_a_small_reserve_is_warned_of(api: RunningApi, capsys: Captured) -> None
     api.pair.n1.receiver.binlog_size = 1 << 30
     assert invoke(["source", "set", "--addr", "h:1", "--user", "u"]) == 0
     warned = capsys.readouterr().err
-    assert warned.startswith("kingbus: warning: reserve-data-size (1073741824) is less than 3 x")
+    assert warned.startswith("kingbus: warning: reserve-data-size (1GB) is less than 3 x")
     assert api.pair.shared.state.source_config is not None
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from kingbus.admin import status
 from kingbus.admin.replies import MeasuresData
+from kingbus.admin.urgent import NO_LOGIN, NO_REDUNDANCY
 from kingbus.admin.verdict import verdict_of
 from kingbus.cli.diagnosis import sources
 from kingbus.cli.diagnosis.applying import applying, of_relay
@@ -207,7 +208,7 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         ),
         (reserve_full, 2, "n1", ["reserve-full"]),
         (warns("the disk is full: it has no room for another segment"), 2, "n1", ["disk-full"]),
-        (warns(reserve_warning(100, 100)), 1, "n1", ["reserve-small"]),
+        (warns(reserve_warning({"n1": 100}, 100)), 1, "n1", ["reserve-small"]),
         (warns("its clock is 90 s ahead of that of the node asked"), 1, "n1", ["clock-differs"]),
         (warns("certificate (admin): a.pem expires 2027-01-01"), 1, "", ["certificate-expires"]),
         (warns(REPLICA_EXPIRES), 1, "n1", ["certificate-expires"]),
@@ -215,6 +216,8 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         (warns(f"{EXPIRED}; … is still used"), 1, "n1", ["certificate-unusable"]),
         (warns("the archive is not written: no such bucket"), 1, "n1", ["archive-behind"]),
         (warns("replicas were refused: 9 connections are open"), 2, "n1", ["replicas-refused"]),
+        (warns(f"{NO_LOGIN} from 10.0.0.4"), 2, "n1", ["replicas-login"]),
+        (warns(f"{NO_REDUNDANCY}: it has only one voter"), 1, "n1", ["no-redundancy"]),
         (warns("auth.insecure: anybody …"), 1, "n1", ["member-warns"]),
         (archive(recoverable_until="2026-12-23T08:02:11Z"), 1, "archive", ["archive-behind"]),
         (archive(files_missing=2), 1, "archive", ["archive-gap"]),
@@ -233,7 +236,9 @@ def test_faults(healthy: Facts, fault: Fault, code: int, about: str, found: list
     assert [each.code for each in findings] == found
     assert EXIT_CODES[worst_of(findings)] == code
     assert not about or findings[0].subject == about
-    assert verdict_of(facts["cluster"], facts["source"]).exit_code <= code
+    assert (
+        verdict_of(facts["cluster"], facts["source"], {}, facts["cluster_status"]).exit_code <= code
+    )
 
 
 @pytest.mark.parametrize(
@@ -255,7 +260,7 @@ def test_a_reserve_for_two_hours(
 def test_sizes_are_for_people(healthy: Facts) -> None:
     """The warning has them in bytes."""
     facts = copy.deepcopy(healthy)
-    warns(reserve_warning(2 << 30, 1 << 30))(facts)
+    warns(f"reserve-data-size ({2 << 30}) is less than 3 x the source's")(facts)  # an older member
     (found,) = examined(facts, NOW)
     assert found.problem.startswith("reserve-data-size (2GB) is less than 3 x the source's")
 
@@ -288,6 +293,8 @@ def test_what_others_define_too() -> None:
 def test_what_people_and_programs_read(api: RunningApi, capsys: Captured) -> None:
     """The worst first, each with its cause and the command that mends it."""
     api.pair.n1.purger.lost = api.pair.n2.purger.lost = [seen("a", 600.0)]
+    for each in (api.pair.n1, api.pair.n2):
+        api.pair.shared.state.servers[each.node.id] = ServerConfig(started=True, address="h:3390")
     pulling(api.pair, status="error", error=DENIED)
     assert invoke(["doctor"]) == 2
     lines = capsys.readouterr().out.splitlines()
@@ -346,8 +353,7 @@ def row(**told: Any) -> Facts:
 )
 def test_what_a_replica_applies(told: Facts, found: list[str]) -> None:
     """A delay that somebody wanted is none."""
-    db4 = {"host": "db4", "uuid": "u"}
-    assert [each.code for each in applying(db4, [row(**told)])] == found
+    assert [each.code for each in applying("db4", [row(**told)])] == found
 
 
 def test_other_sources_of_a_replica_do_not_matter(healthy: Facts) -> None:
@@ -380,3 +386,53 @@ def looks(*counts: tuple[int, int, int]) -> Iterator[dict[float, int]]:
 def test_the_time_of_writes(counts: list[tuple[int, int, int]], seconds: float | None) -> None:
     """Of 99 in a hundred, since the first look; the largest bound known if they took longer."""
     assert write_seconds(list(looks(*counts))) == seconds
+
+
+def test_the_smallest_reserve_is_named(healthy: Facts) -> None:
+    """The others never hold more than that, so their disks need not fit their own."""
+    facts = copy.deepcopy(healthy)
+    archive(serving=False)(facts)
+    measures(free_bytes=2 * GB, reserve_seconds=7200)(facts)
+    member("n2", measures=HEALTHY.model_dump() | {"reserve_bytes": 6 << 30})(facts)
+    (found,) = examined(facts, NOW)
+    assert found.cause.startswith("the smallest reserve-data-size is 6GB (on n2), which")
+    warning = reserve_warning({"n1": 9 << 30, "n2": 2 << 30, "n3": 0}, 1 << 30)
+    assert warning.startswith("the smallest reserve-data-size (2GB, on n2) is less")
+
+
+def test_replicas_of_one_host_are_told_apart(healthy: Facts) -> None:
+    facts = copy.deepcopy(healthy)
+    away(None)(facts)
+    replica(host="db7", uuid="a", lag_seconds=600.0)(facts)
+    assert [each.subject for each in examined(facts, NOW)] == ["replica db7 (b)", "replica db7 (a)"]
+
+
+@pytest.mark.parametrize(
+    ("warning", "is_away", "said"),
+    [
+        (f"{NO_LOGIN} from 10.0.0.4", True, "DEGRADED replicas cannot log in to n1"),
+        (f"{NO_LOGIN} from 10.0.0.4", False, "OK "),
+        ("the disk is full: it has no room", False, "DEGRADED the disk is full on n1"),
+        (NO_REDUNDANCY, False, "OK "),
+    ],
+)
+def test_warnings_in_the_verdict(healthy: Facts, warning: str, is_away: bool, said: str) -> None:
+    facts = copy.deepcopy(healthy)
+    warns(warning)(facts)
+    if is_away:
+        away(None)(facts)
+    verdict = verdict_of(facts["cluster"], facts["source"], {}, facts["cluster_status"])
+    assert str(verdict).startswith(said)
+
+
+def test_no_listener_for_replicas_that_are_away(healthy: Facts) -> None:
+    facts = copy.deepcopy(healthy)
+    facts["cluster_status"]["replicas"] = []
+    for name in ("n1", "n2"):
+        member(name, listener=None)(facts)
+    assert examined(facts, NOW) == []  # it may be meant for the archive alone
+    away(None)(facts)
+    broken = [each.code for each in examined(facts, NOW) if each.severity == "BROKEN"]
+    assert broken == ["listener-stopped"] * 2
+    verdict = verdict_of(facts["cluster"], facts["source"], {}, facts["cluster_status"])
+    assert str(verdict) == "DEGRADED no member listens for replicas"

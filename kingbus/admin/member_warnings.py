@@ -1,0 +1,31 @@
+"""Warnings about the members taken together. Pure."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from kingbus.admin.urgent import NO_REDUNDANCY
+from kingbus.membership.cluster import Cluster
+from kingbus.pb.command_pb2 import MemberAttributes
+from kingbus.state.retention import reserve_warning
+
+VOTERS_WANTED: Final = 3
+"""The fewest that survive the loss of one."""
+
+
+def small_reserve(
+    cluster: Cluster, announced: Mapping[int, MemberAttributes], max_binlog_size: int
+) -> str:
+    """Whose reserve is too small for the source's files; empty if nobody's is."""
+    reserves = {
+        each.name: announced[each.id].reserve_bytes for each in cluster if each.id in announced
+    }
+    return reserve_warning(reserves, max_binlog_size)
+
+
+def lost_redundancy(cluster: Cluster) -> str:
+    """What a cluster that was recovered from one member still lacks; empty if nothing."""
+    voters = len(cluster.voters)
+    if voters >= min(VOTERS_WANTED, 1 + len(cluster.removed)):
+        return ""
+    left = "it has only one voter" if voters == 1 else f"it has only {voters} voters"
+    return f"{NO_REDUNDANCY}: {left}"
