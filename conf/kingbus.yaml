@@ -93,7 +93,7 @@ log-level: info
 #   wait-for-catch-up: 30s            # how long a replica that is ahead of this node waits for it
 #   version: ""                       # server version in the greeting; empty: the source's
 #   semi-sync: true                   # false: behave like a source without the plugin
-#   workers: 0                        # additional processes that run dumps, up to 64
+#   workers: 0                        # accepted, and has no effect
 
 # More sources, each with its own files and listeners (docs/operating/channels.md).
 # channels:

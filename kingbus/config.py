@@ -44,7 +44,6 @@ SIZE_BYTES_MAX = 1 << 60
 FILES_MIN_MAX = 1_000_000
 ZSTD_LEVEL_DEFAULT = 1  # the fastest; higher levels save little with binary logs
 ZSTD_LEVEL_MAX = 19  # above, zstd needs a hundred megabytes of memory
-WORKERS_MAX = 64  # each takes 50 MB; more than cores are useless
 _SECRET_KEY = re.compile(r"pass|secret|token", re.IGNORECASE)
 _URL_WITH_PASSWORD = re.compile(r"://[^/]*@")
 _HOST = r"[A-Za-z0-9._-]{1,253}|[0-9A-Fa-f:.]{2,45}"
@@ -324,7 +323,7 @@ class ServerSection(_Model):
     advertise: Annotated[Address | None, BeforeValidator(_advertised)] = None
     wait_for_catch_up: Duration = 30.0
     version: Annotated[str, BeforeValidator(_plain), Field(max_length=60)] = ""
-    workers: Annotated[int, Field(strict=True, ge=0, le=WORKERS_MAX)] = 0
+    workers: Annotated[int, Field(strict=True, ge=0, le=64)] = 0  # see `Config.retired`
     semi_sync: bool = True
 
 
@@ -515,6 +514,11 @@ class Config(_Model):
         if address.is_loopback or not self.auth.is_open or self.auth.insecure:
             return address
         return Address(host="127.0.0.1", port=address.port)
+
+    def retired(self) -> Iterator[str]:
+        """Settings that are accepted and do nothing. Unlike warnings, they are not in a status."""
+        if self.server is not None and self.server.workers:
+            yield "server.workers: has no effect, the node serves all replicas itself; remove it"
 
     def warnings(self) -> Iterator[str]:
         """Settings that are valid but probably not intended."""

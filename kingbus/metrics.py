@@ -228,10 +228,9 @@ DUMP_SEMI_SYNC_ACKS = _counter(
     "kingbus_dump_semi_sync_acks_total", "Acknowledgements received from replicas."
 )
 DUMP_REFUSED = _counter("kingbus_dump_refused_total", "Dumps refused with an error packet.")
-DUMP_WORKERS = _gauge("kingbus_dump_workers", "Worker processes that perform binlog dumps.")
-DUMP_WORKER_ENDS = _counter(
-    "kingbus_dump_worker_ends_total", "Worker processes that ended and were started again."
-)
+# Still exported, because rules and dashboards may name them.
+_gauge("kingbus_dump_workers", "Always 0: there are no dump workers.")
+_counter("kingbus_dump_worker_ends_total", "Always 0: there are no dump workers.")
 SERVER_CONNECTIONS = _gauge("kingbus_server_connections", "Open replica-facing connections.")
 CONNECTIONS_REFUSED = _counter(
     "kingbus_connections_refused_total",

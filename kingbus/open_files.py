@@ -13,8 +13,8 @@ from kingbus.accepting import NO_FILES, Limits
 from kingbus.errors import KingbusError
 
 OWN = 192
-"""64 for the database, 32 for readers of the log, and the rest for connections to peers, source,
-archive and workers."""
+"""64 for the database, 32 for readers of the log, and the rest for connections to peers, source
+and archive."""
 
 REPLICAS_MAX = 4096
 """Four times the largest number of replicas known; each needs about 100 KiB."""

@@ -231,7 +231,12 @@ def check(
 
     found = load(file, joins=join, with_secrets=True)
     credentials, _ = read_credentials(found, os.environ)
-    doubts = found.warnings(), credentials.warnings(), surroundings(found, joins=join)
+    doubts = (
+        found.warnings(),
+        found.retired(),
+        credentials.warnings(),
+        surroundings(found, joins=join),
+    )
     for warning in chain(*doubts):
         complain(f"{file}: warning: {warning}")
     say(f"{file}: no problems")

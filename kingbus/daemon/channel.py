@@ -3,8 +3,7 @@
 All channels are objects of this one class. The default channel has number 0 and no name, and exists
 from the start. It differs in this:
 
-* Only it has an archive and dump workers (`Extras`). Names of archived files do not contain a
-  channel, and a dump worker follows one visible end.
+* Only it has an archive (`Extras`). Names of archived files do not contain a channel.
 * Its port gives access to the other channels (`others`): they can be monitored and administered
   there, and users who are bound to one of them are passed on to it.
 * Its port has its own limits of connections; all other channels share theirs.

@@ -6,7 +6,6 @@
      |- channels.run                    receiver and listener of each channel, see `channels`
      |- purger.run                      keeps the log within its reserve
      |- neighbours.run                  reports the replicas here to the other members
-     |- dump_workers.run                processes that perform dumps, if configured
      |- archiver.run                    copies closed files while this node leads, if configured
      |- admin, metrics                  HTTP; an error in a request ends that request only
      |- room                            waits for space on a full disk, and transfers leadership
@@ -115,7 +114,6 @@ from kingbus.transport.transport import Transport
 
 if TYPE_CHECKING:
     from kingbus.daemon.archiving import Archiving
-    from kingbus.replicas.workers.pool import DumpWorkers
 
 _log = log.get_logger("daemon")
 
@@ -146,7 +144,6 @@ class Member:
         config, prepared = self._config, opened.prepared
         member_id, generator = self._identity.member_id, random.SystemRandom()
         self._is_plain = config.peer_tls.mode == "disabled"
-        self._dump_workers: DumpWorkers | None = None
         self._room = Room(store=opened.store, ballast=opened.ballast, runner=self._runner)
         self._peer_tls = PeerTls(
             identity_of(self._identity),
@@ -260,36 +257,11 @@ class Member:
         self._transport.register(CALL_METHOD, archiving.reads.handle_call)
         return archiving
 
-    @property
-    def _workers_wanted(self) -> int:
-        return self._config.server.workers if self._config.server is not None else 0
-
-    def _full_dumper(self, dumper: Dumper, facts: ServedFacts) -> Dumper:
-        """A dumper with the dump workers and the archive, as configured."""
-        if self._workers_wanted:
-            dumper = self._dump_workers = self._make_dump_workers(dumper, facts)
-            self._relays.on_applied = self._dump_workers.note
+    def _with_archive(self, dumper: Dumper, facts: ServedFacts) -> Dumper:
+        """A dumper that also serves from the archive, if there is one."""
         if self._archiving is not None:
             dumper = self._archiving.served(dumper, facts)
         return dumper
-
-    def _make_dump_workers(self, local: Dumper, facts: ServedFacts) -> "DumpWorkers":
-        # Imported only if needed.
-        from kingbus.replicas.workers.pool import DumpWorkers
-
-        server = self._config.server
-        assert server is not None
-        return DumpWorkers(
-            count=server.workers,
-            relay=self._relays.default,
-            log=self._store,
-            directory=self._directory.log_path,
-            identity=facts,
-            runner=self._runner,
-            local=local,
-            catch_up=self._node,
-            catch_up_seconds_max=server.wait_for_catch_up,
-        )
 
     def _build_channels(self) -> None:
         self._cluster_settings = ClusterSettings(
@@ -334,7 +306,7 @@ class Member:
             users_applied=self._apply_users,
             extras=Extras(
                 archive=self._archiving.archiver if self._archiving is not None else None,
-                dumper=self._full_dumper,
+                dumper=self._with_archive,
                 readers=self._read_by_archive,
             ),
         )
@@ -641,8 +613,6 @@ class Member:
             await nursery.start(self._transport.run)
             await self._serve_peers(nursery)
             nursery.start_soon(run_node)
-            if self._dump_workers is not None:
-                await nursery.start(self._dump_workers.run)
             nursery.start_soon(self._purger.run)
             nursery.start_soon(self._neighbours.run)
             if self._archiving is not None:

@@ -40,7 +40,7 @@ def main(options: Options) -> int:
         log.configure(level=config.log_level, directory=config.log_dir)
     except OSError as error:
         raise RefusedError(f"log-dir {config.log_dir}: {error.strerror}") from error
-    for warning in (*config.warnings(), *options.credentials.warnings()):
+    for warning in (*config.warnings(), *config.retired(), *options.credentials.warnings()):
         _log.warning(warning)
     stop = Stop()
     with stop.noting_signals():

@@ -125,8 +125,6 @@ class Relays:
         self.channels = {0: self.default}
         """The logs of all channels, by number."""
         self._changed = Broadcast()
-        self.on_applied: Callable[[], None] = lambda: None
-        """Called after each run of applied entries, for dumps in other processes."""
         self._state_store = database
         self._log = log
         self._followed: Mapping[str, int] = {}  # the list of channels when last checked
@@ -289,8 +287,6 @@ class Relays:
                 channel.wake()
         if is_configured:
             self.notify()
-        else:
-            self.on_applied()
 
     def weigh(self, entry: Entry) -> int:
         """Roughly how many bytes are handled when an entry is applied.
@@ -321,7 +317,6 @@ class Relays:
         Also called for changes outside the log, such as a new leader.
         """
         self._changed.notify()
-        self.on_applied()
 
     def _make_digest(self, index: int) -> None:
         self._digests[index] = self.digest()

@@ -16,5 +16,4 @@
 | `served_facts`, `certificate` | the properties that this node reports, and its TLS certificate |
 | `source_nodes`, `neighbours` | the nodes and their replicas, as reported by the members |
 | `spreading` | which node each replica should use |
-| `workers` | dumps in other processes |
 """

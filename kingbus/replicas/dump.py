@@ -12,9 +12,9 @@ row was shortened meanwhile, it has nothing more to send.
 """
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final, Protocol, runtime_checkable
+from typing import Final
 
 import trio
 
@@ -71,15 +71,6 @@ HEARTBEAT_SECONDS_MIN: Final = 0.001
 """The smallest period that a replica can be configured with."""
 
 
-@runtime_checkable
-class KnowsDomains(Protocol):
-    """A reader that has no GTID sets, and asks the node for this."""
-
-    async def domain_ends(self, domain: int) -> Mapping[int, int]:
-        """The last number of each server in a domain; see `mariadb_start.ends_of`."""
-        ...
-
-
 async def run_dump(
     relay: Readable,
     request: DumpRequest,
@@ -122,23 +113,6 @@ def _until(end: LogEnd, relay: Readable, progress: DumpProgress) -> Readable:
     return log
 
 
-async def dump_from(
-    relay: Readable,
-    request: DumpRequest,
-    begin: Begin,
-    *,
-    sink: DumpSink,
-    server_id: int,
-    progress: DumpProgress,
-) -> None:
-    """The second half of `run_dump`, after `find_start`. It can run in another process."""
-    session = DumpSession(request, server_id=server_id)
-    with _reading(relay, session):
-        dump = _Dump(relay, request, session, sink=sink, progress=progress)
-        await dump.open(begin)
-        await dump.follow()
-
-
 @contextmanager
 def _reading(relay: Readable, session: DumpSession) -> Iterator[None]:
     """Turn errors of the log into those of MySQL."""
@@ -164,7 +138,7 @@ class _Dump:
         *,
         sink: DumpSink,
         progress: DumpProgress,
-        sender: SharedSender | None = None,
+        sender: SharedSender | None,
     ) -> None:
         self.session = session
         self.place = relay.state.visible
@@ -310,7 +284,7 @@ class _Dump:
         self._progress.state = SENDING
         while (domain := session.unknown_domain_in(row)) is not None:
             await self._out.flush()
-            session.check_domain(domain, await self._domain_ends(domain))
+            session.check_domain(domain, ends_of(domain, self._relay.state.executed))
         refusal = session.skipping_refusal(row, is_new=(row.row.file, row.index) > self._newest)
         if refusal is not None:
             await self._out.flush()
@@ -326,11 +300,6 @@ class _Dump:
         self._index, self._packet = row.index, row.row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
-
-    async def _domain_ends(self, domain: int) -> Mapping[int, int]:
-        if isinstance(self._relay, KnowsDomains):
-            return await self._relay.domain_ends(domain)
-        return ends_of(domain, self._relay.state.executed)
 
     async def _enter(self, file: FileRow, left: FileRow, row: Row, last_index: int) -> None:
         """The dump continues in a file that starts with this row."""

@@ -78,23 +78,6 @@ class KnowsRestore(Protocol):
         ...
 
 
-async def find_start(
-    relay: Readable,
-    request: DumpRequest,
-    *,
-    identity: ServedIdentity,
-    progress: DumpProgress,
-    catch_up: ClusterReads | None = None,
-    catch_up_seconds_max: float = CATCH_UP_SECONDS_MAX,
-) -> Begin | None:
-    """The first half of `run_dump`: where to start; None for a non-blocking dump of an empty log.
-
-    Sends nothing. Call it within `relay.reading()`.
-    """
-    start = StartSearch(relay, request, identity=identity, progress=progress)
-    return await start.wait(catch_up, catch_up_seconds_max)
-
-
 class StartSearch:
     """Finds the start of one dump, before anything is sent."""
 

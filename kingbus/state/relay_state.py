@@ -23,7 +23,7 @@ node and not on another. Only broken invariants of the state itself raise.
   purged, a new node starts from it and reaches the same state as the others.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from kingbus.pb.command_pb2 import Command
 from kingbus.pb.record_pb2 import FileRow
@@ -31,7 +31,7 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.audit import apply_audit
 from kingbus.state.backups import apply_backup_note
 from kingbus.state.batches import apply_batch
-from kingbus.state.changes import ALREADY_APPLIED, Changes, VisibleEnd
+from kingbus.state.changes import ALREADY_APPLIED, Changes
 from kingbus.state.configuration import (
     apply_certificate,
     apply_channel,
@@ -58,7 +58,7 @@ from kingbus.state.sessions import (
 
 
 class RelayState(RelayContents):
-    """The relay state. Applies commands, or follows the state of another process."""
+    """The relay state, which commands are applied to."""
 
     def apply(self, index: int, command: Command, *, packet_bytes: int = 0) -> Changes:
         """Apply the command of entry `index`, which is followed by `packet_bytes` bytes of packets.
@@ -129,35 +129,6 @@ class RelayState(RelayContents):
                     changes.checkpoint = True
         self.check()
         return changes
-
-    def follow(
-        self,
-        *,
-        names: Mapping[str, int],
-        files: Iterable[FileRow],
-        first_file: int,
-        visible: VisibleEnd,
-    ) -> None:
-        """Take over what another process's state shows to readers.
-
-        `files` are the new and changed rows, in order; `names` come before those of the files.
-        Files below `first_file` are gone; 0 means all.
-        """
-        for name, epoch in names.items():
-            self.names_used.setdefault(name, epoch)
-        gone = self.files if not first_file else self.files[: max(0, first_file - self.first_file)]
-        self.forget_files(gone)
-        del self.files[: len(gone)]
-        self.first_file = first_file
-        for row in files:
-            self.names_used.setdefault(row.served_name, row.epoch)
-            if not first_file or row.ordinal < first_file:
-                continue
-            place = row.ordinal - first_file
-            assert place <= len(self.files), "files follow one another"
-            self.files[place : place + 1] = [row]
-            self.ordinals[row.served_name] = row.ordinal
-        self.visible = visible
 
     # -- records ----------------------------------------------------------------------------
 

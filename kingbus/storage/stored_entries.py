@@ -9,9 +9,8 @@ Must not know how a log is opened or written; `log.py` does that.
 
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from threading import Lock
 
 from kingbus.raft.storage import CompactedError, UnavailableError
@@ -28,21 +27,6 @@ from kingbus.storage.stored_entry import StoredEntry
 
 INDEXES_MAX = 64
 """Indexes of closed segments kept in memory: about 64 KiB each for segments of 256 MiB."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
-    """A run of entries in one segment: `first` is at `offset`; read on until `stop`.
-
-    With `transformed` they may be compressed or sealed, so they have to be read.
-    """
-
-    segment: str
-    first: int
-    offset: int
-    stop: int
-    large: bool
-    transformed: bool = False
 
 
 class StoredEntries:
@@ -178,41 +162,6 @@ class StoredEntries:
             offset=place.offset,
             index=index,
         )
-
-    def locate(self, indexes: Sequence[int], *, may_read: bool = False) -> list[Place] | None:
-        """Where these committed entries, in rising order, are, for a reader that opens the files
-        itself.
-
-        There is one place for all entries in one run. A place is valid until its file is removed.
-        It ends with the last index asked for, because later entries may still be replaced. Any
-        thread. With `may_read` it may block; otherwise it returns None if the disk would have to be
-        read. Raises CompactedError and UnavailableError.
-        """
-        places: list[Place] = []
-        for at in indexes:
-            if places and at < places[-1].stop:
-                continue
-            segment, stop = self._segment_at(at)
-            index = segment.index
-            if index is None:
-                if not may_read:
-                    return None
-                index = self._index_of(segment)
-            with self._lock:
-                if at > index.last_index:
-                    raise UnavailableError
-                place = index.locate(at)
-            places.append(
-                Place(
-                    segment=segment.path.name,
-                    first=place.first,
-                    offset=place.offset,
-                    stop=min(stop, place.stop, indexes[-1] + 1),
-                    large=place.large,
-                    transformed=segment.header.transforms,
-                )
-            )
-        return places
 
     # Segments and their indexes
 

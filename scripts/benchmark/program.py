@@ -206,7 +206,7 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
         action="append",
         default=[],
         metavar="KEY=VALUE",
-        help="configure the nodes of this tree (not of REV) so: server.workers=2",
+        help="configure the nodes of this tree (not of REV) so: segment-size=1GB",
     )
     given = parser.parse_args(words)
     if given.turns < 1 or given.kills < 1 or given.scale <= 0 or given.idle_seconds <= 0:

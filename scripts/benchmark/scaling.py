@@ -1,4 +1,4 @@
-"""A model of how a relay scales with nodes, dump workers and tiers, based on a benchmark report.
+"""A model of how a relay scales with nodes and tiers, based on a benchmark report.
 
 Pure arithmetic over a few measured costs; no clock, no files. It shows what limits what, not exact
 rates: costs are assumed to be linear, and replicas to be spread evenly. `scaling_tables` prints the
@@ -24,7 +24,7 @@ IN_FLIGHT_BYTES = 16 << 20
 SEGMENT_BYTES = 1448
 """Payload of a TCP segment over Ethernet."""
 
-PULL, NODE_CORE, DUMP_CORES, NETWORK = "pull", "core", "dump cores", "network"
+PULL, NODE_CORE, NETWORK = "pull", "core", "network"
 
 
 class CalibrationError(ValueError):
@@ -90,11 +90,9 @@ def calibration_of(report: Mapping[str, Any]) -> Calibration:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shape:
-    """One tier that pulls from the same source: `nodes` members, each with `workers`."""
+    """One tier that pulls from the same source: `nodes` members, each with one core that sends."""
 
     nodes: int = 3
-    workers: int = 0
-    """Processes of a node that send; with 0, the node's own core does everything."""
     gbit: float = 10.0
     """The rate of each node's network, in each direction."""
 
@@ -133,11 +131,8 @@ def limit(costs: Calibration, shape: Shape, replicas: int) -> Limit:
             mb_per_second=wire_mb_per_second(shape.gbit) / max(1, each + others),
             by=NETWORK,
         ),
+        Limit(mb_per_second=core / (leading + sending), by=NODE_CORE),
     ]
-    if shape.workers == 0:
-        limits.append(Limit(mb_per_second=core / (leading + sending), by=NODE_CORE))
-    elif each:
-        limits.append(Limit(mb_per_second=core * shape.workers / sending, by=DUMP_CORES))
     return min(limits, key=lambda each: each.mb_per_second)
 
 
@@ -178,7 +173,7 @@ class Plan:
 def plan(costs: Calibration, shape: Shape, replicas: int, mb_per_second: float) -> Plan | None:
     """The tiers of single relay nodes that a first tier needs; None if that is not possible."""
     first = shape.nodes * replicas_per_node(costs, shape, mb_per_second)
-    relay = Shape(nodes=1, workers=shape.workers, gbit=shape.gbit)
+    relay = Shape(nodes=1, gbit=shape.gbit)
     per_relay = replicas_per_node(costs, relay, mb_per_second)
     tiers: list[int] = []
     below = replicas
@@ -197,9 +192,6 @@ class Load:
     in_mb_per_second: float
     out_mb_per_second: float
     core_percent: float
-    """Share of the node's own core, without the workers'."""
-    dump_percent: float
-    """Share of all workers' cores together; 0 without workers."""
     memory_mb: float
 
 
@@ -213,8 +205,7 @@ def load(costs: Calibration, shape: Shape, replicas: int, mb_per_second: float) 
     return Load(
         in_mb_per_second=mb_per_second,
         out_mb_per_second=(each + others) * mb_per_second,
-        core_percent=(leading * mb_per_second + (0 if shape.workers else sending)) / 10,
-        dump_percent=sending / 10 if shape.workers else 0.0,
+        core_percent=(leading * mb_per_second + sending) / 10,
         memory_mb=costs.node_mb + each * costs.replica_kb / 1000,
     )
 
@@ -232,7 +223,7 @@ class Trickle:
 def trickle(
     costs: Calibration, shape: Shape, replicas: int, transactions_per_second: float
 ) -> Trickle:
-    """The cost of waking all replicas of a node, without workers, for each transaction."""
+    """The cost of the shared sender's pass over all replicas of a node for each transaction."""
     each = replicas_of_node(replicas, shape.nodes)
     spread_ms = each * costs.wake_cpu_us / 1000
     idle = each * costs.replica_idle_cpu_us_per_second

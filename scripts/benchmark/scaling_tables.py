@@ -20,7 +20,6 @@ from scripts.benchmark.scaling import (
 
 REPLICAS = (1, 10, 100, 1000)
 NODES = (1, 3, 5)
-WORKERS = (0, 1, 2, 4, 8)
 NETWORKS = (1.0, 10.0, 25.0)
 RATES = (1.0, 10.0, 50.0)
 """MB of binary log a second: a busy server, a very busy one, and about the maximum."""
@@ -99,41 +98,21 @@ def replicas_table(costs: Calibration) -> str:
     return markdown(head, rows)
 
 
-def workers_table(costs: Calibration) -> str:
-    """The same by number of dump workers, for three nodes with 25 Gbit/s, where cores matter."""
-    head = ("workers of a node", *(f"replicas: {replicas}" for replicas in REPLICAS))
-    rows = [
-        (
-            str(workers),
-            *(
-                _limited(limit(costs, Shape(workers=workers, gbit=25), replicas))
-                for replicas in REPLICAS
-            ),
-        )
-        for workers in WORKERS
-    ]
-    return markdown(head, rows)
-
-
 def load_table(costs: Calibration) -> str:
     """What the leader of three nodes needs at 10 MB/s."""
-    head = ("replicas", "workers", "in", "out", "node's core", "dump cores", "memory")
+    head = ("replicas", "in", "out", "core", "memory")
     rows = []
     for replicas in REPLICAS:
-        for workers in (0, 4):
-            shape = Shape(workers=workers)
-            needs = load(costs, shape, replicas, 10.0)
-            rows.append(
-                (
-                    str(replicas),
-                    str(workers),
-                    f"{needs.in_mb_per_second * 0.008:.2f} Gbit/s",
-                    f"{needs.out_mb_per_second * 0.008:.2f} Gbit/s",
-                    percent(needs.core_percent),
-                    percent(needs.dump_percent) if workers else "",
-                    f"{needs.memory_mb:.0f} MB",
-                )
+        needs = load(costs, Shape(), replicas, 10.0)
+        rows.append(
+            (
+                str(replicas),
+                f"{needs.in_mb_per_second * 0.008:.2f} Gbit/s",
+                f"{needs.out_mb_per_second * 0.008:.2f} Gbit/s",
+                percent(needs.core_percent),
+                f"{needs.memory_mb:.0f} MB",
             )
+        )
     return markdown(head, rows)
 
 
@@ -160,7 +139,7 @@ def tiers_table(costs: Calibration) -> str:
         (
             str(replicas),
             f"{each:g}",
-            *(_planned(costs, Shape(workers=4, gbit=gbit), replicas, each) for gbit in NETWORKS),
+            *(_planned(costs, Shape(gbit=gbit), replicas, each) for gbit in NETWORKS),
         )
         for replicas in REPLICAS
         for each in RATES
@@ -208,7 +187,6 @@ def cache_table(_: Calibration) -> str:
 TABLES: Mapping[str, Callable[[Calibration], str]] = {
     "calibration": calibration_table,
     "replicas": replicas_table,
-    "workers": workers_table,
     "load": load_table,
     "trickle": trickle_table,
     "tiers": tiers_table,

@@ -63,7 +63,7 @@ def test_plain_compressed_and_sealed_members_serve_the_same(
     world.started.append(cluster)
     plain, compressed, sealed = cluster.nodes
     compressed.configure(at_rest={"compress": "zstd", "level": 3})
-    sealed.configure(at_rest={"compress": "zstd", "encrypt": "cluster-key"}, server={"workers": 1})
+    sealed.configure(at_rest={"compress": "zstd", "encrypt": "cluster-key"})
     cluster.start()
     cluster.start_receiver(source)
     cluster.start_listeners()

@@ -202,15 +202,14 @@ def clients(node: KingbusNode) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workers", [0, 2])
 @pytest.mark.parametrize("vanish", [socket.socket.close, reset], ids=["closes", "resets"])
 def test_readers_that_stall_or_vanish(
-    world: World, modern: Installation, workers: int, vanish: Callable[[socket.socket], None]
+    world: World, modern: Installation, vanish: Callable[[socket.socket], None]
 ) -> None:
     """One that takes nothing holds up nobody and costs no memory; gone, it is forgotten at once."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
-    cluster = world.cluster(count=1, server={"workers": workers} if workers else {})
+    cluster = world.cluster(count=1)
     cluster.start_receiver(source)
     cluster.start_listeners()
     (node,) = cluster.nodes

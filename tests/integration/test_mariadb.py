@@ -353,10 +353,10 @@ def gtids_before(file: str, position: int, **login: Any) -> str:
 def test_a_domain_of_an_earlier_master_is_looked_at_when_it_comes(
     world: World, mariadb: Installation
 ) -> None:
-    """The replica is told, by a dump worker too; nothing is left out in silence."""
+    """The replica is told; nothing is left out in silence."""
     source = world.server(mariadb, "source", server_id=1)
     source.execute("CREATE DATABASE shop")
-    cluster = world.cluster(count=1, server={"workers": 1})
+    cluster = world.cluster(count=1)
     cluster.start_receiver(source, flavor="mariadb")
     cluster.start_listeners()
     replica = world.server(mariadb, "replica", server_id=2, extra=["gtid_strict_mode=OFF"])

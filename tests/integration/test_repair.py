@@ -120,7 +120,7 @@ def test_replicas_ahead_of_a_relay_that_was_put_back_come_back(
     on by themselves once the relay has what they have."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
-    cluster = world.cluster(count=1, server={"workers": 1, "wait-for-catch-up": "1s"})
+    cluster = world.cluster(count=1, server={"wait-for-catch-up": "1s"})
     (node,) = cluster
     cluster.start_receiver(source)
     cluster.start_listeners()

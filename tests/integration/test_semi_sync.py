@@ -385,24 +385,14 @@ def test_who_acknowledged_what_is_shown_both_ways(world: World, spelling: Spelli
     assert spelling.of_replica(replica) == "ON"
 
 
-@pytest.mark.parametrize(
-    ("workers", "tls"),
-    [
-        (0, False),
-        (1, True),
-        pytest.param(0, True, marks=pytest.mark.thorough),
-        pytest.param(1, False, marks=pytest.mark.thorough),
-    ],
-)
-def test_a_compressed_replica_is_not_offered_semi_sync(
-    world: World, workers: int, tls: bool
-) -> None:
+@pytest.mark.parametrize("tls", [False, True])
+def test_a_compressed_replica_is_not_offered_semi_sync(world: World, tls: bool) -> None:
     """It replicates all the same, and believes in no semi-sync; its neighbour has it and says how
-    far it is, whatever process its dump runs in."""
+    far it is."""
     spelling = new_names()
     cert, key = certificate(world.directory)
     section = {"server": {"cert": str(cert), "key": str(key), "require": True}} if tls else {}
-    source, cluster = begin(world, spelling, count=1, server={"workers": workers}, tls=section)
+    source, cluster = begin(world, spelling, count=1, tls=section)
     node = cluster.nodes[0]
     plain, compressed = (
         world.server(spelling.installation, name, server_id=number, extra=spelling.replica_settings)

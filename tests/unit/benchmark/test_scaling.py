@@ -51,14 +51,13 @@ COSTS = Calibration(
 shapes = st.builds(
     Shape,
     nodes=st.integers(1, 5),
-    workers=st.integers(0, 8),
     gbit=st.sampled_from([1.0, 10.0, 25.0]),
 )
 
 
 def test_one_node_alone_pulls_as_fast_as_it_was_measured():
     """Nothing else bounds it where network and cores are ample."""
-    found = limit(COSTS, Shape(nodes=1, workers=1, gbit=100), 0)
+    found = limit(replace(COSTS, pull_cpu_ms_per_mb=1.0), Shape(nodes=1, gbit=100), 0)
     assert (round(found.mb_per_second), found.by) == (200, scaling.PULL)
 
 
@@ -68,22 +67,16 @@ def test_a_node_that_does_all_itself_has_one_core_for_it():
     assert (found.mb_per_second, found.by) == (20.0, scaling.NODE_CORE)
 
 
-def test_workers_take_the_sending_from_the_core_and_share_it():
-    """Two workers, 100 replicas: 1.6 s of CPU a second for 100 ms."""
-    found = limit(COSTS, Shape(nodes=1, workers=2, gbit=100), 100)
-    assert (found.mb_per_second, found.by) == (16.0, scaling.DUMP_CORES)
-
-
 def test_the_network_carries_replicas_and_members():
     """The leader of five with 20 of 100 replicas sends the log 24 times."""
-    found = limit(COSTS, Shape(nodes=5, workers=8, gbit=1), 100)
+    found = limit(COSTS, Shape(nodes=5, gbit=1), 100)
     assert found.by == scaling.NETWORK
     assert found.mb_per_second == pytest.approx(wire_mb_per_second(1) / 24)
 
 
 def test_members_slow_the_pull():
     """200 MB/s are 5 ms for each MB; four more members with 2 ms each at the leader make it 13."""
-    found = limit(COSTS, Shape(nodes=5, workers=1, gbit=100), 0)
+    found = limit(replace(COSTS, pull_cpu_ms_per_mb=1.0), Shape(nodes=5, gbit=100), 0)
     assert found.mb_per_second == pytest.approx(1000 / 13)
 
 
@@ -132,19 +125,15 @@ def test_a_thousand_replicas_need_one_relay_for_every_so_many():
 
 def test_what_cannot_be_pulled_cannot_be_planned():
     """No number of relays makes one of them faster."""
-    assert plan(COSTS, Shape(nodes=3, workers=8, gbit=100), 1, 150) is None
+    assert plan(COSTS, Shape(nodes=3, gbit=100), 1, 150) is None
 
 
 def test_a_leader_needs_what_it_pulls_sends_and_holds():
     """Ten MB/s, 30 of 90 replicas and two members."""
-    needs = load(COSTS, Shape(nodes=3, workers=2), 90, 10.0)
+    needs = load(COSTS, Shape(nodes=3), 90, 10.0)
     assert (needs.in_mb_per_second, needs.out_mb_per_second) == (10.0, 320.0)
-    assert needs.core_percent == pytest.approx(9.0)
-    assert needs.dump_percent == pytest.approx(30.0, rel=0.001)
     assert needs.memory_mb == pytest.approx(151.2)
-    alone = load(COSTS, Shape(nodes=3), 90, 10.0)
-    assert alone.core_percent == pytest.approx(39.0, rel=0.001)
-    assert alone.dump_percent == 0.0
+    assert needs.core_percent == pytest.approx(39.0, rel=0.001)
 
 
 def test_a_transaction_reaches_the_last_replica_after_all_others():

@@ -37,7 +37,7 @@ def test_cpu_time_is_found_behind_any_program_name():
 
 
 def test_a_process_counts_with_what_it_started():
-    """As a node does with its workers."""
+    """As a node of an older commit does with its dump workers."""
     script = (
         "import subprocess, sys; print('up', flush=True);"
         " subprocess.run([sys.executable, '-c', 'import sys; print(\"child\", flush=True);"

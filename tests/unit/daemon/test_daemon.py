@@ -5,7 +5,6 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 
 import httpx
@@ -89,41 +88,24 @@ def test_what_is_configured_is_seeded_once(node: KingbusNode, tmp_path: Path) ->
     assert "hunter2" not in node.output()
 
 
-def test_dump_workers_come_and_go_with_the_node(node: KingbusNode, tmp_path: Path) -> None:
-    """As many as asked for, none without; a clean stop and a sudden death leave none behind."""
-    password = tmp_path / "password"
-    password.write_text("hunter2-of-the-test\n")
-    server = {"addr": node.listen_address, "user": "relay", "password-file": str(password)}
-    node.configure(server=server)
+def test_dump_workers_are_accepted_and_have_no_effect(node: KingbusNode) -> None:
+    """The log and `config check` say so; the node is not the worse for it."""
+    node.configure(server={"workers": 2})
     node.start()
-    assert node.metric("kingbus_dump_workers") == 0.0
+    assert "server.workers: has no effect" in node.output()
+    assert not any("workers" in warning for warning in node.status()["warnings"])
     assert _children(node) == []
+    samples = node.metrics()
+    assert samples["kingbus_dump_workers"] == samples["kingbus_dump_worker_ends_total"] == 0.0
     assert node.stop() == 0
-
-    node.configure(server=server | {"workers": 2})
-    for end in (node.stop, node.kill9):
-        node.start()
-        assert node.metric("kingbus_dump_workers") == 2.0
-        children = _children(node)
-        assert len(children) == 2
-        end()
-        wait_for(partial(_have_ended, children), what="the workers' end")
+    checked = node.command("config", "check", str(node.config_file))
+    assert checked.returncode == 0, checked.stderr
+    assert "server.workers: has no effect" in checked.stdout + checked.stderr
 
 
 def _children(node: KingbusNode) -> list[int]:
     tasks = Path(f"/proc/{node.pid}/task").iterdir()
     return [int(pid) for task in tasks for pid in (task / "children").read_text().split()]
-
-
-def _have_ended(pids: list[int]) -> bool:
-    """Zombies have."""
-    for pid in pids:
-        try:
-            if " Z " not in Path(f"/proc/{pid}/stat").read_text():
-                return False
-        except (FileNotFoundError, ProcessLookupError):
-            continue
-    return True
 
 
 def test_a_wrong_cluster_key_is_refused_at_the_start(node: KingbusNode, tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from kingbus.relay.streams import (
     SendingSink,
 )
 from kingbus.storage.errors import StorageError
-from tests.support.worker_node import NotSendable
+from tests.support.disk_node import NotSendable
 
 
 async def test_a_cancelled_send_is_finished_first(autojump_clock) -> None:

@@ -21,6 +21,7 @@ from kingbus.state import batches
 from kingbus.state.relay_state import RelayState
 from kingbus.storage import segment
 from kingbus.storage.errors import CorruptRecordError
+from tests.support.disk_node import Attached, DiskNode, NotSendable, here, until
 from tests.support.relay_feed import Feed, begun, perform, step
 from tests.support.relay_logs import (
     GTID,
@@ -33,7 +34,6 @@ from tests.support.relay_logs import (
     session_command,
 )
 from tests.support.relay_node import HEARTBEATS, Replica, by_gtid, by_position
-from tests.support.worker_node import Attached, NotSendable, WorkerNode, here, until
 
 
 @pytest.fixture(autouse=True)
@@ -46,29 +46,29 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[WorkerNode]:
+def node(tmp_path: Path) -> Iterator[DiskNode]:
     """A relay over stores on disk."""
-    node = WorkerNode(tmp_path)
+    node = DiskNode(tmp_path)
     yield node
     node.close()
 
 
-def rows(node: WorkerNode) -> list[Row]:
+def rows(node: DiskNode) -> list[Row]:
     """All that are held."""
     return trio.run(node.relay.read_rows, 0, 1 << 20)
 
 
-def unread(node: WorkerNode) -> int:
+def unread(node: DiskNode) -> int:
     """The bytes of all batches except the first and last of each file, which are read."""
     seen = {index for file in files(node) for index in (file.first_index, file.last_index)}
     return sum(row.row.bytes for row in rows(node) if row.index not in seen)
 
 
-def files(node: WorkerNode) -> list[FileRow]:
+def files(node: DiskNode) -> list[FileRow]:
     return node.relay.state.files
 
 
-def dumper_of(node: WorkerNode):
+def dumper_of(node: DiskNode):
     """Dumps by the node itself."""
 
     async def dumper(request: DumpRequest, *, sink, progress) -> None:
@@ -77,7 +77,7 @@ def dumper_of(node: WorkerNode):
     return dumper
 
 
-async def sent(node: WorkerNode, request: DumpRequest) -> Attached:
+async def sent(node: DiskNode, request: DumpRequest) -> Attached:
     """The dump to a socket, to its end."""
     replica = Attached(request)
     await replica.run(dumper_of(node))
@@ -87,7 +87,7 @@ async def sent(node: WorkerNode, request: DumpRequest) -> Attached:
 
 
 @asynccontextmanager
-async def attached(node: WorkerNode, *, stop_at: int = 1 << 60) -> AsyncIterator[Attached]:
+async def attached(node: DiskNode, *, stop_at: int = 1 << 60) -> AsyncIterator[Attached]:
     """A replica that follows, and stops reading after so many bytes; the body has 20 s.
 
     After the body the dump is ended, as by KILL.
@@ -104,7 +104,7 @@ async def attached(node: WorkerNode, *, stop_at: int = 1 << 60) -> AsyncIterator
             replica.scope.cancel()
 
 
-def hold(node: WorkerNode, file: BinlogFile, *, first: int, batch: int) -> None:
+def hold(node: DiskNode, file: BinlogFile, *, first: int, batch: int) -> None:
     """A file whose packets are numbered from `first` on, in batches of `batch` packets."""
     if node.cutter is None:
         node.session()
@@ -113,7 +113,7 @@ def hold(node: WorkerNode, file: BinlogFile, *, first: int, batch: int) -> None:
         node.batch(file, packets[at : at + batch])
 
 
-def test_what_is_in_phase_is_not_read(node: WorkerNode) -> None:
+def test_what_is_in_phase_is_not_read(node: DiskNode) -> None:
     """Over several files. Only the first and the last batch of each are read."""
     first, second = binlog(1, range(1, 100)), binlog(2, range(100, 200))
     first.rotate(second.name)
@@ -129,7 +129,7 @@ def test_what_is_in_phase_is_not_read(node: WorkerNode) -> None:
     assert replica.progress.file_bytes_sent == unread(node) > len(copied.raw) // 2
 
 
-class NumberedNode(WorkerNode):
+class NumberedNode(DiskNode):
     """Numbers the packets of its batches as one connection does, until a test changes it."""
 
     def __init__(self, directory: Path) -> None:
@@ -232,7 +232,7 @@ def test_what_arrives_is_what_is_copied(
 @pytest.mark.parametrize("period", [None, 3600.0])
 @pytest.mark.parametrize("known", ["", "a:1-7"])
 def test_a_replica_that_wants_heartbeats_is_brought_into_phase(
-    node: WorkerNode, period: float | None, known: str
+    node: DiskNode, period: float | None, known: str
 ) -> None:
     """There are as few of them as possible, all after the FORMAT_DESCRIPTION and between
     transactions.
@@ -257,7 +257,7 @@ def test_a_replica_that_wants_heartbeats_is_brought_into_phase(
 
 
 @pytest.mark.parametrize("period", [None, 3600.0])
-def test_what_a_replica_has_is_left_out(node: WorkerNode, period: float | None) -> None:
+def test_what_a_replica_has_is_left_out(node: DiskNode, period: float | None) -> None:
     """In the middle of a batch, across two, and whole batches, with the usual heartbeats."""
     file = binlog(1, range(1, 200))
     hold(node, file, first=2, batch=51)
@@ -293,7 +293,7 @@ def stored(file: BinlogFile, known: str) -> bytes:
     return description + b"".join(events)
 
 
-def test_what_this_process_did_not_check_is_read_first(node: WorkerNode) -> None:
+def test_what_this_process_did_not_check_is_read_first(node: DiskNode) -> None:
     """Only the first dump reads it, and nothing of a damaged entry is sent."""
     hold(node, binlog(1, range(1, 200)), first=2, batch=50)
     hold(node, binlog(2, range(200, 210)), first=2, batch=50)
@@ -316,7 +316,7 @@ def test_what_this_process_did_not_check_is_read_first(node: WorkerNode) -> None
         trio.run(sent, node, by_gtid())
 
 
-def test_where_files_cannot_be_sent_everything_comes_through_memory(node: WorkerNode) -> None:
+def test_where_files_cannot_be_sent_everything_comes_through_memory(node: DiskNode) -> None:
     """The same bytes arrive, and each dump tries it only once."""
     hold(node, binlog(1, range(1, 200)), first=2, batch=50)
     hold(node, binlog(2, range(200, 210)), first=2, batch=50)
@@ -331,7 +331,7 @@ def test_where_files_cannot_be_sent_everything_comes_through_memory(node: Worker
     assert refused.asked == 1
 
 
-def test_an_open_transaction_is_not_sent_with_its_batch(node: WorkerNode) -> None:
+def test_an_open_transaction_is_not_sent_with_its_batch(node: DiskNode) -> None:
     """Neither while it is open nor after it was abandoned. Once it has ended, its batch is sent
     unread.
     """
@@ -358,7 +358,7 @@ def test_an_open_transaction_is_not_sent_with_its_batch(node: WorkerNode) -> Non
 
 
 @pytest.mark.parametrize("packets", [1, 3])
-def test_an_attached_replica_gets_what_comes(node: WorkerNode, packets: int) -> None:
+def test_an_attached_replica_gets_what_comes(node: DiskNode, packets: int) -> None:
     """With and without fitting sequence numbers, at the end of the log and after it."""
 
     async def main() -> None:
@@ -377,7 +377,7 @@ def test_an_attached_replica_gets_what_comes(node: WorkerNode, packets: int) -> 
     trio.run(main)
 
 
-def large(node: WorkerNode, *, count: int = 4) -> list[BinlogFile]:
+def large(node: DiskNode, *, count: int = 4) -> list[BinlogFile]:
     """Files with batches too large for a socket, with fitting numbers from the first packet on."""
     made, first = [], 2
     for number in range(1, count + 1):
@@ -390,7 +390,7 @@ def large(node: WorkerNode, *, count: int = 4) -> list[BinlogFile]:
     return made
 
 
-def test_a_purge_under_a_send_ends_the_dump_behind_it(node: WorkerNode) -> None:
+def test_a_purge_under_a_send_ends_the_dump_behind_it(node: DiskNode) -> None:
     """The current batch is sent completely from the removed file, followed by error 1236."""
 
     async def main() -> None:
@@ -412,12 +412,12 @@ def test_a_purge_under_a_send_ends_the_dump_behind_it(node: WorkerNode) -> None:
     trio.run(main)
 
 
-def files_in_use(node: WorkerNode) -> list[Path]:
+def files_in_use(node: DiskNode) -> list[Path]:
     """Segments from which a send is running."""
     return list(node.store._pool._used)
 
 
-def test_a_purge_just_before_a_send_ends_the_dump(node: WorkerNode) -> None:
+def test_a_purge_just_before_a_send_ends_the_dump(node: DiskNode) -> None:
     """Between the decision and the opening of the file. The error packet has the right number."""
 
     async def main() -> None:
@@ -446,7 +446,7 @@ def test_a_purge_just_before_a_send_ends_the_dump(node: WorkerNode) -> None:
     trio.run(main)
 
 
-def test_an_installed_snapshot_under_a_send_ends_the_dump_behind_it(node: WorkerNode) -> None:
+def test_an_installed_snapshot_under_a_send_ends_the_dump_behind_it(node: DiskNode) -> None:
     """The current batch is sent completely from the old log, followed by error 1105."""
 
     async def main() -> None:
@@ -478,7 +478,7 @@ def test_a_cancelled_dump_ends_behind_a_whole_packet(
     at: int, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """At any moment, and the sink knows the number of the next packet."""
-    node = WorkerNode(tmp_path_factory.mktemp("node"))
+    node = DiskNode(tmp_path_factory.mktemp("node"))
     large(node, count=2)
 
     async def main() -> None:

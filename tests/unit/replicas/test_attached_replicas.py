@@ -20,9 +20,9 @@ from kingbus.replicas.dump_request import ALL_SENT
 from kingbus.replicas.shared_sender import SharedSender
 from kingbus.sql.users import new_user, stored_user
 from tests.support.certificates import certificate
+from tests.support.disk_node import until
 from tests.support.relay_feed import Feed, begun
 from tests.support.relay_logs import gtids
-from tests.support.worker_node import until
 from tests.unit.replicas.raw_client import RawClient
 from tests.unit.replicas.served_facts import UUID, MemorySource
 

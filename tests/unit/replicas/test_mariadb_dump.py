@@ -19,7 +19,6 @@ from kingbus.relay.served_rows import Row
 from kingbus.replicas.dump_request import DumpRequest
 from kingbus.replicas.dump_session import DumpSession
 from kingbus.replicas.dump_start import Begin
-from kingbus.replicas.workers.frames import begin_out, request_in
 from kingbus.state.command import encode
 from tests.support.events import packets_of
 from tests.support.mariadb_events import ROWS, TABLE_MAP, XID, MariaDBFile, some_of_everything
@@ -430,15 +429,3 @@ def test_a_batch_goes_out_unread_only_to_who_knows_all_of_it() -> None:
         session.open(begin, file.events[0].event)
         session.position = row.start_position
         assert session.is_whole(Row(index, row), 0, state.files[0]) is is_whole
-
-
-def test_a_worker_is_told_what_a_mariadb_replica_said() -> None:
-    """Its position, an empty one too, and what it knows."""
-    until = Position.parse("0-1-9")
-    for request in (
-        at("0-1-5,3-1-2", until=until),
-        at(""),
-        by_position(FILE, mariadb_capability=3),
-    ):
-        begin = begin_out(1, request, file=1, position=4, next_sequence=1, server_id=9)
-        assert request_in(begin) == request

@@ -15,10 +15,10 @@ from kingbus.replicas import next_packets, shared_sender
 from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_request import ALL_SENT, SENDING, DumpRequest
 from kingbus.replicas.shared_sender import SharedSender
+from tests.support.disk_node import Attached
 from tests.support.relay_feed import Feed, begun, perform, steps
 from tests.support.relay_logs import UUID_B, gtids, packets_of
 from tests.support.relay_node import Replica, by_gtid
-from tests.support.worker_node import Attached
 from tests.unit.replicas.test_dump_properties import missing, some_of, transactions_in
 
 

@@ -140,7 +140,6 @@ def test_a_form_at_rest_is_not_sent_unread(logs):
     store.read(1, 5, NO_LIMIT)
 
     assert [store.stored(index) is not None for index in range(1, 5)] == [True, False, False, True]
-    assert [place.transformed for place in store.locate(range(1, 5))] == [False, True, True, False]
 
 
 # On a full disk
@@ -381,7 +380,7 @@ def test_a_log_whose_key_is_not_here_does_not_open(logs):
 
 
 def test_a_node_keeps_the_keys_that_it_needs_only(logs):
-    """What is handed to worker processes opens this log and no other."""
+    """What it has in memory opens this log and no other."""
     store = logs.open(**OPENING, keys=Keyring([KEY, OTHER_KEY]))
     assert list(store.keys) == []
     store.close()

@@ -85,7 +85,7 @@ def test_damage_before_the_mark_of_a_purge(logs):
     for index in range(1, 21):
         append(store, entry(index, b"x" * 500), hard_state=commit(index))
     last = logs.segment_paths()[-1]
-    damaged = store.locate([store.last_index()])[0].offset + 100
+    damaged = store.stored(store.last_index()).offset + 100
     store.truncate_before(store.last_index() - 2)
     append(store, entry(21, b"y" * 50), hard_state=commit(21))
     store.close()

@@ -1,4 +1,4 @@
-"""The listener with worker processes behind it: what it ends, replaces, shows and refuses."""
+"""The listener with a log on disk behind it: what it ends, replaces, shows and refuses."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -14,8 +14,8 @@ from kingbus.mysql.commands import BinlogDumpGtid, encode_dump_gtid
 from kingbus.mysql.constants import DumpFlag
 from kingbus.replicas.binlog_server import BinlogServer
 from kingbus.sql.users import new_user, stored_user
+from tests.support.disk_node import DiskNode, dumping, until
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
-from tests.support.worker_node import WorkerNode, until, working
 from tests.unit.replicas.raw_client import RawClient
 from tests.unit.replicas.served_facts import UUID, MemorySource
 
@@ -32,18 +32,18 @@ EVENTS = 15  # ROTATE, FORMAT_DESCRIPTION, PREVIOUS_GTIDS, and four for each of 
 
 
 @asynccontextmanager
-async def serving(directory: Path) -> AsyncIterator[tuple[BinlogServer, WorkerNode, object]]:
-    async with working(directory) as (node, pool):
+async def serving(directory: Path) -> AsyncIterator[tuple[BinlogServer, DiskNode]]:
+    async with dumping(directory) as (node, dumper):
         file = BinlogFile("binlog.000001", UUID_A, gtids(""))
         for number in (1, 2, 3):
             file.transaction(number)
         node.hold(file, size=5)
-        server = BinlogServer(facts=MemorySource(), dumper=pool, rsa_key=KEY)
+        server = BinlogServer(facts=MemorySource(), dumper=dumper, rsa_key=KEY)
         server.set_users(USERS)
         async with trio.open_nursery() as nursery:
             await nursery.start(server.run)
             await server.start(Address(host="127.0.0.1", port=0))
-            yield server, node, pool
+            yield server, node
             nursery.cancel_scope.cancel()
 
 
@@ -73,7 +73,7 @@ async def events(client: RawClient, count: int = EVENTS) -> None:
 
 async def test_a_dump_ends_as_the_node_ends_it(tmp_path: Path) -> None:
     """EOF for a non-blocking one, numbered on; errors before the first event come as ever."""
-    async with serving(tmp_path) as (server, _, _pool):
+    async with serving(tmp_path) as (server, _):
         async with client_of(server) as client:
             await dump(client, flags=DumpFlag.NON_BLOCK)
             await events(client)
@@ -86,7 +86,7 @@ async def test_a_dump_ends_as_the_node_ends_it(tmp_path: Path) -> None:
 
 async def test_the_same_replica_replaces_its_older_dump(tmp_path: Path) -> None:
     """The older one is told why in a packet with the next number; the newer one is served."""
-    async with serving(tmp_path) as (server, _, _pool), client_of(server) as older:
+    async with serving(tmp_path) as (server, _), client_of(server) as older:
         await dump(older)
         await events(older)
         async with client_of(server) as newer:
@@ -99,9 +99,9 @@ async def test_the_same_replica_replaces_its_older_dump(tmp_path: Path) -> None:
 
 
 async def test_kill_and_the_stop_of_the_listener(tmp_path: Path) -> None:
-    """Both close the connection, and leave nothing behind in the worker."""
+    """Both close the connection."""
     async with (
-        serving(tmp_path) as (server, _, pool),
+        serving(tmp_path) as (server, _),
         client_of(server) as victim,
         client_of(server, user="root", uuid=UUID) as root,
     ):
@@ -114,13 +114,12 @@ async def test_kill_and_the_stop_of_the_listener(tmp_path: Path) -> None:
             await events(another)
             await server.stop()
             assert await another.packet() is None
-        await until(lambda: not pool._workers[0].load)
 
 
 async def test_what_is_shown_of_a_replica(tmp_path: Path) -> None:
-    """The status routes' facts and the counter of bytes come from the worker."""
+    """The status routes' facts and the counter of bytes."""
     before = metrics.value("kingbus_dump_bytes_total")
-    async with serving(tmp_path) as (server, node, _pool), client_of(server) as client:
+    async with serving(tmp_path) as (server, node), client_of(server) as client:
         await dump(client)
         await events(client)
         await until(lambda: server.replicas()[0].state.startswith("Source has sent all"))
@@ -136,9 +135,8 @@ async def test_what_is_shown_of_a_replica(tmp_path: Path) -> None:
 
 async def test_a_client_that_leaves_is_noticed(tmp_path: Path) -> None:
     """At the end of the log, where nothing is sent that could fail."""
-    async with serving(tmp_path) as (server, _, pool):
+    async with serving(tmp_path) as (server, _):
         async with client_of(server) as client:
             await dump(client)
             await events(client)
         await until(lambda: not len(server.connections))
-        assert not pool._workers[0].load

@@ -1,4 +1,4 @@
-"""A relay over a real log and a real database, and worker processes that dump from it.
+"""A relay over a real log and a real database, and replicas that read it through sockets.
 
 Nothing of Raft: an entry is written, published and applied at once, or only written, as one that is
 not committed yet.
@@ -8,6 +8,7 @@ import os
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -16,9 +17,10 @@ from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import ConfState, Entry, Snapshot
 from kingbus.relay.relays import Relays
 from kingbus.relay.streams import SendingSink
+from kingbus.replicas.binlog_server import Dumper
 from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
-from kingbus.replicas.workers.pool import DumpWorkers
+from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest
+from kingbus.replicas.shared_sender import SharedSender
 from kingbus.storage.at_rest import AS_THEY_ARE, AtRest
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.state_store import StateStore
@@ -42,8 +44,8 @@ class _Entries:
         return self._store.last_index()
 
 
-class WorkerNode(RelayNode):
-    """`RelayNode` over stores on disk. `applied` is called after each run."""
+class DiskNode(RelayNode):
+    """`RelayNode` over stores on disk."""
 
     def __init__(self, directory: Path, *, at_rest: AtRest = AS_THEY_ARE) -> None:
         self.at_rest = at_rest
@@ -55,7 +57,6 @@ class WorkerNode(RelayNode):
         self.restart()
         self.server_id = RELAY_ID
         self.cutter: Cutter | None = None
-        self.applied: Callable[[], None] = lambda: None
 
     def load(self) -> Relays:
         return Relays.load(database=self.rows, log=self.store, runner=in_thread, files=self.store)
@@ -94,7 +95,6 @@ class WorkerNode(RelayNode):
         entries = [Entry(term=1, index=first + at, data=each) for at, each in enumerate(data)]
         self.write(*entries)
         self.machine.apply(Applied(entries=entries))
-        self.applied()
 
     def purge_log(self) -> None:
         """Give up the entries that no file needs any more, as the append task does."""
@@ -111,7 +111,6 @@ class WorkerNode(RelayNode):
         self.write(snapshot=snapshot)
         self.rows.finish_install(snapshot, state=record, members=Members(index=record.index))
         self.machine.install(RelayState.from_record(record))
-        self.applied()
 
     def reopen(self) -> None:
         """The process ends, and another begins: whatever lies on the disk is unchecked."""
@@ -179,38 +178,24 @@ class Attached(Replica):
 
 
 @asynccontextmanager
-async def working(
-    directory: Path, *, count: int = 1, at_rest: AtRest = AS_THEY_ARE
-) -> AsyncIterator[tuple[WorkerNode, DumpWorkers]]:
-    """A node with worker processes; what is done with them has 30 s."""
-    node = WorkerNode(directory, at_rest=at_rest)
-
-    async def local(request: DumpRequest, *, sink: SendingSink, progress: DumpProgress) -> None:
-        raise AssertionError("a worker performs it")
-
-    pool = DumpWorkers(
-        count=count,
-        relay=node.relay,
-        log=node.store,
-        directory=node.directory,
-        identity=node,
-        runner=in_thread,
-        local=local,
-    )
-    node.applied = pool.note
+async def dumping(
+    directory: Path, *, at_rest: AtRest = AS_THEY_ARE
+) -> AsyncIterator[tuple[DiskNode, Dumper]]:
+    """A node, and its dumps with a shared sender; what is done with them has 15 s."""
+    node = DiskNode(directory, at_rest=at_rest)
+    sender = SharedSender(node.relay)
     try:
         async with trio.open_nursery() as nursery:
-            await nursery.start(pool.run)
-            assert len(pool.process_ids) == count
+            nursery.start_soon(sender.run)
             with trio.fail_after(15):
-                yield node, pool
+                yield node, partial(run_dump, node.relay, identity=node, sender=sender)
             nursery.cancel_scope.cancel()
     finally:
         node.close()
 
 
-async def here(node: WorkerNode, request: DumpRequest) -> Replica:
-    """The same dump by this process."""
+async def here(node: DiskNode, request: DumpRequest) -> Replica:
+    """The same dump into memory, which takes nothing from a file."""
     replica = Replica(request)
     try:
         await run_dump(node.relay, request, sink=replica, identity=node, progress=replica.progress)
@@ -221,7 +206,7 @@ async def here(node: WorkerNode, request: DumpRequest) -> Replica:
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Wait for a condition; the deadline is `working`'s."""
+    """Wait for a condition; the deadline is the caller's."""
     while not condition():
         await trio.testing.wait_all_tasks_blocked(0.002)
 
