@@ -6,7 +6,7 @@ row means.
 
 import enum
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 READERS = 10
 """Readers in rows with several at once."""
@@ -42,6 +42,7 @@ class Row:
     target: float = 0.0
     reads: int = 1
     """How many times the binary log is transferred in the measured time."""
+    reference_reads: int = 1
     is_reference: bool = False
     """Whether another program than kingbus is measured."""
     takes_longest: bool = False
@@ -74,6 +75,12 @@ DUMP = "dump"
 DUMP_AS_REPLICA = "dump as a replica"
 DUMP_TO_MANY = f"dump to {READERS} readers"
 FIND_TABLE = "find by table"
+INGEST_ONE_TLS = f"{INGEST_ONE} over TLS"
+INGEST_THREE_TLS = f"{INGEST_THREE}, TLS between them"
+SOURCE_DUMP_TLS = f"{SOURCE_DUMP} over TLS"
+SOURCE_DUMP_TO_MANY_TLS = f"{SOURCE_DUMP} to {READERS} over TLS"
+DUMP_TLS = f"{DUMP} over TLS"
+DUMP_TO_MANY_TLS = f"{DUMP_TO_MANY} over TLS"
 
 THROUGHPUT = (
     Row(name=MYSQLBINLOG, is_reference=True),
@@ -84,10 +91,33 @@ THROUGHPUT = (
     Row(name=DUMP_TO_MANY, how=How.SPEED, reference=DUMP, target=1.0, reads=READERS),
     Row(name=FIND_TABLE, how=How.SPEED, reference=MYSQLBINLOG, target=1.0),
     Row(name=INGEST_THREE, how=How.SPEED, reference=MYSQLBINLOG, target=0.3),
+    Row(name=INGEST_THREE_TLS, how=How.SPEED, reference=INGEST_THREE, target=0.8),
+)
+MIXED = (
+    *(replace(row, target=0.6) if row.name == INGEST_THREE else row for row in THROUGHPUT),
+    Row(
+        name="the same against mysqlbinlog",
+        series=INGEST_THREE_TLS,
+        how=How.SPEED,
+        reference=MYSQLBINLOG,
+        target=0.5,
+    ),
+    Row(name=INGEST_ONE_TLS, how=How.SPEED, reference=INGEST_ONE, target=0.9),
+    Row(name=SOURCE_DUMP_TLS, is_reference=True),
+    Row(name=DUMP_TLS, how=How.SPEED, reference=SOURCE_DUMP_TLS, target=1.0),
+    Row(name=SOURCE_DUMP_TO_MANY_TLS, is_reference=True, reads=READERS),
+    Row(
+        name=DUMP_TO_MANY_TLS,
+        how=How.SPEED,
+        reference=SOURCE_DUMP_TO_MANY_TLS,
+        target=1.0,
+        reads=READERS,
+        reference_reads=READERS,
+    ),
 )
 
 AT_SOURCE, AT_LEADER, AT_FOLLOWER = "the source", "the leader", "a follower"
-ADDED_MILLISECONDS = {"p50": 3.0, "p99": 15.0}
+ADDED_MILLISECONDS = {"p50": 1.5, "p99": 6.0}
 
 
 def latency_name(share: str, place: str) -> str:
@@ -118,6 +148,30 @@ LATENCY = tuple(
 ) + tuple(
     Row(name=transaction_cpu_name(place), unit="ms", how=How.LIMIT, target=most)
     for place, most in CPU_MILLISECONDS.items()
+)
+
+CLIENTS = (1, 16, 64)
+BY_REPLICA, BY_RELAY = "a MySQL replica", "3 nodes"
+
+
+def commit_name(clients: int, acknowledger: str) -> str:
+    """The row of a semi-sync commit while so many clients write."""
+    return f"commit, {clients} at once, {acknowledger}"
+
+
+COMMITS = tuple(
+    row
+    for clients in CLIENTS
+    for row in (
+        Row(name=commit_name(clients, BY_REPLICA), unit="ms", is_reference=True),
+        Row(
+            name=commit_name(clients, BY_RELAY),
+            unit="ms",
+            how=How.FACTOR,
+            reference=commit_name(clients, BY_REPLICA),
+            target=1.0,
+        ),
+    )
 )
 
 FAILOVER_SERIES = "silence after a kill"
@@ -158,7 +212,7 @@ CATCHING_UP = (
 )
 
 REPLICAS_ATTACHED = 1000
-"""Replicas of one node at scale 1."""
+"""Replicas of one node, at any scale: the targets are for so many."""
 REPLICA_MEMORY = "memory of an attached replica"
 REPLICAS_SILENT = "CPU of a silent replica"
 REPLICA_WAKE = "CPU to wake a replica"
@@ -168,9 +222,9 @@ REPLICAS_P99 = "latency p99 to all replicas"
 REPLICAS = (
     Row(name=REPLICA_MEMORY, unit="kB"),
     Row(name=REPLICAS_SILENT, unit="µs/s"),
-    Row(name=REPLICA_WAKE, unit="µs"),
+    Row(name=REPLICA_WAKE, unit="µs", how=How.LIMIT, target=30.0),
     Row(name=REPLICAS_CPU, unit="%"),
-    Row(name=REPLICAS_P50, unit="ms"),
+    Row(name=REPLICAS_P50, unit="ms", how=How.LIMIT, target=80.0),
     Row(name=REPLICAS_P99, unit="ms"),
 )
 
@@ -251,16 +305,17 @@ MEMORY = (
 
 WORKLOADS = ("small", "rows", "mixed")
 PARTS: dict[str, tuple[Row, ...]] = {
-    **dict.fromkeys(WORKLOADS, THROUGHPUT),
+    **{name: MIXED if name == "mixed" else THROUGHPUT for name in WORKLOADS},
     "latency": LATENCY,
+    "semi-sync": COMMITS,
+    "replicas": REPLICAS,
+    "large-row": LARGE_ROW,
     "failover": FAILOVER,
     "idle": IDLE,
     "startup": STARTUP,
     "catch-up": CATCHING_UP,
-    "replicas": REPLICAS,
     "at-rest": AT_REST,
     "gtids": GTIDS,
-    "large-row": LARGE_ROW,
 }
 WHOLE_RUN = "memory"
 """Not a part that is run, but a summary of the others."""

@@ -8,9 +8,9 @@ from pathlib import Path
 from scripts.benchmark import catalogue
 from scripts.benchmark.figures import Series
 from scripts.benchmark.revisions import Product
-from scripts.benchmark.runs import Measured, in_turn, say, settle
+from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
 from scripts.benchmark.watching import Watch
-from scripts.benchmark.workloads import Workload, fill, make_source, make_tables
+from scripts.benchmark.workloads import Workload, binlog_bytes, fill, make_source, make_tables
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
@@ -44,7 +44,7 @@ def _turn(source: MySQLServer, directory: Path, product: Product, series: Series
         leader = cluster.leader()
         cluster.start_receiver(source, tls={"mode": "disabled"})
         cluster.wait_for_gtids(source.gtid_executed(), source, seconds=_SECONDS_MAX)
-        settle()
+        prepare_to_write(binlog_bytes(source), copies=JOINING)
         before = long_turns(leader)
         with Watch([leader.pid], [leader.data_dir]) as watch:
             began = time.perf_counter()

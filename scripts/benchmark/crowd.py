@@ -1,12 +1,11 @@
 """One process that acts as very many replicas waiting for transactions at one listener.
 
 Run as a program, it logs all of them in, reports that, and records when bytes arrive at each. It
-parses only the first one's packets: all get the same bytes, so a transaction has arrived at another
-replica when the same number of bytes has. Replicas that got other bytes, such as a heartbeat, are
-left out of the result.
+parses their packets only when it is asked, so that reading takes little from what is measured.
 """
 
 import json
+import math
 import selectors
 import socket
 import subprocess
@@ -14,6 +13,7 @@ import sys
 import time
 from bisect import bisect_left
 from collections.abc import Sequence
+from functools import cache
 from itertools import accumulate
 from types import TracebackType
 from typing import Self
@@ -27,16 +27,25 @@ HEARTBEAT_SECONDS = 30.0
 _XID = 16
 _TYPE_AT = 9
 """Offset in a packet: after the header (4 bytes), a zero byte and the event's time (4 bytes)."""
-_QUIET_SECONDS = 1.0
-"""After this long without data, every dump has sent its first events."""
+_FIRST_SECONDS = 0.5
+"""This long after its first bytes, a dump has sent its first events."""
 
 
 class Crowd:
     """`count` replicas that have `held`; attached when the context is entered."""
 
-    def __init__(self, *, port: int, user: str, password: str, count: int, held: str) -> None:
+    def __init__(
+        self,
+        *,
+        port: int,
+        user: str,
+        password: str,
+        count: int,
+        held: str,
+        heartbeat_seconds: float = HEARTBEAT_SECONDS,
+    ) -> None:
         self.count = count
-        words = [str(port), user, str(count), held]
+        words = [str(port), user, str(count), held, str(heartbeat_seconds)]
         self._password = password
         self._process = subprocess.Popen(
             [sys.executable, "-m", "scripts.benchmark.crowd", *words],
@@ -90,11 +99,9 @@ def ends_of_transactions(stream: bytes) -> list[int]:
     return ends
 
 
-def times(ends: Sequence[int], came: Sequence[tuple[float, int]]) -> list[float] | None:
-    """When each transaction's number of bytes had arrived; None for a different total."""
+def times(ends: Sequence[int], came: Sequence[tuple[float, int]]) -> list[float]:
+    """When each transaction's number of bytes had arrived."""
     sums = list(accumulate(count for _, count in came))
-    if not ends or not sums or sums[-1] != ends[-1]:
-        return None
     return [came[bisect_left(sums, end)][0] for end in ends]
 
 
@@ -109,41 +116,47 @@ class _Watcher:
             self._selector.register(each, selectors.EVENT_READ, number)
         self._selector.register(sys.stdin, selectors.EVENT_READ, -1)
         self._came: list[list[tuple[float, int]]] = []
-        self._first = bytearray()
+        self._streams: list[bytearray] = []
         self.forget()
 
     def forget(self) -> None:
         """Start counting again."""
         self._came = [[] for _ in self._sockets]
-        self._first.clear()
+        self._streams = [bytearray() for _ in self._sockets]
 
-    def wait(self, seconds: float | None = None) -> str:
-        """Read until a line of standard input comes, or nothing at all for so long ("")."""
+    def wait(self) -> str:
+        """Read until a line of standard input comes."""
         while True:
-            found = self._selector.select(seconds)
-            if not found:
-                return ""
-            for key, _ in found:
+            for key, _ in self._selector.select():
                 if key.data < 0:
                     return sys.stdin.readline().strip()
                 self._read(key.data)
+
+    def wait_begun(self) -> None:
+        """Read the first events. Not until a silence: a crowd's heartbeats may leave none."""
+        end = math.inf
+        while time.monotonic() < end:
+            for key, _ in self._selector.select(_FIRST_SECONDS):
+                assert key.data >= 0, "the harness has ended"
+                self._read(key.data)
+            if end == math.inf and all(self._came):
+                end = time.monotonic() + _FIRST_SECONDS
 
     def _read(self, number: int) -> None:
         data = self._sockets[number].recv(1 << 16)
         if not data:
             raise AssertionError(f"the dump of reader {number} ended")
         self._came[number].append((time.monotonic(), len(data)))
-        if number == 0:
-            self._first += data
+        self._streams[number] += data
 
     def arrivals(self) -> list[list[float]]:
-        """Of those to whom exactly the first one's bytes came."""
-        ends = ends_of_transactions(bytes(self._first))
-        found = (times(ends, each) for each in self._came)
-        return [each for each in found if each is not None]
+        """For each replica, when each of its transactions came."""
+        ends = cache(ends_of_transactions)  # most got the same bytes
+        pairs = zip(self._streams, self._came, strict=True)
+        return [times(ends(bytes(stream)), came) for stream, came in pairs]
 
 
-def main(port: str, user: str, count: str, held: str) -> None:
+def main(port: str, user: str, count: str, held: str, heartbeat_seconds: str) -> None:
     """Be a crowd; the password is the first line of standard input."""
     password = sys.stdin.readline().removesuffix("\n")
     sockets = [
@@ -152,12 +165,12 @@ def main(port: str, user: str, count: str, held: str) -> None:
             user=user,
             password=password,
             gtid_set=held,
-            heartbeat_seconds=HEARTBEAT_SECONDS,
+            heartbeat_seconds=float(heartbeat_seconds),
         )
         for _ in range(int(count))
     ]
     watcher = _Watcher(sockets)
-    assert watcher.wait(_QUIET_SECONDS) == ""
+    watcher.wait_begun()
     sys.stdout.write(READY)
     sys.stdout.flush()
     while line := watcher.wait():

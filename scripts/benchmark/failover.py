@@ -55,11 +55,13 @@ def _turn(
         )
         writer = stack.enter_context(PacedWriter(source, per_second=PER_SECOND))
         for _ in range(kills):
-            seconds, usage = _kill(cluster, source, writer)
+            seconds, usage = kill_leader(cluster, source, writer)
             series.add(catalogue.FAILOVER_SERIES, seconds, usage)
 
 
-def _kill(cluster: KingbusCluster, source: MySQLServer, writer: PacedWriter) -> tuple[float, Usage]:
+def kill_leader(
+    cluster: KingbusCluster, source: MySQLServer, writer: PacedWriter
+) -> tuple[float, Usage]:
     """Kill the leader; the seconds until the replicas of both followers receive data again."""
     leader = cluster.leader()
     held = source.gtid_executed()
@@ -68,7 +70,7 @@ def _kill(cluster: KingbusCluster, source: MySQLServer, writer: PacedWriter) -> 
     with ExitStack() as stack:
         readers = [stack.enter_context(attach(node, held)) for node in followers]
         for reader in readers:
-            _wait_for_number(reader, writer.newest, cluster)
+            wait_for_number(reader, writer.newest, cluster)
         with Watch([node.pid for node in followers]) as watch:
             killed = time.monotonic()
             leader.kill9()
@@ -93,7 +95,7 @@ def _kill(cluster: KingbusCluster, source: MySQLServer, writer: PacedWriter) -> 
     return max(lengths), watch.usage
 
 
-def _wait_for_number(reader: RawReader, number: int, cluster: KingbusCluster) -> None:
+def wait_for_number(reader: RawReader, number: int, cluster: KingbusCluster) -> None:
     wait_for(
         lambda: reader.seen.transactions and number_of(reader.seen.transactions[-1]) >= number,
         what=f"a follower's replica to have transaction {number}",

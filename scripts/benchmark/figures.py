@@ -91,7 +91,7 @@ def against(row: Row, own: Sequence[float], reference: Sequence[float]) -> list[
         raise ValueError(f"{row.name}: {len(own)} values, {len(reference)} of {row.reference}")
     pairs = list(zip(own, reference, strict=True))
     if row.how is How.SPEED:
-        return [row.reads * other / mine for mine, other in pairs]
+        return [row.reads / row.reference_reads * other / mine for mine, other in pairs]
     if row.how is How.FACTOR:
         return [mine / other for mine, other in pairs]
     if row.how is How.ADDED:

@@ -17,14 +17,15 @@ import pymysql
 from scripts.benchmark import catalogue
 from scripts.benchmark.figures import Load, Series
 from scripts.benchmark.revisions import Product
-from scripts.benchmark.runs import Measured, in_turn, say, settle
-from scripts.benchmark.throughput import INGEST_SECONDS_MAX, SETTINGS, watched
+from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
+from scripts.benchmark.throughput import INGEST_SECONDS_MAX, QUIET_SECONDS, SETTINGS, watched
 from scripts.benchmark.workloads import (
     SMALL,
     SMALL_ROW,
     binlog_bytes,
     make_source,
     make_tables,
+    purge_logs,
 )
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.raw_reader import Drained, RawReader, drain
@@ -84,8 +85,7 @@ def measure(
 def _write(source: MySQLServer, had: str, transactions: int) -> None:
     source.execute("SET GLOBAL max_binlog_size = %s", _FILE_BYTES)
     source.execute("SET GLOBAL gtid_purged = %s", f"+{had}")
-    source.execute("FLUSH BINARY LOGS")
-    source.execute("PURGE BINARY LOGS TO %s", source.binlog_files()[-1])
+    purge_logs(source)
     make_tables(source)
     source.execute("CALL bench.fill(%s, %s)", transactions, SMALL_ROW)
 
@@ -101,7 +101,7 @@ def _turn(
     ) as cluster:
         node = cluster.leader()
         node.start_listener()
-        settle()
+        prepare_to_write(binlog_bytes(source))
         with contextlib.closing(_prompt(node)) as prompt, watched(cluster) as watch:
             ordered = time.perf_counter()
             cluster.start_receiver(source, tls={"mode": "disabled"})
@@ -111,9 +111,9 @@ def _turn(
             seconds = time.perf_counter() - began
         series.add(row("ingest"), seconds, watch.usage)
         series.add(row("order to pull to first file"), (began - ordered) * 1000)
-        theirs = _dump(source.port, REPLICATION_USER, REPLICATION_PASSWORD, had)
+        theirs = _dump(source.port, REPLICATION_USER, REPLICATION_PASSWORD, had, times=1)
         series.add(row("the source's own dump"), theirs.ended - theirs.first)
-        drained = _dump(node.listen_port, LISTENER_USER, LISTENER_PASSWORD, had)
+        drained = _dump(node.listen_port, LISTENER_USER, LISTENER_PASSWORD, had, times=_DUMPS)
         series.add(row("dump as a replica"), drained.ended - drained.first)
         series.add(row("dump command to first byte"), (drained.first - drained.began) * 1000)
         # A replica is attached that has all of it, and sees each transaction at once.
@@ -165,7 +165,7 @@ def _files(prompt: "pymysql.Connection") -> list[tuple[str, int]]:
         return [(row[0], int(row[1])) for row in cursor.fetchall()]
 
 
-def _dump(port: int, user: str, password: str, had: str) -> Drained:
+def _dump(port: int, user: str, password: str, had: str, *, times: int) -> Drained:
     """To a replica that has what the source had before it wrote anything."""
 
     def read(at_least: int | None = None) -> Drained:
@@ -175,14 +175,15 @@ def _dump(port: int, user: str, password: str, had: str) -> Drained:
             password=password,
             gtid_set=had,
             at_least=at_least,
+            quiet_seconds=QUIET_SECONDS,
         )
 
     whole = read().bytes
-    endless = [read(whole - _SLACK) for _ in range(_DUMPS)]
+    endless = [read(whole - _SLACK) for _ in range(times)]
     for dump in endless:
         if abs(dump.bytes - whole) > _SLACK:
             raise AssertionError(f"a dump of {dump.bytes} bytes, where another had {whole}")
-    return sorted(endless, key=lambda dump: dump.ended - dump.first)[_DUMPS // 2]
+    return sorted(endless, key=lambda dump: dump.ended - dump.first)[times // 2]
 
 
 def _insert(source: MySQLServer, transactions: int) -> None:

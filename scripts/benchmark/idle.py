@@ -16,7 +16,7 @@ from scripts.benchmark.workloads import make_source, make_tables
 from tests.support.servers import MySQLServer
 
 SETTINGS = {"segment-size": "64MB", "reserve-data-size": "8GB"}
-_CALM_SECONDS = 3.0
+_CALM_SECONDS = 2.0
 """By then the start and the last requests have no effect any more."""
 _HEARTBEAT_SECONDS = 30.0
 """A replica's default heartbeat period."""

@@ -1,16 +1,20 @@
 """How long a commit of a 16 MB row takes with semi-sync, with and without TLS to the source."""
 
+import contextlib
 import shutil
 import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
+
+import pymysql
 
 from scripts.benchmark import catalogue
 from scripts.benchmark.figures import Series
 from scripts.benchmark.revisions import Product
-from scripts.benchmark.runs import Measured, in_turn, say, settle
+from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
 from scripts.benchmark.throughput import watched
+from scripts.benchmark.workloads import purge_logs
 from tests.support.cluster import KingbusCluster
 from tests.support.servers import MySQLServer, modern
 from tests.support.waiting import wait_for
@@ -46,6 +50,8 @@ def measure(products: Sequence[Product], turns: int, directory: Path) -> Measure
 def _turn(
     source: MySQLServer, directory: Path, product: Product, series: Series, turn: int
 ) -> None:
+    stop_waiting(source)
+    purge_logs(source)
     with KingbusCluster(
         directory, count=3, settings=product.configured(SETTINGS), program=product.program
     ) as cluster:
@@ -54,7 +60,8 @@ def _turn(
             cluster.start_receiver(source, semi_sync=True, tls={"mode": mode})
             wait_for_relay(source, cluster)
             insert(source, _ROW_BYTES)  # not counted: memory is new then
-            settle()
+            # Three logs; the binary log, redo log and table of the source.
+            prepare_to_write(6 * _COMMITS * _ROW_BYTES)
             seconds = []
             with watched(cluster) as watch:
                 for _ in range(_COMMITS):
@@ -68,12 +75,30 @@ def _turn(
 def wait_for_relay(source: MySQLServer, cluster: KingbusCluster) -> None:
     """From now on a commit returns when the cluster has it, however long that takes."""
     cluster.wait_for_gtids(source.gtid_executed(), source, seconds=300)
+    start_waiting(source, explain=cluster.logs)
+
+
+def semi_sync_status(source: MySQLServer, name: str) -> int:
+    """One of the source's counters, such as `clients`."""
+    return int(source.execute("SHOW GLOBAL STATUS LIKE %s", f"Rpl_semi_sync_source_{name}")[0][1])
+
+
+def stop_waiting(source: MySQLServer) -> None:
+    """Switch semi-sync off and end all dumps: an idle source is slow to notice who has left."""
+    source.execute("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
+    for thread, _, _, _, command, *_ in source.execute("SHOW PROCESSLIST"):
+        if command.startswith("Binlog Dump"):
+            with contextlib.suppress(pymysql.err.MySQLError):  # it has ended meanwhile
+                source.execute("KILL %s", thread)
+    wait_for(lambda: not semi_sync_status(source, "clients"), what="the source's dumps to end")
+
+
+def start_waiting(source: MySQLServer, *, explain: Callable[[], object]) -> None:
+    """From now on a commit returns when the source's one replica has acknowledged it."""
     wait_for(
-        lambda: (
-            source.execute("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_source_clients'")[0][1] == "1"
-        ),
-        what="the source to have a relay that acknowledges",
-        explain=cluster.logs,
+        lambda: semi_sync_status(source, "clients") == 1,
+        what="the source to have a replica that acknowledges",
+        explain=explain,
     )
     source.execute("SET GLOBAL rpl_semi_sync_source_timeout = 600000")
     source.execute("SET GLOBAL rpl_semi_sync_source_enabled = ON")

@@ -18,9 +18,12 @@ READY = "ready\n"
 _SECONDS_MAX = 600.0
 
 
-def drain_by_many(*, port: int, user: str, password: str, count: int) -> list[Drained]:
+def drain_by_many(
+    *, port: int, user: str, password: str, count: int, tls: bool = False
+) -> list[Drained]:
     """What each of `count` readers got after a common start; they share a clock."""
     command = [sys.executable, "-m", "scripts.benchmark.many_readers", str(port), user]
+    command.append("tls" if tls else "plain")
     with ExitStack() as stack:
         running = [stack.enter_context(_started(command)) for _ in range(count)]
         for process in running:
@@ -66,10 +69,12 @@ def _wait_for_the_word() -> None:
     sys.stdin.readline()
 
 
-def main(port: str, user: str) -> None:
+def main(port: str, user: str, way: str) -> None:
     """Be one reader; the password is the first line of standard input."""
     password = sys.stdin.readline().removesuffix("\n")
-    drained = drain(port=int(port), user=user, password=password, ready=_wait_for_the_word)
+    drained = drain(
+        port=int(port), user=user, password=password, ready=_wait_for_the_word, tls=way == "tls"
+    )
     told = {"bytes": drained.bytes, "began": drained.began, "ended": drained.ended}
     sys.stdout.write(json.dumps(told))
 

@@ -9,6 +9,7 @@ import shutil
 import signal
 import sys
 import tempfile
+import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +18,7 @@ from typing import Any
 from scripts.benchmark import (
     at_rest,
     catchup,
+    commits,
     failover,
     gtids,
     idle,
@@ -56,6 +58,8 @@ def measure(
     if part == "latency":
         count = max(100, round(2000 * scale))
         return latency.measure(products, turns, directory, transactions=count)
+    if part == "semi-sync":
+        return commits.measure(products, turns, directory)
     if part == "failover":
         return failover.measure(products, turns, directory, kills=given.kills)
     if part == "idle":
@@ -63,8 +67,7 @@ def measure(
     if part == "catch-up":
         return catchup.measure(loads["small"], products, turns, directory)
     if part == "replicas":
-        count = max(20, round(REPLICAS_ATTACHED * scale))
-        return replicas.measure(products, turns, directory, count=count)
+        return replicas.measure(products, turns, directory, count=REPLICAS_ATTACHED)
     if part == "at-rest":
         count = max(100, round(at_rest.TRANSACTIONS * scale))
         return at_rest.measure(products, turns, directory, transactions=count)
@@ -119,7 +122,7 @@ def products_of(given: argparse.Namespace, directory: Path) -> Iterator[list[Pro
 
 
 def run(given: argparse.Namespace) -> dict[str, Any]:
-    """The whole report."""
+    """The whole report. Its file is written after each part, in case the run is interrupted."""
     runs_on = machine()
     if runs_on["load_before"] > _CALM_LOAD:
         say(f"other work goes on here (load {runs_on['load_before']}): it will be measured, too")
@@ -130,22 +133,35 @@ def run(given: argparse.Namespace) -> dict[str, Any]:
             for part in given.only or PARTS:
                 place = directory / part
                 place.mkdir()
+                began = time.monotonic()
                 try:
                     done.append(measure(part, given, products, place))
                 except Exception as error:  # noqa: BLE001  # an hour's other parts are not thrown away
                     failures[part] = f"{type(error).__name__}: {error}"
                     say(f"{part} failed: {failures[part]}")
                 shutil.rmtree(place, ignore_errors=True)
+                say(f"{part} took {time.monotonic() - began:.0f} s")
+                report = {
+                    "machine": runs_on,
+                    **_figures(given, products, done),
+                    "failures": failures,
+                }
+                if given.json is not None:
+                    given.json.write_text(json.dumps(report, indent=2) + "\n")
     finally:
         shutil.rmtree(directory, ignore_errors=True)
+    return report
+
+
+def _figures(
+    given: argparse.Namespace, products: Sequence[Product], done: Sequence[Measured]
+) -> dict[str, Any]:
     names = [product.name for product in products]
     report: dict[str, Any] = {
-        "machine": runs_on,
         "revision": names[0],
         "turns": given.turns,
         "scale": given.scale,
         "results": summaries(names[0], done, given.turns),
-        "failures": failures,
     }
     for name in names[1:]:
         other = summaries(name, done, given.turns)
@@ -195,8 +211,8 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--only", action="append", choices=tuple(PARTS), help="this part; may be repeated"
     )
-    parser.add_argument("--kills", type=int, default=20, help="leaders killed in all turns (20)")
-    parser.add_argument("--idle-seconds", type=float, default=20.0, help="length of idleness (20)")
+    parser.add_argument("--kills", type=int, default=9, help="leaders killed in all turns (9)")
+    parser.add_argument("--idle-seconds", type=float, default=8.0, help="length of idleness (8)")
     parser.add_argument("--compare", metavar="REV", help="measure this commit, too, in turns")
     parser.add_argument(
         "--read", type=Path, nargs="+", metavar="FILE", help="show one report, or compare two"
@@ -237,6 +253,4 @@ def main(words: Sequence[str]) -> int:
     show(report)
     if given.json is None:
         print(json.dumps(report))
-    else:
-        given.json.write_text(json.dumps(report, indent=2) + "\n")
     return 1 if report["failures"] else 0

@@ -8,6 +8,13 @@ from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 
 
+def login_of(server: MySQLServer | KingbusNode) -> tuple[int, str, str]:
+    """The port, user and password for its replicas."""
+    if isinstance(server, MySQLServer):
+        return server.port, servers.REPLICATION_USER, servers.REPLICATION_PASSWORD
+    return server.listen_port, LISTENER_USER, LISTENER_PASSWORD
+
+
 def attach(
     server: MySQLServer | KingbusNode, held: str, *, heartbeat_seconds: float = 0.5
 ) -> RawReader:
@@ -15,14 +22,7 @@ def attach(
 
     `held` must be what the server has, or less.
     """
-    if isinstance(server, MySQLServer):
-        port, user, password = (
-            server.port,
-            servers.REPLICATION_USER,
-            servers.REPLICATION_PASSWORD,
-        )
-    else:
-        port, user, password = server.listen_port, LISTENER_USER, LISTENER_PASSWORD
+    port, user, password = login_of(server)
     reader = RawReader(
         host=server.host,
         port=port,

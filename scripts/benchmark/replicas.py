@@ -19,9 +19,13 @@ from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 
 SETTINGS = {"segment-size": "64MB", "reserve-data-size": "8GB"}
-_SECONDS = 12.0
+_SECONDS = 6.0
 """Duration at each rate, with enough transactions for a percentile."""
-_ALONE_SECONDS = 3.0
+_ALONE_SECONDS = 2.0
+_BEAT_SECONDS = 6.0
+"""The crowd's heartbeat period. One round is measured, and counted as that of a usual period."""
+_SPREAD_SECONDS = 1.0
+"""A round of heartbeats takes less, so a period that begins this late has exactly one."""
 _SLOWLY, _QUICKLY = 1.0, 10.0
 """Transactions a second: first so few that each is sent alone, then more."""
 _REACH_SECONDS_MAX = 60.0
@@ -56,16 +60,21 @@ def _turn(
                 password=LISTENER_PASSWORD,
                 count=count,
                 held=held,
+                heartbeat_seconds=_BEAT_SECONDS,
             )
         )
         attached = node.listener_status()["slaves"]
         assert len(attached) == count, f"{len(attached)} of {count} replicas are attached"
-        # One heartbeat to each, whenever it was attached.
-        silent = _watched(node, HEARTBEAT_SECONDS)
-        resting = silent.cpu_seconds / HEARTBEAT_SECONDS
+        # After a transaction all heartbeats are due together, so none falls into a trickle.
+        crowd.begin()
+        source.execute("CALL bench.fill(1, 1)")
+        _all_arrivals(crowd, 1)
+        time.sleep(_SPREAD_SECONDS)
+        silent = _watched(node, _BEAT_SECONDS)
+        resting = alone.cpu_seconds / _ALONE_SECONDS
         added = (silent.anonymous_bytes - alone.anonymous_bytes) / count
         series.add(catalogue.REPLICA_MEMORY, added / 1000, silent)
-        idle = resting - alone.cpu_seconds / _ALONE_SECONDS
+        idle = (silent.cpu_seconds - resting * _BEAT_SECONDS) / HEARTBEAT_SECONDS
         series.add(catalogue.REPLICAS_SILENT, max(0.0, idle) / count * 1e6, silent)
 
         slow = _trickle(source, node, crowd, _SLOWLY)
@@ -118,12 +127,11 @@ def _trickle(source: MySQLServer, node: KingbusNode, crowd: Crowd, per_second: f
 
 
 def _all_arrivals(crowd: Crowd, transactions: int) -> list[list[float]]:
-    """Wait until everything has arrived at all replicas but the few that also got a heartbeat."""
+    """Wait until everything has arrived at all replicas."""
 
     def arrived() -> list[list[float]]:
         arrivals = crowd.arrivals()
-        everything = [each for each in arrivals if len(each) == transactions]
-        return everything if len(everything) * 100 >= crowd.count * 95 else []
+        return arrivals if all(len(each) == transactions for each in arrivals) else []
 
     return wait_for(
         arrived,

@@ -8,7 +8,9 @@ import contextlib
 import json
 import subprocess
 import sys
+import sysconfig
 import tomllib
+import venv
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -90,19 +92,28 @@ def commit(revision: str, directory: Path, *, repository: Path = REPOSITORY) -> 
 
 def _python_for(tree: Path, repository: Path) -> str:
     here = (repository / "pyproject.toml").read_text()
-    if same_dependencies(here, (tree / "pyproject.toml").read_text()):
+    there = (tree / "pyproject.toml").read_text()
+    if same_dependencies(here, there):
         return sys.executable
-    if subprocess.run([tree / "scripts/install"], check=False).returncode != 0:
-        raise RevisionError(f"scripts/install of {tree} failed")
-    return str(tree / ".venv/bin/python")
+    # On top of this environment: only what differs is installed, which takes seconds.
+    environment = tree / ".venv"
+    venv.create(environment, symlinks=True)
+    (packages,) = environment.glob("lib/*/site-packages")
+    (packages / "harness.pth").write_text(sysconfig.get_path("purelib") + "\n")
+    python = str(environment / "bin/python")
+    install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
+    if subprocess.run([*install, *_dependencies(there)], check=False).returncode != 0:
+        raise RevisionError(f"the dependencies of {tree} could not be installed")
+    return python
+
+
+def _dependencies(project: str) -> list[str]:
+    return sorted(tomllib.loads(project)["project"].get("dependencies", []))
 
 
 def same_dependencies(one: str, other: str) -> bool:
     """Whether two pyproject.toml ask for the same packages at run time, in whatever order."""
-    first, second = (
-        sorted(tomllib.loads(text)["project"].get("dependencies", [])) for text in (one, other)
-    )
-    return first == second
+    return _dependencies(one) == _dependencies(other)
 
 
 def _require_own_package(program: Program) -> None:

@@ -1,5 +1,7 @@
 """What all parts of a run share: recorded values, the order of turns, and progress messages."""
 
+import contextlib
+import mmap
 import os
 import sys
 from collections.abc import Sequence
@@ -9,6 +11,8 @@ from typing import TypeVar
 from scripts.benchmark.figures import Load, Series
 
 T = TypeVar("T")
+_WORKING_BYTES = 150 << 20
+"""By about this much a node grows under load."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -34,6 +38,22 @@ def say(text: str) -> None:
 def settle() -> None:
     """Flush pending writes, so that the next measurement does not pay for earlier ones."""
     os.sync()
+
+
+def prepare_to_write(size: int, *, copies: int = 1) -> None:
+    """Settle, then use and free the memory that so many processes need to write `size` bytes each.
+
+    The host of a virtual machine may take back memory that was free for some seconds, and whoever
+    touches it next waits for that. It would be the first of a turn; the second inherits its pages.
+    """
+    settle()
+    free = os.sysconf("SC_AVPHYS_PAGES") * mmap.PAGESIZE
+    # A log is a little larger than its events. More than is free would empty the page cache.
+    pages = min(copies * (size * 9 // 8 + _WORKING_BYTES), free * 3 // 4) // mmap.PAGESIZE
+    with mmap.mmap(-1, pages * mmap.PAGESIZE, flags=mmap.MAP_PRIVATE) as memory:
+        with contextlib.suppress(OSError):  # a kernel without huge pages only takes longer
+            memory.madvise(mmap.MADV_HUGEPAGE)
+        memory[:: mmap.PAGESIZE] = bytes(pages)
 
 
 def in_turn(things: Sequence[T], turn: int) -> list[T]:

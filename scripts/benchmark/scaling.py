@@ -7,7 +7,7 @@ results for docs/operating/scaling.md.
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from scripts.benchmark import catalogue
@@ -52,6 +52,12 @@ class Calibration:
     """Heartbeats, mostly."""
     wake_cpu_us: float
     """To wake one replica for one transaction while nothing else happens."""
+    with_tls: Mapping[str, float]
+    """Those of the fields above that differ when all connections are encrypted."""
+
+    def encrypted(self) -> "Calibration":
+        """The costs with TLS to the source, between members and to replicas."""
+        return replace(self, **self.with_tls)
 
     def to_json(self) -> dict[str, Any]:
         """As the calibration file has it."""
@@ -72,19 +78,29 @@ def calibration_of(report: Mapping[str, Any]) -> Calibration:
             raise CalibrationError(f"the report has no {key} of `{row}` in `{part}`") from None
 
     pulling = figure("mixed", catalogue.INGEST_ONE, "cpu_ms_per_mb")
-    three = figure("mixed", catalogue.INGEST_THREE, "cpu_ms_per_mb")
+
+    def member(row: str) -> float:
+        # Three nodes pull without TLS in both of their rows.
+        return round(max(0.0, figure("mixed", row, "cpu_ms_per_mb") - pulling) / 2, 3)
+
     machine = report["machine"]
     return Calibration(
         revision=str(report["revision"]),
         machine=f"{machine['cpu']}, {machine['cores']} cores, load {machine['load_before']:g}",
         pull_mb_per_second=figure("mixed", catalogue.INGEST_ONE, "mb_per_second"),
         pull_cpu_ms_per_mb=pulling,
-        member_cpu_ms_per_mb=round(max(0.0, three - pulling) / 2, 3),
+        member_cpu_ms_per_mb=member(catalogue.INGEST_THREE),
         dump_cpu_ms_per_mb=figure("mixed", catalogue.DUMP_TO_MANY, "cpu_ms_per_mb"),
         node_mb=figure("mixed", catalogue.INGEST_THREE, "peak_anonymous_mb"),
         replica_kb=figure("replicas", catalogue.REPLICA_MEMORY),
         replica_idle_cpu_us_per_second=figure("replicas", catalogue.REPLICAS_SILENT),
         wake_cpu_us=figure("replicas", catalogue.REPLICA_WAKE),
+        with_tls={
+            "pull_mb_per_second": figure("mixed", catalogue.INGEST_ONE_TLS, "mb_per_second"),
+            "pull_cpu_ms_per_mb": figure("mixed", catalogue.INGEST_ONE_TLS, "cpu_ms_per_mb"),
+            "member_cpu_ms_per_mb": member(catalogue.INGEST_THREE_TLS),
+            "dump_cpu_ms_per_mb": figure("mixed", catalogue.DUMP_TO_MANY_TLS, "cpu_ms_per_mb"),
+        },
     )
 
 
@@ -218,6 +234,8 @@ class Trickle:
     """From the first replica that has a transaction to the last."""
     core_percent: float
     """Share of the node's core; above 100, several transactions are sent together."""
+    passes_per_second: float
+    """The most that the sender makes; of more transactions, several go out in one pass."""
 
 
 def trickle(
@@ -230,6 +248,7 @@ def trickle(
     return Trickle(
         spread_ms=spread_ms,
         core_percent=(spread_ms * 1000 * transactions_per_second + idle) / 10_000,
+        passes_per_second=BUSY * 1000 / spread_ms if spread_ms > 0 else math.inf,
     )
 
 

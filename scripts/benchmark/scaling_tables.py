@@ -15,10 +15,13 @@ from scripts.benchmark.scaling import (
     limit,
     load,
     plan,
+    replicas_per_node,
     trickle,
 )
 
 REPLICAS = (1, 10, 100, 1000)
+CROWDS = (100, 300, 1000)
+"""So many replicas that the sends, not the transaction itself, are what a pass costs."""
 NODES = (1, 3, 5)
 NETWORKS = (1.0, 10.0, 25.0)
 RATES = (1.0, 10.0, 50.0)
@@ -63,18 +66,41 @@ def _limited(found: Limit) -> str:
     return f"{rate(found.mb_per_second)} ({found.by})"
 
 
+def _per_mb(plain: float, encrypted: float) -> str:
+    return f"{plain:.2f} ms for each MB, {encrypted:.2f} with TLS"
+
+
+def capacity_table(costs: Calibration) -> str:
+    """How many replicas each of three nodes can serve."""
+    head = ("MB/s", "TLS", *(f"{gbit:g} Gbit/s" for gbit in NETWORKS))
+    rows = [
+        (
+            f"{each:g}",
+            word,
+            *(str(replicas_per_node(way, Shape(gbit=gbit), each)) for gbit in NETWORKS),
+        )
+        for each in RATES
+        for word, way in (("yes", costs.encrypted()), ("no", costs))
+    ]
+    return markdown(head, rows)
+
+
 def calibration_table(costs: Calibration) -> str:
     """What was measured."""
+    tls = costs.encrypted()
     rows = [
         ("revision", f"`{costs.revision}`"),
         ("machine", costs.machine),
-        ("one node pulls, checks, syncs, applies", f"{rate(costs.pull_mb_per_second)} MB/s"),
-        ("CPU for that", f"{costs.pull_cpu_ms_per_mb:.1f} ms for each MB"),
+        (
+            "one node pulls, checks, syncs, applies",
+            f"{rate(costs.pull_mb_per_second)} MB/s, {rate(tls.pull_mb_per_second)} with TLS",
+        ),
+        ("CPU for that", _per_mb(costs.pull_cpu_ms_per_mb, tls.pull_cpu_ms_per_mb)),
         (
             "CPU of each further member, both ends",
-            f"{costs.member_cpu_ms_per_mb:.1f} ms for each MB",
+            _per_mb(costs.member_cpu_ms_per_mb, tls.member_cpu_ms_per_mb),
         ),
-        ("CPU to send to a replica", f"{costs.dump_cpu_ms_per_mb:.2f} ms for each MB"),
+        ("CPU to send to a replica", _per_mb(costs.dump_cpu_ms_per_mb, tls.dump_cpu_ms_per_mb)),
         ("CPU to wake a replica for one transaction", f"{costs.wake_cpu_us:.0f} µs"),
         ("CPU of a silent replica", f"{costs.replica_idle_cpu_us_per_second:.0f} µs each second"),
         ("memory of a busy node", f"{costs.node_mb:.0f} MB"),
@@ -90,7 +116,10 @@ def replicas_table(costs: Calibration) -> str:
         (
             str(replicas),
             str(nodes),
-            *(_limited(limit(costs, Shape(nodes=nodes, gbit=gbit), replicas)) for gbit in NETWORKS),
+            *(
+                _limited(limit(costs.encrypted(), Shape(nodes=nodes, gbit=gbit), replicas))
+                for gbit in NETWORKS
+            ),
         )
         for replicas in REPLICAS
         for nodes in NODES
@@ -103,7 +132,7 @@ def load_table(costs: Calibration) -> str:
     head = ("replicas", "in", "out", "core", "memory")
     rows = []
     for replicas in REPLICAS:
-        needs = load(costs, Shape(), replicas, 10.0)
+        needs = load(costs.encrypted(), Shape(), replicas, 10.0)
         rows.append(
             (
                 str(replicas),
@@ -118,15 +147,16 @@ def load_table(costs: Calibration) -> str:
 
 def trickle_table(costs: Calibration) -> str:
     """Ten small transactions a second, for the waiting replicas of one node."""
-    head = ("replicas of a node", "first to last replica", "core")
+    head = ("replicas of a node", "first to last replica", "core", "passes a second at most")
     rows = []
-    for replicas in REPLICAS:
+    for replicas in CROWDS:
         found = trickle(costs, Shape(nodes=1), replicas, TRICKLE_PER_SECOND)
         rows.append(
             (
                 str(replicas),
                 f"{found.spread_ms:.0f} ms" if found.spread_ms >= 1 else "< 1 ms",
                 percent(found.core_percent) if found.core_percent <= 100 else "full",
+                rate(found.passes_per_second),
             )
         )
     return markdown(head, rows)
@@ -148,7 +178,7 @@ def tiers_table(costs: Calibration) -> str:
 
 
 def _planned(costs: Calibration, shape: Shape, replicas: int, mb_per_second: float) -> str:
-    found = plan(costs, shape, replicas, mb_per_second)
+    found = plan(costs.encrypted(), shape, replicas, mb_per_second)
     if found is None:
         return "not possible"
     return " + ".join(("3 nodes", *(f"{count} relays" for count in found.relays)))
@@ -186,6 +216,7 @@ def cache_table(_: Calibration) -> str:
 
 TABLES: Mapping[str, Callable[[Calibration], str]] = {
     "calibration": calibration_table,
+    "capacity": capacity_table,
     "replicas": replicas_table,
     "load": load_table,
     "trickle": trickle_table,

@@ -14,9 +14,8 @@ COMPARISON_HEAD = ("", "this", "other", "unit", "factor", "low", "high", "")
 LEGEND = """\
 median, low, high: of the turns, in the unit after the name. "against": how many times as fast as
 the reference (target ≥), or what is added to it (+ ≤), or how many times as long (times ≤).
-Reference: mysqlbinlog --raw for ingest, the source's own dump for dumps, one reader for several,
-the same reader at the source for latency. "anon": highest anonymous memory of a node; "cache": its
-data in the page cache at the end; CPU: of all nodes, for each MB of binary log carried."""
+docs/benchmark.md names the reference of each row. "anon": highest anonymous memory of a node;
+"cache": its data in the page cache at the end; CPU: of all nodes, for each MB of binary log."""
 
 
 def aligned(lines: Sequence[Sequence[str]]) -> list[str]:

@@ -3,16 +3,19 @@
 import shutil
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from scripts.benchmark import catalogue
 from scripts.benchmark.figures import Series
 from scripts.benchmark.many_readers import drain_by_many
+from scripts.benchmark.readers import login_of
 from scripts.benchmark.revisions import Product
-from scripts.benchmark.runs import Measured, in_turn, say, settle
+from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
 from scripts.benchmark.watching import Watch
-from scripts.benchmark.workloads import Workload, fill, make_source, make_tables
+from scripts.benchmark.workloads import Workload, binlog_bytes, fill, make_source, make_tables
 from tests.support import servers
+from tests.support.certificates import certificate
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.raw_reader import Drained, drain
 from tests.support.servers import MySQLServer
@@ -20,6 +23,9 @@ from tests.support.waiting import wait_for
 
 SETTINGS = {"segment-size": "256MB", "reserve-data-size": "20GB"}
 INGEST_SECONDS_MAX = 300.0
+QUIET_SECONDS = 0.1
+"""A dump that has sent about as much as it should is over after this silence."""
+_KNOWS_PEER_TLS = "kingbus/transport/tls.py"
 _ARTIFICIAL_BYTES = 1000
 """Artificial events of two servers, at the start and at each file, may differ by this much."""
 _HEARTBEAT_BYTES = 256 * 100
@@ -35,19 +41,28 @@ def measure(
         say(f"{workload.name}: writing {workload.transactions} transactions")
         make_tables(source)
         measured.load = fill(source, workload)
+        with_tls = catalogue.row_named(workload.name, catalogue.DUMP_TLS) is not None
         for turn in range(turns):
             carried = _references(source, directory / "raw", measured)
+            if with_tls:
+                _references_over_tls(source, measured, carried)
             for product in in_turn(products, turn):
-                series = measured.series[product.name]
-                _one_node(source, directory / "one", product, series, carried)
-                _three_nodes(source, directory / "three", product, series)
+                given = source, directory / "nodes", product, measured.series[product.name]
+                steps = [partial(_one_node, *given, carried)]
+                if with_tls:
+                    steps.append(partial(_one_node_over_tls, *given, carried))
+                steps.append(partial(_three_nodes, *given, tls=False))
+                if _has_peer_tls(product):
+                    steps.append(partial(_three_nodes, *given, tls=True))
+                for step in in_turn(steps, turn):
+                    step()
             measured.tell(turn)
     return measured
 
 
 def _references(source: MySQLServer, directory: Path, measured: Measured) -> int:
     """`mysqlbinlog --raw` of all files, and the source's own dump; the bytes of that."""
-    settle()
+    prepare_to_write(measured.load.binlog_bytes)
     began = time.perf_counter()
     servers.fetch_binlogs(source.binlog_files(), directory, port=source.port)
     fetched = time.perf_counter() - began
@@ -61,14 +76,29 @@ def _references(source: MySQLServer, directory: Path, measured: Measured) -> int
     return drained.bytes
 
 
-def ingest(source: MySQLServer, cluster: KingbusCluster, name: str, series: Series) -> KingbusNode:
+def _references_over_tls(source: MySQLServer, measured: Measured, carried: int) -> None:
+    one = drain(
+        port=source.port,
+        user=servers.REPLICATION_USER,
+        password=servers.REPLICATION_PASSWORD,
+        tls=True,
+    )
+    many = _drain_by_many(source, carried, _slack(source), tls=True)
+    for series in measured.series.values():
+        series.add(catalogue.SOURCE_DUMP_TLS, one.seconds)
+        series.add(catalogue.SOURCE_DUMP_TO_MANY_TLS, many)
+
+
+def ingest(
+    source: MySQLServer, cluster: KingbusCluster, name: str, series: Series, *, tls: bool = False
+) -> KingbusNode:
     """How long a new cluster takes until its leader shows every transaction of the source."""
     wanted = source.gtid_executed()
     leader = cluster.leader()
-    settle()
+    prepare_to_write(binlog_bytes(source), copies=len(cluster.nodes))
     with watched(cluster) as watch:
         began = time.perf_counter()
-        cluster.start_receiver(source, tls={"mode": "disabled"})
+        cluster.start_receiver(source, tls={"mode": "required" if tls else "disabled"})
         wait_for(
             lambda: leader.status()["executed_gtid_set"] == wanted,
             what=f"the leader to have {wanted}",
@@ -85,11 +115,43 @@ def watched(cluster: KingbusCluster) -> Watch:
     return Watch([node.pid for node in running], [node.data_dir for node in running])
 
 
-def _three_nodes(source: MySQLServer, directory: Path, product: Product, series: Series) -> None:
+def _has_peer_tls(product: Product) -> bool:
+    """An older commit has none, and refuses the key that turns it off."""
+    return (product.program.tree / _KNOWS_PEER_TLS).exists()
+
+
+def _three_nodes(
+    source: MySQLServer, directory: Path, product: Product, series: Series, *, tls: bool
+) -> None:
+    plain = {"tls": {"peer": {"mode": "disabled"}}} if _has_peer_tls(product) and not tls else {}
     with KingbusCluster(
-        directory, count=3, settings=product.configured(SETTINGS), program=product.program
+        directory, count=3, settings=product.configured(SETTINGS | plain), program=product.program
     ) as cluster:
-        ingest(source, cluster, catalogue.INGEST_THREE, series)
+        name = catalogue.INGEST_THREE_TLS if tls else catalogue.INGEST_THREE
+        ingest(source, cluster, name, series)
+    shutil.rmtree(directory)
+
+
+def _one_node_over_tls(
+    source: MySQLServer, directory: Path, product: Product, series: Series, carried: int
+) -> None:
+    """Ingest and dumps. With certificate files, because an older commit makes none itself."""
+    directory.mkdir()
+    cert, key = certificate(directory)
+    settings = SETTINGS | {"tls": {"server": {"cert": str(cert), "key": str(key)}}}
+    slack = _slack(source)
+    with KingbusCluster(
+        directory, count=1, settings=product.configured(settings), program=product.program
+    ) as cluster:
+        node = ingest(source, cluster, catalogue.INGEST_ONE_TLS, series, tls=True)
+        node.start_listener()
+        with watched(cluster) as watch:
+            drained = drain_node(node, tls=True)
+        series.add(catalogue.DUMP_TLS, drained.seconds, watch.usage)
+        _require_equal(drained.bytes, carried, slack)
+        with watched(cluster) as watch:
+            seconds = _drain_by_many(node, carried, slack, tls=True)
+        series.add(catalogue.DUMP_TO_MANY_TLS, seconds, watch.usage)
     shutil.rmtree(directory)
 
 
@@ -97,7 +159,7 @@ def _one_node(
     source: MySQLServer, directory: Path, product: Product, series: Series, carried: int
 ) -> None:
     """Ingest, then the dumps, while what was written is in the page cache."""
-    slack = _ARTIFICIAL_BYTES * len(source.binlog_files())
+    slack = _slack(source)
     with KingbusCluster(
         directory, count=1, settings=product.configured(SETTINGS), program=product.program
     ) as cluster:
@@ -121,9 +183,14 @@ def _one_node(
     shutil.rmtree(directory)
 
 
-def drain_node(node: KingbusNode, *, at_least: int | None = None) -> Drained:
+def drain_node(node: KingbusNode, *, at_least: int | None = None, tls: bool = False) -> Drained:
     return drain(
-        port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD, at_least=at_least
+        port=node.listen_port,
+        user=LISTENER_USER,
+        password=LISTENER_PASSWORD,
+        at_least=at_least,
+        tls=tls,
+        quiet_seconds=QUIET_SECONDS,
     )
 
 
@@ -139,17 +206,21 @@ def _find_table(node: KingbusNode) -> float | None:
     return seconds
 
 
-def _drain_by_many(node: KingbusNode, carried: int, slack: int) -> float:
+def _drain_by_many(
+    server: MySQLServer | KingbusNode, carried: int, slack: int, *, tls: bool = False
+) -> float:
     """Seconds from the start of the first of several readers to the end of the last."""
+    port, user, password = login_of(server)
     drained = drain_by_many(
-        port=node.listen_port,
-        user=LISTENER_USER,
-        password=LISTENER_PASSWORD,
-        count=catalogue.READERS,
+        port=port, user=user, password=password, count=catalogue.READERS, tls=tls
     )
     for each in drained:
         _require_equal(each.bytes, carried, slack)
     return max(each.ended for each in drained) - min(each.began for each in drained)
+
+
+def _slack(source: MySQLServer) -> int:
+    return _ARTIFICIAL_BYTES * len(source.binlog_files())
 
 
 def _require_equal(came: int, carried: int, slack: int) -> None:

@@ -67,10 +67,10 @@ def workloads(scale: float) -> list[Workload]:
     ]
 
 
-def make_source(directory: Path) -> MySQLServer:
+def make_source(directory: Path, *settings: str) -> MySQLServer:
     """A source that syncs nothing, so that it is not the bottleneck."""
     fast = ("innodb_flush_log_at_trx_commit=0", "max_binlog_size=1G")
-    return MySQLServer(servers.modern(), directory, server_id=1, extra=fast)
+    return MySQLServer(servers.modern(), directory, server_id=1, extra=(*fast, *settings))
 
 
 def make_tables(source: MySQLServer) -> None:
@@ -153,6 +153,12 @@ def _write(source: MySQLServer, shape: Shape, transactions: int) -> None:
 def binlog_bytes(source: MySQLServer) -> int:
     """The size of all binary logs."""
     return sum(source.binlog_path(name).stat().st_size for name in source.binlog_files())
+
+
+def purge_logs(source: MySQLServer) -> None:
+    """Remove all that was written, so that a new cluster need not pull it."""
+    source.execute("FLUSH BINARY LOGS")
+    source.execute("PURGE BINARY LOGS TO %s", source.binlog_files()[-1])
 
 
 class PacedWriter(WritingThread):

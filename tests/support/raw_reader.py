@@ -9,6 +9,7 @@ once, and that heartbeats are not sent in the middle of one.
 import contextlib
 import re
 import socket
+import ssl
 import struct
 import threading
 import time
@@ -350,16 +351,18 @@ def open_dump(
         raise
 
 
-def _log_in(host: str, port: int, user: str, password: str) -> Any:
-    return pymysql.connect(
+def _log_in(host: str, port: int, user: str, password: str, *, tls: bool = False) -> Any:
+    connection = pymysql.connect(
         host=host,
         port=port,
         user=user,
         password=password,
         connect_timeout=10,
         # PyMySQL takes TLS wherever it is offered; the raw socket is to be read here.
-        ssl_disabled=True,
+        ssl_disabled=not tls,
     )
+    assert isinstance(connection._sock, ssl.SSLSocket) == tls, f"port {port} offers no TLS"
+    return connection
 
 
 def _exactly(stream: Any, size: int) -> bytes:
@@ -403,6 +406,8 @@ def drain(
     gtid_set: str = "",
     at_least: int | None = None,
     ready: Callable[[], object] = lambda: None,
+    tls: bool = False,
+    quiet_seconds: float = _QUIET_SECONDS,
 ) -> Drained:
     """Read a whole dump by GTID as fast as bytes come, looking at none but the last.
 
@@ -412,7 +417,7 @@ def drain(
     follow. `ready` is called before it begins.
     """
     is_endless = at_least is not None
-    connection = _log_in(host, port, user, password)
+    connection = _log_in(host, port, user, password, tls=tls)
     try:
         with connection.cursor() as cursor:
             if is_endless:
@@ -436,16 +441,22 @@ def drain(
         began = time.perf_counter()
         connection._execute_command(_COM_BINLOG_DUMP_GTID, body + encoded)
         connection._sock.settimeout(seconds)
-        connection._sock.recv(1, socket.MSG_PEEK)
+        socket.socket.recv(connection._sock, 1, socket.MSG_PEEK)  # below TLS, which cannot peek
         first = time.perf_counter()
-        total, ended = read_to_the_end(connection._sock, seconds=seconds, at_least=at_least)
+        total, ended = read_to_the_end(
+            connection._sock, seconds=seconds, at_least=at_least, quiet_seconds=quiet_seconds
+        )
         return Drained(bytes=total, began=began, ended=ended, first=first)
     finally:
         connection._force_close()
 
 
 def read_to_the_end(
-    sock: socket.socket, *, seconds: float, at_least: int | None = None
+    sock: socket.socket,
+    *,
+    seconds: float,
+    at_least: int | None = None,
+    quiet_seconds: float = _QUIET_SECONDS,
 ) -> tuple[int, float]:
     """Read until an EOF packet, or until `at_least` bytes have come and no more follow.
 
@@ -471,7 +482,7 @@ def read_to_the_end(
             raise AssertionError(f"the dump was cut after {total} bytes")
         ended = time.perf_counter()
         if is_endless and total < enough <= total + count:
-            sock.settimeout(_QUIET_SECONDS)
+            sock.settimeout(quiet_seconds)
         total += count
         last = (last + bytes(view[max(0, count - 9) : count]))[-9:]
         # Nothing comes behind the EOF packet, which has 5 bytes behind its header.

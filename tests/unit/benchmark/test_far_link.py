@@ -61,9 +61,8 @@ def test_transactions_end_with_their_xid():
 
 
 def test_a_transaction_has_come_when_as_many_bytes_have():
-    """In whatever pieces; who got another number of bytes in all is not told."""
+    """In whatever pieces, and whatever follows it."""
     assert times([10, 20], [(1.0, 4), (2.0, 6), (3.0, 10)]) == [2.0, 3.0]
     assert times([10, 20], [(1.0, 20)]) == [1.0, 1.0]
-    assert times([10, 20], [(1.0, 10)]) is None
-    assert times([10, 20], [(1.0, 21)]) is None
-    assert times([], []) is None
+    assert times([10, 20], [(1.0, 21)]) == [1.0, 1.0]
+    assert times([], []) == []

@@ -99,6 +99,12 @@ def test_values_without_a_partner_have_no_ratio():
         against(row, [1.0, 2.0], [1.0])
 
 
+def test_ten_readers_against_ten_are_not_counted_ten_times():
+    """Both sides carry the same bytes."""
+    row = catalogue.row_named("mixed", catalogue.DUMP_TO_MANY_TLS)
+    assert against(row, [2.0], [3.0]) == [1.5]
+
+
 def test_speed_must_reach_its_target_and_all_else_must_not_pass_it():
     """At the target itself both are met."""
     speed = Row(name="it", how=How.SPEED, target=0.6)
@@ -151,7 +157,7 @@ def test_latency_is_what_is_added_to_the_source_itself():
         series.add("latency p50 at a follower", at_follower)
     row = rows(summarize("latency", series, Load(), turns=3))["latency p50 at a follower"]
     assert (row["added"], row["added_low"], row["added_high"]) == (2.5, 2.0, 4.0)
-    assert (row["unit"], row["met"]) == ("ms", True)
+    assert (row["unit"], row["target"], row["met"]) == ("ms", 1.5, False)
     assert "mb_per_second" not in row
 
 

@@ -47,6 +47,12 @@ COSTS = Calibration(
     replica_kb=40.0,
     replica_idle_cpu_us_per_second=2.5,
     wake_cpu_us=200.0,
+    with_tls={
+        "pull_mb_per_second": 160.0,
+        "pull_cpu_ms_per_mb": 6.0,
+        "member_cpu_ms_per_mb": 5.0,
+        "dump_cpu_ms_per_mb": 2.0,
+    },
 )
 shapes = st.builds(
     Shape,
@@ -65,6 +71,11 @@ def test_a_node_that_does_all_itself_has_one_core_for_it():
     """0.8 s of CPU a second, 5 ms to pull a MB and 1 ms for each of 35 replicas."""
     found = limit(COSTS, Shape(nodes=1, gbit=100), 35)
     assert (found.mb_per_second, found.by) == (20.0, scaling.NODE_CORE)
+
+
+def test_encryption_leaves_room_for_fewer_replicas():
+    """40 ms of CPU for each of 20 MB: 6 to pull it, and 2 for each replica."""
+    assert replicas_per_node(COSTS.encrypted(), Shape(nodes=1, gbit=100), 20) == 17
 
 
 def test_the_network_carries_replicas_and_members():
@@ -141,6 +152,7 @@ def test_a_transaction_reaches_the_last_replica_after_all_others():
     found = trickle(COSTS, Shape(nodes=1), 1000, 10.0)
     assert found.spread_ms == 200.0
     assert found.core_percent == pytest.approx(200.25)
+    assert found.passes_per_second == 4.0
 
 
 def test_a_far_stream_is_bounded_by_windows_and_loss():
@@ -175,6 +187,9 @@ def report() -> dict:
                     row(catalogue.INGEST_ONE, cpu_ms_per_mb=5.0, mb_per_second=200.0),
                     row(catalogue.INGEST_THREE, cpu_ms_per_mb=13.0, peak_anonymous_mb=150.0),
                     row(catalogue.DUMP_TO_MANY, cpu_ms_per_mb=1.0),
+                    row(catalogue.INGEST_ONE_TLS, cpu_ms_per_mb=6.0, mb_per_second=160.0),
+                    row(catalogue.INGEST_THREE_TLS, cpu_ms_per_mb=15.0),
+                    row(catalogue.DUMP_TO_MANY_TLS, cpu_ms_per_mb=2.0),
                 ],
             },
             {
