@@ -83,6 +83,21 @@ groups:
             It reads more slowly than the source writes. Look at the replica's disk and relay log, at
             the network, and at the load of the node.
 
+      - alert: KingbusReplicaAway
+        # Every member exports the bytes, but only the one that serves a replica exports its lag.
+        expr: >-
+          count by (job, channel, replica) (
+            kingbus_replica_bytes_until_cut_off{replica!="archive"}
+            or kingbus_channel_replica_bytes_until_cut_off
+          ) unless on (job, channel, replica) kingbus_replica_lag_seconds
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Replica {{ $labels.replica }} of {{ $labels.job }} is attached to no member"
+          description: >-
+            It was stopped, is refused, or cannot reach the members. `kingbus doctor` has its host.
+            If it is gone for good, `kingbus replica forget` ends this alert.
+
       - alert: KingbusReplicaCutOffSoon
         # Every member exports this.
         expr: 0 < min by (job, channel, replica, host) (kingbus_replica_seconds_until_cut_off) < 3600

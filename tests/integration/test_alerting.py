@@ -150,7 +150,9 @@ def test_faults_around_the_members(world: World, modern: Installation) -> None:
         replica.wait_for_gtids(source.gtid_executed())
         alerts.wait_over("KingbusReplicaLags")
 
+        alerts.wait_over("KingbusReplicaAway")
         replica.stop_replica()
+        alerts.wait({"KingbusReplicaAway"}, others=True)
         churn(source, 4 * MIB)
         see("KingbusReplicaCutOffSoon", "replica-cut-off-soon")
         archive.rename(world.directory / "gone")

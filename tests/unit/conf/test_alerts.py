@@ -31,6 +31,8 @@ HEALTHY = {
     'kingbus_receiver_status{status="connecting"}': "0",
     'kingbus_channel_receiver_status{channel="orders",status="error"}': "0",
     f"kingbus_replica_seconds_until_cut_off{REPLICA}": "40000",
+    'kingbus_replica_bytes_until_cut_off{replica="c90de050"}': "1000000",
+    'kingbus_replica_bytes_until_cut_off{replica="archive"}': "1000000",
     f"kingbus_replica_lag_seconds{REPLICA}": "0",
     "kingbus_binlog_oldest_file_age_seconds": "172800",
     'kingbus_binlog_purges_total{reason="reserve"}': "5",
@@ -143,6 +145,14 @@ FAULTS = {
                 "Replica db4 of kingbus is 1h 30m 0s behind",
                 replica="c90de050",
                 host="db4",
+            )
+        },
+    ),
+    "a replica is stopped": Fault(
+        changes={f"kingbus_replica_lag_seconds{REPLICA}": "_"},
+        alerts={
+            "KingbusReplicaAway": of_job(
+                "Replica c90de050 of kingbus is attached to no member", replica="c90de050"
             )
         },
     ),
