@@ -15,8 +15,25 @@ IMPOSSIBLE_HOST: Final = "no host can have this name"
 """The reason where connecting or listening raises UnicodeError instead of OSError: `socket` encodes
 a name before it is looked up, and refuses `a..b`."""
 
+_HOST_BYTES_MAX: Final = 253  # RFC 1035
+
 # 0.0.0.0 as inet_aton reads it: one to four numbers, decimal, octal or hexadecimal.
 _ZERO_IPV4 = re.compile(r"(0x0*|0+)(\.(0x0*|0+)){0,3}", re.IGNORECASE)
+
+
+def is_possible(host: str) -> bool:
+    """Whether a resolver can be asked for a host. Not part of parsing: a log may hold any."""
+    try:
+        encoded = host.encode("idna")
+    except UnicodeError:
+        return False
+    return host.isprintable() and len(encoded.removesuffix(b".")) <= _HOST_BYTES_MAX
+
+
+def check_host(host: str) -> None:
+    """For a host that somebody enters. Raises ValueError if none can have this name."""
+    if not is_possible(host):
+        raise ValueError(IMPOSSIBLE_HOST)
 
 
 def is_wildcard(host: str) -> bool:

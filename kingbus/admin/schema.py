@@ -17,10 +17,11 @@ from pydantic import (
     Field,
     StrictBool,
     StrictInt,
+    ValidationInfo,
     model_validator,
 )
 
-from kingbus.addresses import Address, Url
+from kingbus.addresses import Address, Url, check_host
 from kingbus.errors import KingbusError
 from kingbus.recovery.plan_statements import LEFT_OUT_MAX
 from kingbus.recovery.question import transactions
@@ -57,11 +58,14 @@ def time_text(seconds: float | None) -> str | None:
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-def _host_port(value: object) -> str:
+def _host_port(value: object, info: ValidationInfo) -> str:
+    """The context, if any, has addresses that are stored already, and so may have any host."""
     if not isinstance(value, str):
         raise ValueError("must be host:port")  # noqa: TRY004 - pydantic collects ValueErrors
     try:
         address = Address.parse(value)
+        if value not in (info.context or ()):
+            check_host(address.host)
     except ValueError as error:
         raise ValueError(f"must be host:port ({value!r}: {error})") from None
     if address.port == 0:
@@ -69,13 +73,18 @@ def _host_port(value: object) -> str:
     return str(address)
 
 
-def _url(value: object, *, wildcard: bool = False, secure: bool = False) -> str:
+def _url(
+    value: object, *, wildcard: bool = False, secure: bool = False, stored: bool = False
+) -> str:
     if not isinstance(value, str):
         raise ValueError("must be http://HOST:PORT")  # noqa: TRY004
     try:
-        return str(Url.parse(value, wildcard=wildcard, secure=secure))
+        url = Url.parse(value, wildcard=wildcard, secure=secure)
+        if not stored:
+            check_host(url.address.host)
     except ValueError as error:
         raise ValueError(f"{value!r}: {error}") from None
+    return str(url)
 
 
 def _gtid(value: str) -> str:
@@ -89,6 +98,7 @@ def _gtid(value: str) -> str:
 HostPort = Annotated[str, BeforeValidator(_host_port)]
 HttpUrl = Annotated[str, BeforeValidator(_url)]
 AdminUrl = Annotated[str, BeforeValidator(partial(_url, secure=True))]
+StoredUrl = Annotated[str, BeforeValidator(partial(_url, stored=True))]
 JoinUrl = Annotated[str, BeforeValidator(partial(_url, wildcard=True))]
 
 
@@ -170,7 +180,7 @@ class NameMember(Body):
 class RemoveMember(NameMember):
     """The member to remove. With `id`, the name may have another owner by now."""
 
-    peer_url: HttpUrl | None = None
+    peer_url: StoredUrl | None = None
     id: Annotated[str, Field(pattern=r"^[0-9a-f]{1,16}$")] | None = None
 
 

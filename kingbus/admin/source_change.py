@@ -44,7 +44,12 @@ def merged_source(
     if not change.addresses:
         kept["mysql_addrs"] = list(before.addresses)
     with _explained():
-        return schema.StartSource(**(kept | said), tls=_merged_tls(before, change.tls))
+        return _source(before, **(kept | said), tls=_merged_tls(before, change.tls))
+
+
+def _source(before: SourceConfig, **fields: object) -> schema.StartSource:
+    """A mistyped candidate that is stored must not prevent other changes."""
+    return schema.StartSource.model_validate(fields, context=tuple(before.addresses))
 
 
 def _merged_tls(before: SourceConfig, change: schema.ChangedTls | None) -> schema.SourceTls | None:
@@ -74,7 +79,8 @@ def _explained() -> Iterator[None]:
 
 def _changed(stored: SourceConfig | None, change: schema.ChangeSource) -> schema.StartSource:
     before = stored if stored is not None else SourceConfig()
-    wanted = schema.StartSource(
+    wanted = _source(
+        before,
         mysql_addrs=_addresses(before, change),
         mysql_user=change.user if change.user is not None else before.user,
         mysql_password=change.password,

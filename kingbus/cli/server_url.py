@@ -2,6 +2,7 @@
 
 from urllib.parse import unquote, urlsplit
 
+from kingbus.addresses import check_host
 from kingbus.cli.common import UsageError
 
 SERVER_URL = "mysql://USER@HOST:PORT or mariadb://USER@HOST:PORT"
@@ -16,6 +17,7 @@ def server_url(text: str, name: str, *, password: str) -> tuple[str, str, str]:
     try:
         parts = urlsplit(text)
         host, port = parts.hostname, parts.port
+        check_host(host or "")
     except ValueError as error:
         raise UsageError(f"{name}: {error}") from None
     if parts.password is not None:

@@ -1,0 +1,51 @@
+"""A host that cannot exist is refused where it is entered, and harmless where it is stored."""
+
+import pytest
+
+from kingbus.addresses import IMPOSSIBLE_HOST, is_possible
+from kingbus.admin import schema
+from kingbus.admin.errors import BadRequestError
+from kingbus.admin.source_change import changed_source, merged_source
+from kingbus.cli.common import UsageError
+from kingbus.cli.server_url import server_url
+from kingbus.membership.member import normalize_url
+from kingbus.pb.command_pb2 import SourceConfig
+
+ADDRESS = "a..b:9590"
+URL = f"http://{ADDRESS}"
+STORED = SourceConfig(addresses=["db1:3306", ADDRESS], user="u")
+
+
+def test_which_hosts_can_exist() -> None:
+    assert all(map(is_possible, ["db_1", "a.b.", "*", "fe80::1%eth0", "bücher.example", "x" * 63]))
+    assert not any(map(is_possible, ["a..b", ".a", "x" * 64, "a." * 127 + "a", "a\0b"]))
+
+
+@pytest.mark.parametrize(
+    ("body", "fields"),
+    [
+        (schema.AddMember, {"name": "n", "peer_url": URL}),
+        (schema.AddMember, {"name": "n", "peer_url": "http://n:1", "admin_url": URL}),
+        (schema.UpdateMember, {"name": "n", "new_peer_url": URL}),
+        (schema.ReplaceMember, {"name": "n", "new_name": "m", "peer_url": URL}),
+        (schema.StartSource, {"mysql_addr": ADDRESS}),
+        (schema.ChangeStoredSource, {"mysql_addrs": ["db1:3306", ADDRESS]}),
+        (schema.Failover, {"to": ADDRESS}),
+    ],
+)
+def test_requests_are_refused(body: type[schema.Body], fields: dict[str, object]) -> None:
+    with pytest.raises(ValueError, match=IMPOSSIBLE_HOST):
+        body.model_validate(fields)
+
+
+def test_statements_and_options_are_refused() -> None:
+    with pytest.raises(BadRequestError, match=IMPOSSIBLE_HOST):
+        changed_source(STORED, schema.ChangeSource(host="c..d"))
+    with pytest.raises(UsageError, match=f"--source: {IMPOSSIBLE_HOST}"):
+        server_url(f"mysql://u@{ADDRESS}", "--source", password="")
+
+
+def test_what_is_stored_can_be_read_changed_and_removed() -> None:
+    assert normalize_url(URL) == schema.RemoveMember(name="n", peer_url=URL).peer_url == URL
+    assert ADDRESS in merged_source(STORED, schema.ChangeStoredSource(semi_sync=True)).addresses
+    assert ADDRESS in changed_source(STORED, schema.ChangeSource(password="new")).addresses
