@@ -23,7 +23,7 @@ from pydantic import (
     ValidationInfo,
 )
 
-from kingbus.addresses import Address, Url
+from kingbus.addresses import IMPOSSIBLE_HOST, Address, Url, check_host, is_possible
 from kingbus.errors import ConfigError, Problem
 from kingbus.log import LEVELS
 from kingbus.membership.cluster import parse_initial_cluster
@@ -100,12 +100,15 @@ def _channel_name(value: object) -> str:
     return text
 
 
-def _address(value: object) -> Address:
-    return value if isinstance(value, Address) else Address.parse(_plain(value))
+def _address(value: object, *, any_host: bool = False) -> Address:
+    address = value if isinstance(value, Address) else Address.parse(_plain(value))
+    if not any_host:
+        check_host(address.host)
+    return address
 
 
-def _address_with_port(value: object) -> Address:
-    address = _address(value)
+def _address_with_port(value: object, *, any_host: bool = False) -> Address:
+    address = _address(value, any_host=any_host)
     if address.port == 0:
         raise ValueError("needs a port")
     return address
@@ -119,7 +122,7 @@ def _advertised(value: object) -> Address | None:
     is_host = ":" not in text or text.endswith("]") or (text.count(":") > 1 and text[0] != "[")
     if is_host:
         text = f"[{text.strip('[]')}]:0" if ":" in text else f"{text}:0"
-    address = Address.parse(text)
+    address = _address(text)
     if not re.fullmatch(_HOST, address.host):
         raise ValueError("must be HOST or HOST:PORT")
     if address.is_wildcard:
@@ -127,8 +130,13 @@ def _advertised(value: object) -> Address | None:
     return address
 
 
+def _possible(url: Url) -> Url:
+    check_host(url.address.host)
+    return url
+
+
 def _url(value: object) -> Url:
-    return value if isinstance(value, Url) else Url.parse(_plain(value), secure=True)
+    return value if isinstance(value, Url) else _possible(Url.parse(_plain(value), secure=True))
 
 
 def _hosts(value: object) -> tuple[str, ...]:
@@ -136,7 +144,7 @@ def _hosts(value: object) -> tuple[str, ...]:
     found = value if isinstance(value, (list, tuple)) else _plain(value).split(",")
     hosts = tuple(_plain(each).strip() for each in found)
     for host in hosts:
-        if not re.fullmatch(_HOST, host):
+        if not re.fullmatch(_HOST, host) or not is_possible(host):
             raise ValueError(f"{host!r} is not a host name or an address")
     return hosts
 
@@ -145,7 +153,7 @@ def _peer_url(value: object, info: ValidationInfo) -> Url:
     """A node that joins may give a wildcard: the member that adds it sees its address."""
     if isinstance(value, Url):
         return value
-    return Url.parse(_plain(value), wildcard=bool((info.context or {}).get("joins")))
+    return _possible(Url.parse(_plain(value), wildcard=bool((info.context or {}).get("joins"))))
 
 
 def _size(bare_unit: int, size_max: int = SIZE_BYTES_MAX) -> Callable[[object], int]:
@@ -181,7 +189,8 @@ def _optional_path(value: object) -> Path | None:
 def _addresses(value: object) -> tuple[Address, ...]:
     """A list, or one text with commas between the addresses."""
     found = value if isinstance(value, list) else _plain(value).split(",")
-    return tuple(_address_with_port(each) for each in found)
+    # A file with a mistyped spare candidate may be in use, so that is only a warning.
+    return tuple(_address_with_port(each, any_host=at > 0) for at, each in enumerate(found))
 
 
 def _initial_cluster(value: object) -> Members:
@@ -197,7 +206,8 @@ def _initial_cluster(value: object) -> Members:
         )
         raise ValueError("; ".join(problems)) from None
     for url in (url for _, urls in members for url in urls):
-        Url.parse(url)
+        if not is_possible(Url.parse(url).address.host):
+            raise ValueError(f"{url}: {IMPOSSIBLE_HOST}")
     return members
 
 
@@ -533,6 +543,10 @@ class Config(_Model):
                 f"initial-cluster: {self.name} has all {len(own)} URLs, so this is a cluster of "
                 "one member; nodes that belong together need a name each"
             )
+        for source in filter(None, (self.source, *(each.source for each in self.channels))):
+            for address in source.addrs:
+                if not is_possible(address.host):
+                    yield f"source.addrs: {address}: {IMPOSSIBLE_HOST}"
         if self.peer_tls.mode == "disabled":
             yield "tls.peer: what the members send each other is not encrypted"
         if self.auth.insecure and self.auth.is_open:

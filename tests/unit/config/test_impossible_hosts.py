@@ -2,6 +2,7 @@
 
 import pytest
 
+from kingbus import config
 from kingbus.addresses import IMPOSSIBLE_HOST, is_possible
 from kingbus.admin import schema
 from kingbus.admin.errors import BadRequestError
@@ -10,6 +11,7 @@ from kingbus.cli.common import UsageError
 from kingbus.cli.server_url import server_url
 from kingbus.membership.member import normalize_url
 from kingbus.pb.command_pb2 import SourceConfig
+from tests.unit.config.test_config import MINIMAL, problems
 
 ADDRESS = "a..b:9590"
 URL = f"http://{ADDRESS}"
@@ -45,7 +47,25 @@ def test_statements_and_options_are_refused() -> None:
         server_url(f"mysql://u@{ADDRESS}", "--source", password="")
 
 
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"peer_url": URL},
+        {"admin_url": URL},
+        {"initial_cluster": f"n1={MINIMAL['peer-url']},n2={URL}"},
+        {"source": {"addr": ADDRESS, "user": "u"}},
+        {"source": {"addrs": [ADDRESS], "user": "u"}},
+        {"server": {"advertise": "a..b"}},
+    ],
+)
+def test_configurations_are_refused(keys: dict[str, object]) -> None:
+    (problem,) = problems(**keys).values()
+    assert IMPOSSIBLE_HOST in problem
+
+
 def test_what_is_stored_can_be_read_changed_and_removed() -> None:
     assert normalize_url(URL) == schema.RemoveMember(name="n", peer_url=URL).peer_url == URL
     assert ADDRESS in merged_source(STORED, schema.ChangeStoredSource(semi_sync=True)).addresses
     assert ADDRESS in changed_source(STORED, schema.ChangeSource(password="new")).addresses
+    spare = config.parse(MINIMAL | {"source": {"addrs": list(STORED.addresses), "user": "u"}})
+    assert list(spare.warnings()) == [f"source.addrs: {ADDRESS}: {IMPOSSIBLE_HOST}"]
