@@ -27,7 +27,7 @@ from kingbus.archive.file_stream import (
 )
 from kingbus.binlog.gtid import GtidSet, GtidsHad
 from kingbus.binlog.header import FIRST_POSITION
-from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
@@ -37,6 +37,7 @@ from kingbus.relay.served_rows import (
     ServedState,
 )
 from kingbus.relay.streams import PacketFile
+from kingbus.state.by_position import has_only_gtids
 from kingbus.state.changes import VisibleEnd
 
 ROWS_MIN: Final = 2
@@ -76,6 +77,10 @@ class ExtendedState:
     @property
     def visible(self) -> VisibleEnd:
         return self._live().visible
+
+    @property
+    def source(self) -> ReceiverSession | None:
+        return self._live().source
 
     @property
     def source_config(self) -> SourceConfig | None:
@@ -275,9 +280,7 @@ class ExtendedLog:
         self._continue_with(file)
 
     def _continue_with(self, file: ArchivedFile) -> None:
-        config = self._live.state.source_config
-        gtid_mode = config is None or config.mode != "position"
-        stream = FileStream(file, gtid_mode=gtid_mode)
+        stream = FileStream(file, gtid_mode=has_only_gtids(self._live.state.source))
         self._file, self._stream, self._next_chunk = file, stream, 0
 
     async def _fill(self) -> None:

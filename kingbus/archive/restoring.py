@@ -15,6 +15,7 @@ from kingbus.archive.errors import ArchiveError
 from kingbus.archive.origin import numbered, unpacked
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.source.facts import GTID, flavor_of
+from kingbus.state.by_position import has_only_gtids, passed_on
 
 LOG_SHARE: Final = 1.2
 """The maximum size of a file in the log, relative to its own: each event has a packet header and an
@@ -48,7 +49,7 @@ class Plan:
 
     @property
     def gtid_mode(self) -> bool:
-        return all(source.mode in {"", GTID} for source in self.sources.values())
+        return all(map(has_only_gtids, self.sources.values()))
 
 
 def plan_restore(
@@ -198,6 +199,7 @@ def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSess
         if file.origin.source is not None:
             found.setdefault(file.row.epoch, file.origin.source)
     modes = [source.mode for _, source in sorted(found.items()) if source.mode]
+    kept = passed_on(found[max(found)]) if found else {}
     for file in files:
         version = file.row.start.server_version
         found.setdefault(
@@ -206,6 +208,7 @@ def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSess
                 source_version=version,
                 flavor=flavor_of(version),
                 mode=modes[-1] if modes else mode,
+                variables=kept,
             ),
         )
     return found

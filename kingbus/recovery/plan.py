@@ -13,10 +13,11 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, key_of
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.question import transactions
 from kingbus.relay.log_end import LogEnd
+from kingbus.state.by_position import gtids_by_position
 from kingbus.texts import plain
 
 TRANSACTIONS_A_SECOND: Final = 2000
@@ -38,6 +39,8 @@ class State(Protocol):
     def executed(self) -> GtidSet: ...
     @property
     def purged(self) -> GtidSet: ...
+    @property
+    def source(self) -> ReceiverSession | None: ...
     @property
     def source_config(self) -> SourceConfig | None: ...
     def previous_gtids(self, row: FileRow) -> bytes: ...
@@ -121,13 +124,18 @@ def plan_recovery(
     """Plan a recovery. Raises PlanError."""
     left_out = left_out or GtidSet()
     executed, wanted = state.executed, end.executed
-    config = state.source_config
-    if not wanted or (config is not None and config.mode == "position"):
+    modes = {each.mode for each in (state.source_config, state.source) if each is not None}
+    if not wanted or "position" in modes:
         raise PlanError(
             "a recovery needs GTIDs, but the source is relayed by position",
             hint="apply the files from the backup's position on: kingbus binlog export",
         )
     _check_flavor(backup, executed)
+    if not backup.contains(gtids_by_position(state.source)):
+        raise PlanError(
+            "the backup is from before the relay changed from positions to GTIDs",
+            hint="apply the files from the backup's position on: kingbus binlog export",
+        )
     if unknown := _unknown(backup, state):
         raise PlanError(
             f"the backup contains transactions that the source never sent: {_short(unknown)}",

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 import trio
 
 from kingbus.binlog.gtid import GtidSet, GtidsHad
-from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
@@ -80,6 +80,10 @@ class EndedState:
             served_name=self._end.file,
             position=self._end.position,
         )
+
+    @property
+    def source(self) -> ReceiverSession | None:
+        return self._live().source
 
     @property
     def source_config(self) -> SourceConfig | None:

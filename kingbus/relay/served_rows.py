@@ -16,7 +16,7 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet, GtidsHad
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.raft.types import Entry, EntryType
 from kingbus.relay.served_batch import ServedBatch
@@ -72,6 +72,8 @@ class ServedState(Protocol):
     def purged(self) -> GtidSet: ...
     @property
     def visible(self) -> VisibleEnd: ...
+    @property
+    def source(self) -> ReceiverSession | None: ...
     @property
     def source_config(self) -> SourceConfig | None: ...
     @property

@@ -15,6 +15,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest, PerhapsBehindError, refused
 from kingbus.replicas.mariadb_start import fit
+from kingbus.state.by_position import gtids_by_position
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,6 +108,14 @@ def _check_set(state: ServedState, gtids: GtidSet) -> None:
     missing = state.purged.subtract(gtids)
     if missing:
         raise refused(errors.purged_required(str(gtids), str(missing)))
+    early = gtids_by_position(state.source).subtract(gtids)
+    if early:
+        raise refused(
+            errors.fatal_dump_error(
+                "The replica may lack transactions without GTIDs, from before this relay changed "
+                f"to GTIDs. Replicate by file and position until it has '{early}'"
+            )
+        )
 
 
 def source_uuids(state: ServedState) -> set[bytes]:

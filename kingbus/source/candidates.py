@@ -50,6 +50,7 @@ from kingbus.source.history import (
     own_ends,
     record_of_loss,
 )
+from kingbus.source.mode_change import check_change
 from kingbus.source.witnesses import Stored, ask_source, find_stored, last_stored
 
 _log = log.get_logger("receiver")
@@ -215,6 +216,7 @@ class Candidates:
         Raises HistoryDiffersError if it can never get what it lacks. Finding all that was lost may
         take `patience` seconds, and closes the connection.
         """
+        await check_change(self._relay.state, config, facts, connection)
         tries = 0
         while config.mode != POSITION:
             state, tries = self._relay.state, tries + 1

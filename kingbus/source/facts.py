@@ -26,7 +26,7 @@ of a replica's `replica_net_timeout`."""
 
 GTID: Final = "gtid"
 POSITION: Final = "position"
-"""How a relay finds where to continue. Fixed when the relay gets its first file."""
+"""How a relay finds where to continue. See `mode_change` for one that holds files."""
 
 EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
     "binlog_expire_logs_seconds",
@@ -196,12 +196,27 @@ def stored_timeout(seconds: float | None) -> int:
     return 0 if whole == ANSWER_SECONDS else whole
 
 
+def changes_mode(state: RelayState, config: SourceConfig) -> bool:
+    """Whether the relay holds files, and has received the newest in the other mode."""
+    begun = state.source.mode if state.source is not None else ""
+    return not state.is_empty and (config.mode or GTID) != (begun or GTID)
+
+
 def other_mode(state: RelayState, config: SourceConfig) -> str:
-    """An error if the relay was started in the other mode; else ""."""
-    mode, begun = config.mode or GTID, (state.source.mode if state.source is not None else "")
-    if state.is_empty or mode == (begun or GTID):
+    """Why this log cannot continue in the configured mode; "" if it can. See `mode_change`."""
+    if not changes_mode(state, config):
         return ""
-    return f"the relay was started in mode {begun or GTID} and cannot continue in mode {mode}"
+    begun, mode = (GTID, POSITION) if config.mode == POSITION else (POSITION, GTID)
+    refusal = f"the relay was started in mode {begun} and cannot continue in mode {mode}"
+    if mode == POSITION or state.flavor == MARIADB or not state.files:
+        return refusal
+    newest = state.files[-1]
+    before = newest.start.previous_gtids
+    if before and not state.executed.contains(GtidSet.decode(before)):
+        return f"{refusal}: the source wrote GTIDs before the relay's first file"
+    if state.executed == GtidSet.decode(state.previous_gtids(newest)):
+        return f"{refusal} before its newest file, {newest.name}, has a transaction with a GTID"
+    return ""
 
 
 def unfit_flavor(log_flavor: str, config: SourceConfig) -> str:

@@ -62,6 +62,7 @@ from kingbus.source.facts import (
 )
 from kingbus.source.group import known_group, members_of, reason_to_leave, with_group
 from kingbus.source.history import WITHOUT_GTIDS, HistoryDiffersError, differing
+from kingbus.source.mode_change import kept_settings
 from kingbus.source.pump import Pump, SessionOverError
 from kingbus.source.watch import LeftGroupError, SourceWatch, beside
 from kingbus.state.changes import VisibleEnd
@@ -241,6 +242,7 @@ class Sessions:
         """Proposes the session and returns its number after this node has applied it."""
         known = self._relay.state.source
         plan = plan_session(self._relay.state, config, facts, new_epoch=self.retry.new_epoch)
+        kept = kept_settings(self._relay.state, config, lowest_version=self._lowest_version())
         # A source that an operator has chosen replaces the group that the log knows.
         replaces_group = facts.group is not None and self._is_chosen(config, facts.address)
         wanted = ReceiverSession(
@@ -255,7 +257,7 @@ class Sessions:
             start_set=plan.start_set.encode(),
             source_address=facts.address,
             variables=with_group(
-                facts.variables,
+                {**facts.variables, **kept},
                 facts.group,
                 {} if replaces_group else known_group(config, known),
                 found_by=config.addresses[0],

@@ -29,6 +29,7 @@ from kingbus.source.facts import (
 )
 from kingbus.source.group import MEMBERS, OUTSIDE, Group, reason_to_leave, with_group
 from kingbus.source.history import lost_by
+from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 
 LOOK_SECONDS: Final = 1.0
@@ -208,6 +209,7 @@ class SourceWatch:
         variables = with_group(
             settings.variables, settings.group, known.variables, found_by=config.addresses[0]
         )
+        variables |= passed_on(known)
         if dict(known.variables) == variables and known.gtid_mode == settings.gtid_mode:
             return
         command = Command(

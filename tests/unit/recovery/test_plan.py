@@ -139,7 +139,7 @@ class MariaState:
     files: tuple[()] = ()
     executed = GtidSet.parse("0-1-10,0-2-11..20,5-1-3")
     purged = GtidSet.parse("0-1-6")
-    source_config = None
+    source = source_config = None
 
     def previous_gtids(self, _row: object) -> bytes:
         raise AssertionError("there is no file")

@@ -32,6 +32,7 @@ from kingbus.source.facts import (
     kept_seconds,
     misfit,
     order_of,
+    other_mode,
     owned_set,
     plan_session,
     reported_address,
@@ -42,6 +43,7 @@ from kingbus.source.facts import (
     warnings_of,
 )
 from kingbus.source.fitness import unfit_source
+from kingbus.source.mode_change import kept_settings
 from kingbus.state.relay_state import RelayState
 from tests.support.events import BinlogFile, packets_of
 
@@ -262,6 +264,19 @@ def test_by_position_only_the_same_server_is_gone_on_with():
         SourceUnfitError, match="started in mode position and cannot continue in mode g"
     ):
         plan_session(begun("position"), config(mode=""), facts(), new_epoch=False)
+
+
+def test_the_mode_changes_to_gtids_only_after_one():
+    state, wanted = begun("position"), config(mode="")
+    assert "has a transaction with a GTID" in other_mode(state, wanted)
+    state.executed = gtids(f"{UUID}:5")
+    assert other_mode(state, wanted) == ""
+    assert kept_settings(state, wanted, lowest_version=9) == {"gtids_by_position": f"{UUID}:5"}
+    assert kept_settings(state, config(mode="position"), lowest_version=9) == {}
+    with pytest.raises(SourceUnfitError, match="all members are upgraded"):
+        kept_settings(state, wanted, lowest_version=8)
+    state.files[-1].start.previous_gtids = gtids(f"{UUID}:1-4").encode()
+    assert "wrote GTIDs before the relay's first file" in other_mode(state, wanted)
 
 
 def test_by_position_no_dump_is_asked_for_by_set():

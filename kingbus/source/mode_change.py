@@ -1,0 +1,68 @@
+"""Decides whether a relay that holds files may change its mode. Only from positions to GTIDs.
+
+Each change of `gtid_mode` starts a new file. So the file that a source with `gtid_mode=ON` is
+writing has only transactions with GTIDs. Once the relay has one of them, that GTID stands for
+everything before it: see `state.by_position`. `facts.other_mode` checks the log; this module checks
+the source and the members.
+"""
+
+from typing import Final, Protocol
+
+from kingbus.binlog.header import FIRST_POSITION
+from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.source.facts import (
+    POSITION,
+    SourceFacts,
+    SourceUnfitError,
+    changes_mode,
+    is_present,
+)
+from kingbus.state.by_position import BY_POSITION, MODE_CHANGE_VERSION, passed_on
+from kingbus.state.relay_state import RelayState
+
+_GO_BACK: Final = "kingbus source set --mode position, then kingbus source start"
+
+
+class Places(Protocol):
+    """The question to the source."""
+
+    async def has_place(self, file: str, position: int) -> bool: ...
+
+
+async def check_change(
+    state: RelayState, config: SourceConfig, facts: SourceFacts, source: Places
+) -> None:
+    """Raise SourceUnfitError if the relay is to change to GTIDs, but is not in the newest file of
+    this source, whose `gtid_mode` is ON.
+    """
+    if config.mode == POSITION or not changes_mode(state, config):
+        return
+    if not is_present(facts, state.source):
+        raise SourceUnfitError(
+            f"{facts.address} is not the server that the relay was pulling from by position",
+            hint="change the mode first, and the source afterwards",
+        )
+    name = state.files[-1].name
+    base, _, number = name.rpartition(".")
+    if await source.has_place(f"{base}.{int(number) + 1:0{len(number)}}", FIRST_POSITION):
+        raise SourceUnfitError(
+            f"the relay can change to GTIDs only in the source's newest file, but is in {name}",
+            hint=f"let it catch up first: {_GO_BACK}",
+        )
+
+
+def kept_settings(
+    state: RelayState, config: SourceConfig, *, lowest_version: int
+) -> dict[str, str]:
+    """What a new session records about the part of the log that was received by position.
+
+    Raises SourceUnfitError if a member would not keep it.
+    """
+    if not changes_mode(state, config):
+        return passed_on(state.source)
+    if lowest_version < MODE_CHANGE_VERSION:
+        raise SourceUnfitError(
+            "the relay can change to GTIDs only when all members are upgraded",
+            hint=f"until then: kingbus source stop, {_GO_BACK}",
+        )
+    return {BY_POSITION: str(state.executed)}
