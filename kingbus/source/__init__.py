@@ -13,6 +13,7 @@
 | `group` | sources that are a replication group |
 | `comparing` | compares candidates with the relay, to choose the next source |
 | `history`, `witnesses`, `differing` | sources that lost history and write another one |
+| `mode_change` | the change from positions to GTIDs |
 | `commands`, `questions` | the commands and the SQL that are sent to a source |
 | `connection`, `compressed_socket`, `driver`, `driver_errors` | the connection, on top of PyMySQL |
 | `tls`, `clear_login`, `parsec` | TLS, and logins that PyMySQL lacks |
