@@ -66,6 +66,7 @@ class ListenerControl:
         # Binding and storing belong together; no reconciliation must run in between.
         self._lock = trio.Lock()
         self._pending: ServerConfig | None = None
+        self._has_ended = False
 
     @property
     def is_running(self) -> bool:
@@ -140,11 +141,16 @@ class ListenerControl:
                 await self._store(config)
             await self._server.stop()
 
+    async def end(self) -> None:
+        """Close it because the node stops. It stays started in the log, but is not opened again."""
+        self._has_ended = True
+        await self._server.stop()
+
     async def reconcile(self) -> None:
         """Open or close the listener as stored. Raises KingbusErrors of binding."""
         async with self._lock:
             stored = self.stored
-            if stored is None:
+            if stored is None or self._has_ended:
                 return
             if not stored.started:
                 if self._server.is_running:

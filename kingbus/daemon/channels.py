@@ -125,4 +125,4 @@ class Channels:
         """Close all listeners and end their dumps."""
         async with trio.open_nursery() as nursery:
             for channel in self._channels.values():
-                nursery.start_soon(channel.server.stop)
+                nursery.start_soon(channel.listener.end)

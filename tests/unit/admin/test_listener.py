@@ -259,3 +259,11 @@ async def test_users_of_the_cluster_are_let_in(rig: Rig) -> None:
     rig.state.users = {}
     await rig.control.reconcile()
     assert [user.name for user in rig.server.users] == ["repl"]
+
+
+async def test_a_node_that_stops_does_not_listen_again(rig: Rig) -> None:
+    await rig.control.start(HERE, "relay", "hunter2")
+    await rig.control.end()
+    await rig.control.settle()
+    assert rig.listening is None
+    assert rig.state.servers[ME].started
