@@ -8,15 +8,16 @@ import os
 import re
 import ssl
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from kingbus.errors import KingbusError
 
@@ -33,6 +34,8 @@ _BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 _DER_SEQUENCE = b"\x30"
 _NO_PAIR = frozenset({"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"})
 """OpenSSL's reasons for a key that does not belong to the certificate."""
+_UNKNOWN_ISSUER = frozenset({18, 19, 20, 21})
+"""Numbers of OpenSSL's `X509_V_ERR_...`."""
 UNREADABLE: Final = (ValueError, x509.InvalidVersion)
 """What `x509` raises for certificates that only OpenSSL reads, because it is less strict."""
 
@@ -76,6 +79,14 @@ class Pair:
             return (
                 f"{self.cert} is not valid before {_shown(begins)}: check the clock of this machine"
             )
+        return ""
+
+    def unfit_for_servers(self) -> str:
+        """A message if the certificate is only for other purposes; otherwise empty."""
+        with suppress(IndexError, ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
+            purposes = self.chain[0].extensions.get_extension_for_class(x509.ExtendedKeyUsage)
+            if ExtendedKeyUsageOID.SERVER_AUTH not in purposes.value:
+                return f"{self.cert} is not for servers: its extendedKeyUsage lacks serverAuth"
         return ""
 
     def check_host(self, host: str) -> None:
@@ -124,18 +135,28 @@ class Authorities:
         """Whether at least one is an authority's, not that of a server or a client."""
         return not self.chain or any(map(_can_sign, self.chain))
 
-    def has_signed(self, pair: Pair) -> bool:
-        """Whether one of them signed the certificate, directly or through its chain."""
-        if not self.chain or not pair.chain:
-            return True  # only OpenSSL knows
-        signed, *between = pair.chain
-        while not any(_is_issued(signed, by) for by in self.chain):
-            above = next((each for each in between if _is_issued(signed, each)), None)
-            if above is None:
-                return False
-            between.remove(above)
-            signed = above
-        return True
+    def refusal(self, pair: Pair) -> str:
+        """Why a client with these authorities refuses a server's certificate; empty if it does not.
+
+        A handshake in memory decides, because a chain can be wrong in many ways. Raises OSError.
+        """
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False
+        self.load_into(context)
+        there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = context.wrap_bio(back, there)
+        server = pair.server_context().wrap_bio(there, back, server_side=True)
+        try:
+            for side in (client, server, client):
+                with suppress(ssl.SSLWantReadError):
+                    side.do_handshake()
+        except ssl.SSLCertVerificationError as error:
+            if error.verify_code in _UNKNOWN_ISSUER:
+                return f"{pair.cert} is not signed by an authority in {self.path}"
+            return f"{pair.cert} cannot be verified with {self.path}: {error.verify_message}"
+        except ssl.SSLError as error:
+            return f"{pair.cert} cannot be used: {_reason(error)}"
+        return ""
 
     def load_into(self, context: ssl.SSLContext) -> None:
         """Make a context verify others with them. Raises OSError."""
@@ -351,14 +372,6 @@ def _can_sign(certificate: x509.Certificate) -> bool:
     except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
         return certificate.issuer == certificate.subject
     return found.value.ca or certificate.issuer == certificate.subject
-
-
-def _is_issued(certificate: x509.Certificate, by: x509.Certificate) -> bool:
-    try:
-        certificate.verify_directly_issued_by(by)
-    except (ValueError, TypeError, InvalidSignature):
-        return False
-    return True
 
 
 def _belongs(key: bytes, certificate: x509.Certificate) -> bool:

@@ -72,14 +72,13 @@ class Credentials:
                     f"{files.key}: {files.value.path} has the certificate of a server or client, "
                     "not that of the authority that signs them"
                 )
+        for kept in (self.server_pair, self.admin_pair, self.peer_pair):
+            if kept is not None and (unfit := kept.value.unfit_for_servers()):
+                yield f"{kept.key}: {unfit}"
         if self.peer_pair is None or self.peer_authorities is None:
             return
-        pair, authorities = self.peer_pair.value, self.peer_authorities.value
-        if not authorities.has_signed(pair):
-            yield (
-                f"tls.peer: {pair.cert} is not signed by an authority in {authorities.path}; "
-                "members with the same tls.peer.ca refuse it"
-            )
+        if refusal := self.peer_authorities.value.refusal(self.peer_pair.value):
+            yield f"tls.peer: {refusal}; members with the same tls.peer.ca refuse it"
 
 
 def read_credentials(
@@ -208,8 +207,11 @@ def _pair(
             pair.check_host(host)
         return pair
 
+    def invalid(pair: Pair, now: datetime) -> str:
+        return pair.outdated(now) or pair.unfit_for_servers()
+
     try:
-        return KeptFiles(key, (cert, private), read, Pair.outdated)
+        return KeptFiles(key, (cert, private), read, invalid)
     except CertificateError as error:
         problems.append(_certificate_problem(key, error))
         return None

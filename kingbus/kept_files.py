@@ -54,22 +54,28 @@ class KeptFiles(Generic[T]):
         self._taken = self._stamps()
         self._failed: Stamps | None = None
         self.value = read()
+        self.newest = self.value
+        """The last valid content of the files, even if it was not taken because of an objection."""
         self.problem = ""
 
-    def look(self) -> bool:
+    def look(self, objection: Callable[[T], str] = lambda _: "") -> bool:
         """Read the files again if they changed; whether there is a new `value`.
 
         A problem is reported only if it is still there at the next call, because two files are
-        replaced one after the other.
+        replaced one after the other. `objection` says why valid content must not be used yet.
         """
         with self._lock:
             stamps = self._stamps()
             if stamps == self._taken:
+                self.newest = self.value
                 self._tell(self._outdated(self.value, datetime.now(UTC)))
                 return False
             try:
                 value = self._read()
                 if problem := self._outdated(value, datetime.now(UTC)):
+                    raise CertificateError("", problem)
+                self.newest = value
+                if problem := objection(value):
                     raise CertificateError("", problem)
             except CertificateError as error:
                 if stamps == self._failed:

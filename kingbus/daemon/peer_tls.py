@@ -9,7 +9,7 @@ without TLS. Must not know how the key arrives.
 import ssl
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
@@ -197,24 +197,48 @@ class PeerTls:
         return made
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class PeerFiles:
     """The operator's own certificate, and the authorities of other members' certificates."""
 
     pair: KeptFiles[Pair]
     authorities: KeptFiles[Authorities]
     runner: Threads
+    _refusal: str | None = field(default=None, init=False)
+    """Why the authorities in use refuse the certificate in use; None before the first look."""
 
     async def look(self) -> bool:
         """Load changed files; returns whether there were any."""
-        changed = [await self.runner(each.look) for each in (self.pair, self.authorities)]
-        return any(changed)
+        return await self.runner(self._look)
+
+    def _look(self) -> bool:
+        """Files that fit each other are replaced only by files that fit each other.
+
+        Open connections would hide the mistake until members dial again, perhaps months later.
+        """
+        pair, authorities = self.pair, self.authorities
+
+        def objection(trusted: Authorities, *shown: Pair) -> str:
+            refusals = [trusted.refusal(each) for each in shown]
+            is_worse = all(refusals) and not authorities.value.refusal(pair.value)
+            return refusals[0] if is_worse else ""
+
+        def look_at_pair() -> bool:
+            return pair.look(lambda new: objection(authorities.value, new))
+
+        has_changed = look_at_pair()
+        if authorities.look(lambda new: objection(new, pair.newest, pair.value)):
+            look_at_pair()  # it may have waited for these
+            has_changed = True
+        if has_changed or self._refusal != "":
+            self._refusal = authorities.value.refusal(pair.value)
+        return has_changed
 
     def states(self) -> Iterator[CertificateState]:
         """The certificate in use, and problems with the authorities."""
-        pair = self.pair.value
+        pair, problem = self.pair.value, self.pair.problem or self._refusal or ""
         yield CertificateState(
-            use="peer", file=str(pair.cert), expires=pair.expires, problem=self.pair.problem
+            use="peer", file=str(pair.cert), expires=pair.expires, problem=problem
         )
         if self.authorities.problem:
             file = str(self.authorities.value.path)

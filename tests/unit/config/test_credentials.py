@@ -12,7 +12,7 @@ from kingbus.credentials import read_credentials, secret_problems
 from kingbus.daemon import options_of
 from kingbus.errors import ConfigError, Problem
 from tests.support.certificates import certificate
-from tests.support.issued import EXPIRED, OTHER_AUTHORITY, authority_file, issue
+from tests.support.issued import EXPIRED, OTHER_AUTHORITY, authority_file, issue, issue_to_client
 
 Check = Callable[[config.Config], Iterable[Problem]]
 
@@ -267,3 +267,19 @@ def test_files_by_which_others_are_refused(tmp_path: Path) -> None:
     leaf, unsigned = warnings(cert)
     assert f"tls.peer.ca: {cert} has the certificate of a server or client" in leaf
     assert "is not signed" in unsigned
+
+
+def test_a_clients_certificate_does_not_replace_a_servers(tmp_path: Path) -> None:
+    """A node still starts with one, because replicas need not verify it."""
+    cert, key = issue(tmp_path)
+    wanted = parsed(tls={"server": {"cert": str(cert), "key": str(key)}})
+    kept = read_credentials(wanted, {})[0].server_pair
+    assert kept is not None
+    text = issue_to_client(tmp_path).read_text()
+    for file in (cert, key):
+        file.write_text(text)
+    unfit = f"{cert} is not for servers: its extendedKeyUsage lacks serverAuth"
+    assert [kept.look(), kept.look()] == [False, False]
+    assert kept.problem == f"{unfit}; the previous one is still used"
+    credentials, problems = read_credentials(wanted, {})
+    assert (problems, list(credentials.warnings())) == ([], [f"tls.server: {unfit}"])

@@ -136,3 +136,38 @@ async def test_only_members_get_the_proof(tmp_path, shown):
         reply = parse_body(peer_pb2.HelloReply(), frame.body)
         assert reply.HasField("proof") == (shown == "a member's")
         await connection.aclose()
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_new_files_wait_until_certificate_and_authority_fit(tmp_path, order):
+    """Whichever comes first: alone, it would cut the member off at the next connection."""
+    directory = tmp_path / "n1"
+    files = files_of(directory)
+    first, second = (issue, authority_file)[::order]
+
+    def put(make):
+        make(tmp_path)
+        for file in list(tmp_path.glob("*.*")):
+            file.replace(directory / file.name)
+
+    put(first)
+    assert [await files.look(), await files.look()] == [False, False]
+    (problem,) = [each.problem for each in files.states() if each.problem]
+    assert problem == (
+        f"{directory}/issued.pem is not signed by an authority in {directory}/ca.pem; "
+        "the previous one is still used"
+    )
+    put(second)
+    assert await files.look()
+    assert AUTHORITY.has_issued(files.pair.value.chain[0])
+    assert [each.problem for each in files.states()] == [""]
+
+
+async def test_files_that_do_not_fit_from_the_start_are_reported(tmp_path):
+    files = files_of(tmp_path / "n1", trusted=AUTHORITY)
+    await files.look()
+    (state,) = files.states()
+    assert "is not signed by an authority in" in state.problem
+    authority_file(tmp_path, OTHER_AUTHORITY).replace(files.authorities.value.path)
+    assert await files.look()
+    assert [each.problem for each in files.states()] == [""]
