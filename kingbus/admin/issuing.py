@@ -70,8 +70,11 @@ def note_issued(announced: ClusterKey, name: str, *, ttl: int) -> None:
             f"{ISSUED_MAX} other names have valid certificates, which is the limit",
             hint="with a shorter --ttl they go sooner; to see them: kingbus ca issued",
         )
+    # An earlier one of this authority may outlast the new one, and must not be forgotten.
+    earlier = [each.expires for each in announced.issued if each.name == name and not each.changes]
+    expires = max([now + ttl, *earlier])
     del announced.issued[:]
-    announced.issued.extend([*others, IssuedCertificates(name=name, expires=now + ttl)])
+    announced.issued.extend([*others, IssuedCertificates(name=name, expires=expires)])
 
 
 def note_change(announced: ClusterKey) -> None:

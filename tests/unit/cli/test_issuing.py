@@ -107,3 +107,15 @@ def test_nothing_is_left_of_one_that_is_refused(
     assert invoke(["ca", "issue", "a", "--to", str(file), "--ttl", "soon"]) == 2
     assert "--ttl soon" in capsys.readouterr().err
     assert not file.exists()
+
+
+def test_a_name_is_known_until_its_last_certificate_expires(
+    api: RunningApi, tmp_path: Path
+) -> None:
+    """Otherwise it could not be revoked, and a rotation would end it without a word."""
+    expires = []
+    for ttl in ("30d", "1m"):
+        assert invoke(["ca", "issue", "app", "--to", str(tmp_path / ttl), "--ttl", ttl]) == 0
+        (noted,) = api.pair.shared.state.cluster_key.issued
+        expires.append(noted.expires)
+    assert expires[0] == expires[1]
