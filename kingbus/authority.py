@@ -359,6 +359,8 @@ class Former:
 
     certificate: bytes
     successor: bytes
+    ends_clients: bool = False
+    """Whether its client certificates are refused, even while it is the latest former one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -377,8 +379,8 @@ class Lineage:
 
         The latest former one is among them, so that one change of key locks nobody out.
         """
-        before = (ssl.DER_cert_to_PEM_cert(each.certificate) for each in self.former[:1])
-        return self.trust.accepted() + "".join(before)
+        before = (each.certificate for each in self.former[:1] if not each.ends_clients)
+        return self.trust.accepted() + "".join(map(ssl.DER_cert_to_PEM_cert, before))
 
 
 def is_or_follows(authority: x509.Certificate, former: Sequence[Former], fingerprint: str) -> bool:
@@ -414,6 +416,12 @@ def parsed(certificate: bytes) -> x509.Certificate | None:
 def trusted(secret: ClusterSecret, generation: int) -> str:
     """The certificates (PEM) of the present generation and later ones."""
     return "".join(each.certificate() for each in _coming(secret, generation))
+
+
+def of_any_generation(secret: ClusterSecret) -> str:
+    """The certificates (PEM) for somebody who has the key, but does not know the generation."""
+    generations = range(1, GENERATIONS_MAX + 1)
+    return "".join(Authority.of(secret, each).certificate() for each in generations)
 
 
 def _coming(secret: ClusterSecret, generation: int) -> Iterator[Authority]:

@@ -89,7 +89,11 @@ class KeyDistribution:
         if trust is None or announced is None:
             return Lineage(trust=Trust(secret=self.expected)) if self.expected else None
         former = (
-            Former(certificate=each.certificate, successor=each.successor)
+            Former(
+                certificate=each.certificate,
+                successor=each.successor,
+                ends_clients=each.ends_clients,
+            )
             for each in announced.former_authorities
         )
         return Lineage(trust=trust, former=tuple(former))

@@ -209,6 +209,9 @@ class Rotation:
             else:
                 before = Authority.of(former, max(announced.generation, 1))
                 _note_former(settled, before, Authority.of(secret))
+                # Whoever has the former key can issue certificates that stand for passwords. So
+                # they are accepted only if that keeps a client from being locked out.
+                settled.former_authorities[0].ends_clients = not ended_by_next_change(settled)
             await self._propose(settled)
         _log.info("every member has the new cluster key", key_id=announced.key_id)
 

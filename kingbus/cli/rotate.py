@@ -26,13 +26,17 @@ Force = Annotated[
 
 def _rotate(
     route: str, told: str, *, force: bool, admin: str, token_file: Path | None, as_json: bool
-) -> None:
-    """Rotate, and print the message that `told` makes from the reply's facts."""
+) -> bool:
+    """Rotate, and print the message that `told` makes from the reply's facts.
+
+    Returns whether clients have certificates of the former authority.
+    """
     with client(admin, token_file) as api:
         changed = api.ask("POST", route, {"force": True} if force else None)
     show_json(changed) if as_json else say(told.format_map(changed))
     if clients := changed.get("clients"):
         complain(f"before the next change, issue new certificates to {', '.join(clients)}")
+    return bool(clients)
 
 
 @key.command("rotate")
@@ -43,7 +47,7 @@ def rotate_key(
     as_json: Json = False,
 ) -> None:
     """Replace the cluster key, and seal the secrets in the log with the new one."""
-    _rotate(
+    has_clients = _rotate(
         "/cluster/key/rotate",
         "the cluster has key {key_id}",
         force=force,
@@ -51,6 +55,11 @@ def rotate_key(
         token_file=token_file,
         as_json=as_json,
     )
+    if has_clients:
+        complain(
+            "then run `kingbus ca rotate`: until then, whoever has the former key can issue "
+            "certificates for clients"
+        )
 
 
 @authority.command("rotate")

@@ -1361,19 +1361,23 @@ class FormerAuthority(_message.Message):
 
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     SUCCESSOR_FIELD_NUMBER: _builtins.int
+    ENDS_CLIENTS_FIELD_NUMBER: _builtins.int
     certificate: _builtins.bytes
     """DER; it signs itself"""
     successor: _builtins.bytes
     """DER: signed by it, for the key of the authority that followed"""
+    ends_clients: _builtins.bool
+    """its client certificates are refused at once"""
     def __init__(
         self,
         *,
         certificate: _builtins.bytes = ...,
         successor: _builtins.bytes = ...,
+        ends_clients: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "successor", b"successor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "ends_clients", b"ends_clients", "successor", b"successor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -299,3 +299,14 @@ async def test_an_older_member_keeps_the_key_as_it_is(tmp_path: Path) -> None:
     )
     with pytest.raises(UnavailableError, match="later version of kingbus than n2 runs"):
         await rig.leader.rotation.rotate_key(None)
+
+
+async def test_a_former_key_certifies_no_clients_if_there_were_none(tmp_path: Path) -> None:
+    """Otherwise a copy of it would be as good as an administrator's password."""
+    rig = await with_created_key(tmp_path)
+    await rig.leader.rotation.rotate_key(None)
+    await rig.settle()
+    lineage = rig.other.keys.lineage
+    assert lineage is not None
+    assert lineage.former
+    assert lineage.of_clients() == lineage.trust.accepted()
