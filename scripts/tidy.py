@@ -20,6 +20,7 @@ LAYERS: tuple[tuple[frozenset[str], bool], ...] = (
                 "accepting",
                 "addresses",
                 "authority",
+                "authority_note",
                 "broadcast",
                 "certificate_files",
                 "crc",

@@ -263,8 +263,9 @@ def _key_file(config: "Config") -> Path:
 
 def _of_node(file: Path) -> dict[str, str]:
     """The data of `GET /authority`, from the node's own cluster key. Raises SecretError."""
-    from kingbus.authority import Authority, trusted
+    from kingbus.authority_note import noted_trust
     from kingbus.secrets import ClusterSecret
 
-    secret = ClusterSecret.load(_key_file(_config(file)))
-    return {"fingerprint": Authority.of(secret).fingerprint, "certificate": trusted(secret, 1)}
+    config = _config(file)
+    trust = noted_trust(config.data_dir, ClusterSecret.load(_key_file(config)))
+    return {"fingerprint": trust.authority.fingerprint, "certificate": trust.accepted()}

@@ -101,7 +101,7 @@ def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientT
         return replace(tls, authorities=login.authorities, origin=origin)
     for file in key_files:
         if file.exists():
-            from kingbus.authority import trusted
+            from kingbus.authority import of_any_generation
             from kingbus.secrets import ClusterSecret
             from kingbus.storage.log_keys import KEY_FILE
 
@@ -109,7 +109,7 @@ def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientT
             # A cluster-key-file may begin with the next key. A node's own file begins with the
             # present one, followed by former ones, which others may know.
             others = secret.others if file.name != KEY_FILE else ()
-            text = "".join(trusted(each, 1) for each in (secret, *others))
+            text = "".join(of_any_generation(each) for each in (secret, *others))
             origin = f"the authority of the cluster key {file}, or one that this system trusts"
             return replace(tls, authorities=text, also_system=True, origin=origin)
     return tls

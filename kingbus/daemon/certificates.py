@@ -2,13 +2,16 @@
 
 import ssl
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
+from pathlib import Path
 from typing import Protocol
 
 from kingbus import metrics
 from kingbus.admin.replies import AuthorityData
 from kingbus.authority import Lineage
+from kingbus.authority_note import note_trust
 from kingbus.certificate_files import CertificateError
 from kingbus.daemon.threads import Threads
 from kingbus.kept_files import CertificateState
@@ -95,6 +98,30 @@ def authority_of(lineage: Lineage) -> AuthorityData:
         certificate=lineage.trust.accepted(),
         former=[ssl.DER_cert_to_PEM_cert(each.certificate) for each in lineage.former],
     )
+
+
+class AuthorityNote:
+    """Keeps the `authority_note` of a data directory current, from the first change on."""
+
+    def __init__(
+        self, directory: Path, lineage: Callable[[], Lineage | None], runner: Threads
+    ) -> None:
+        self._directory = directory
+        self._lineage = lineage
+        self._runner = runner
+        self._noted: Lineage | None = None
+
+    async def look(self) -> None:
+        """Note a change."""
+        lineage = self._lineage()
+        if lineage is not None and lineage.former and lineage != self._noted:
+            with suppress(OSError):  # a node starts with a full disk; the next look tries again
+                await self._runner(note_trust, self._directory, lineage.trust)
+                self._noted = lineage
+
+    def states(self) -> Iterable[CertificateState]:
+        """None: the note is not a certificate."""
+        return ()
 
 
 class SourceCertificates:

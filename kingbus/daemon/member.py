@@ -63,6 +63,7 @@ from kingbus.daemon.admin_tls import LOOPBACK, AdminTls
 from kingbus.daemon.asking import REQUIRED_FILE
 from kingbus.daemon.attributes import OwnAttributes
 from kingbus.daemon.certificates import (
+    AuthorityNote,
     Certificates,
     CertificateUse,
     SourceCertificates,
@@ -350,6 +351,7 @@ class Member:
                 accepts=self._accepts_certificates,
             )
             uses.append(self._admin_tls)
+        uses.append(AuthorityNote(self._directory.path, lambda: self._keys.lineage, self._runner))
         self._certificates = Certificates(uses, replicas=self._replica_certificates)
 
     def _accepts_certificates(self) -> bool:

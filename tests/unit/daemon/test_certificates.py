@@ -14,6 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from kingbus.authority import Authority, fingerprint_of
+from kingbus.cli.main import invoke
 from kingbus.daemon.certificates import Certificates
 from kingbus.secrets import ClusterSecret
 from tests.support.cluster import KingbusNode, run_kingbus
@@ -235,3 +236,27 @@ def test_members_verify_each_other_by_the_cluster_key(node: KingbusNode, tmp_pat
         second.kill9()
     with client(node, authority) as api:
         assert [each["name"] for each in api.get("/members").json()["data"]] == ["n1"]
+
+
+@pytest.mark.thorough
+def test_commands_on_a_member_follow_many_rotations(
+    node: KingbusNode,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    """They have the cluster key, which does not say which generation is in use."""
+    monkeypatch.setenv("KINGBUS_LOGINS", str(tmp_path / "logins.json"))
+    node.start()
+    with httpx.Client(base_url=node.admin_url, verify=False, trust_env=False) as api:
+        for _ in range(10):
+            wait_for(lambda: api.post("/cluster/ca/rotate").is_success, what="a rotation")
+    present = Authority.of(ClusterSecret.load(node.data_dir / "cluster.key"), 11)
+    own = ["--config", str(node.config_file)]
+    wait_for(
+        lambda: (
+            invoke(["ca", "show", *own]) == 0 and present.fingerprint in capsys.readouterr().out
+        ),
+        what="the present fingerprint",
+    )
+    assert invoke(["login", *own]) == 0
