@@ -10,10 +10,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Self
 
-from tests.support import workload
+from tests.support import processes, workload
 from tests.support.cluster import KingbusCluster
 from tests.support.following import SMALL, attach, spread, wait_spread
 from tests.support.servers import MySQLServer, modern
+from tests.support.waiting import wait_for
 from tests.support.workload import Writer
 
 DRAINED_SECONDS_MAX = 2.0
@@ -116,6 +117,19 @@ class Report:
         )
 
 
+def add_node(cluster: KingbusCluster, name: str) -> None:
+    """Its listener is stored in the log, so it has to catch up first."""
+    node = cluster.add_member(name)
+    committed = cluster.leader().status()["commit_index"]
+    wait_for(
+        lambda: node.status()["applied_index"] >= committed,
+        what=f"{name} to catch up",
+        seconds=SPREAD_SECONDS_MAX,
+        every=0.5,
+    )
+    node.start_listener()
+
+
 def measure(count: int, directory: Path) -> bool:
     """Everything, told line by line; whether no pause was too long."""
     with ExitStack() as stack:
@@ -150,10 +164,10 @@ def measure(count: int, directory: Path) -> bool:
             node.kill9()
             writer.wait_for_more(20)
             cluster.leader().ask("DELETE", "/members", {"name": node.name})
-            cluster.add_member(f"new{number}").start_listener()
+            add_node(cluster, f"new{number}")
             wait_spread(count, cluster, seconds=SPREAD_SECONDS_MAX)
         report.tell("every node killed and replaced", LOST_SECONDS_MAX)
-        cluster.add_member("more").start_listener()
+        add_node(cluster, "more")
         wait_spread(count, cluster, seconds=SPREAD_SECONDS_MAX)
         report.tell("a node added", DRAINED_SECONDS_MAX)
         writer.stop()
@@ -170,5 +184,6 @@ def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--replicas", type=int, default=20)
     given = parser.parse_args(arguments)
+    processes.fork_kingbus()  # a start is not measured, and would take the replicas' processors
     with tempfile.TemporaryDirectory(prefix="followers-") as directory:
         return 0 if measure(given.replicas, Path(directory)) else 1
