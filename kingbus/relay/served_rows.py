@@ -1,7 +1,6 @@
 """What readers of the applied log share: rows, limits, a cache of batches, and errors.
 
-Must not know where rows and packets come from: `channel_log.ChannelLog` reads the node's stores,
-`workers.relay.WorkerRelay` gets them from another process.
+Must not know where rows and packets come from: `channel_log.ChannelLog` reads the node's stores.
 """
 
 from bisect import bisect_left
