@@ -8,8 +8,10 @@ has ended.
 
 from collections.abc import Collection
 
+NOTICE_SECONDS = 0.015
+"""Before the first turn: until the other members have noticed, too."""
 TURN_SECONDS = 0.05
-"""Longer than an election takes, and longer than it takes until all members have noticed."""
+"""Longer than an election takes."""
 ROUNDS = 3
 """After these, only the election timeout applies, because a majority may be missing."""
 
@@ -33,8 +35,8 @@ class Succession:
         if self._member_id not in heirs:
             return
         self._term = term
-        first = heirs.index(self._member_id) + 1
-        self._turns = [now + (first + n * len(heirs)) * TURN_SECONDS for n in range(ROUNDS)]
+        first = now + NOTICE_SECONDS + heirs.index(self._member_id) * TURN_SECONDS
+        self._turns = [first + n * len(heirs) * TURN_SECONDS for n in range(ROUNDS)]
 
     def is_due(self, *, leader_id: int, term: int, now: float) -> bool:
         """Whether to stand now; False for good once there is a leader or another term."""

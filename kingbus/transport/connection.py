@@ -7,6 +7,7 @@ limit the buffer to net.core.wmem_max, usually about 200 KiB, while the kernel's
 not know what the bytes mean.
 """
 
+import os
 import socket
 import ssl
 from collections.abc import Callable, Sequence
@@ -96,6 +97,20 @@ class Connection:
             with trio.fail_after(stall_seconds):
                 sent = await self._send_some(rest)
             rest = drop_sent(rest, sent)
+
+    def send_now(self, data: bytes) -> int:
+        """Send what the socket takes without waiting; returns the number of bytes.
+
+        Pass the rest to `send` before anything else. That also raises a broken connection's error.
+        """
+        try:
+            if isinstance(self._stream, TlsStream):
+                return self._stream.send_now([data])
+            if isinstance(self._stream, trio.SocketStream):
+                return os.write(self._stream.socket.fileno(), data)
+        except (OSError, TlsError):
+            pass
+        return 0
 
     async def _send_some(self, buffers: list[Buffer]) -> int:
         if isinstance(self._stream, trio.SocketStream):

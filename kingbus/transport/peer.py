@@ -42,6 +42,11 @@ from kingbus.transport.queues import (
 
 SEND_BYTES = 4 << 20
 """How much is encoded and passed to the kernel at once."""
+SEND_NOW_BYTES = 32 << 10
+"""Up to this size, a message for an idle lane is sent by the task that made it."""
+REDIAL_SECONDS = 0.01
+"""The longest pause after a lasting connection has ended. If the peer's process has ended, the next
+attempt shows it; the kernel needs a moment to close all of its sockets."""
 CLOCK_DIFFERENCE_WARNED_SECONDS = 1.0
 COMPLAINTS_REMEMBERED_MAX = 64
 _REPLY_LIMITS = {FrameType.PROBE_REPLY: 256}
@@ -169,10 +174,19 @@ class LaneSender:
         self._rested = trio.Event()
         self._in_flight: Sequence[Message] = ()
         self._unproven: trio.CancelScope | None = None
+        self._idle: Connection | None = None  # while nothing is being sent on it
+        self._unsent = b""  # the rest of a message that `push` began to send
 
     def push(self, message: Message) -> bool:
-        """Queue a message; False if it was dropped: no connection, or the queue is full."""
-        return not self._resting and self.queue.push(message)
+        """Send or queue a message; False if it was dropped: no connection, or the queue is full."""
+        if self._idle is None or self.queue or message_bytes(message) > SEND_NOW_BYTES:
+            return not self._resting and self.queue.push(message)
+        frame = b"".join(encode_message(message))
+        self._unsent = frame[self._idle.send_now(frame) :]
+        if self._unsent:
+            self._idle, self._in_flight = None, [message]
+            self.queue.wake()
+        return True
 
     def renew(self) -> None:
         """Reconnect if the other side has not authenticated itself."""
@@ -185,9 +199,9 @@ class LaneSender:
 
     async def run(self) -> None:
         """Dial, send until the connection ends, wait, and repeat until cancelled."""
-        failures = 0
+        failures, timings = 0, self._link.timings
         while True:
-            renewals = self._link.renewals
+            renewals, longest = self._link.renewals, timings.back_off_max
             try:
                 connection = await self._connect()
             except LINK_ERRORS as error:
@@ -200,8 +214,11 @@ class LaneSender:
                 if connection.doubt is None and renewals != self._link.renewals:
                     await connection.aclose()
                     continue
+                lasts_at = trio.current_time() + timings.back_off_max
                 await self._use(connection)
-            await self._rest(failures)
+                if trio.current_time() >= lasts_at:
+                    longest = REDIAL_SECONDS
+            await self._rest(min(longest, timings.back_off_first * 2 ** min(failures, 16)))
 
     async def _connect(self) -> Connection:
         timings = self._link.timings
@@ -238,7 +255,7 @@ class LaneSender:
                 nursery.start_soon(guarded, self._read_replies)
                 nursery.start_soon(guarded, self._write)
         finally:
-            self._unproven = None
+            self._unproven, self._idle, self._unsent = None, None, b""
             self._set_connected(connected=False)
             await connection.aclose()
         self._lost(reasons[0] if reasons else None)
@@ -247,18 +264,21 @@ class LaneSender:
         timings = self._link.timings
         probe_at = trio.current_time()
         while True:
+            self._idle = connection
             with trio.move_on_at(probe_at):
                 await self.queue.wait()
+            buffers: list[Buffer] = [self._unsent] if self._unsent else []
+            self._idle, self._unsent = None, b""
             now = trio.current_time()
-            buffers: list[Buffer] = []
             if now >= probe_at:
                 oldest = probes.oldest()
                 if oldest is not None and now - oldest > timings.read:
                     raise PeerUnreachableError(f"no answer to a probe in {timings.read:g} s")
                 buffers.append(self._encode_probe(probes.begin(now)))
                 probe_at = now + timings.probe
-            self._in_flight = self.queue.take(SEND_BYTES)
-            for message in self._in_flight:
+            taken = self.queue.take(SEND_BYTES)
+            self._in_flight = [*self._in_flight, *taken]
+            for message in taken:
                 buffers += encode_message(message)
             if buffers:
                 await connection.send(gather(buffers), stall_seconds=timings.write)
@@ -282,10 +302,8 @@ class LaneSender:
                     raise FrameError(f"reply to unknown probe {reply.number}")
                 self._peer.measured(self._lane, reply, trio.current_time() - sent)
 
-    async def _rest(self, failures: int) -> None:
-        """Wait before dialling again, longer after each failure, or until the peer connects."""
-        timings = self._link.timings
-        longest = min(timings.back_off_max, timings.back_off_first * 2 ** min(failures, 16))
+    async def _rest(self, longest: float) -> None:
+        """Wait up to this many seconds before dialling again, or until the peer connects."""
         self._rested = trio.Event()
         self._resting = True
         # Jitter, so that two members that lost each other do not dial at the same moment.

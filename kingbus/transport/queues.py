@@ -99,6 +99,10 @@ class LaneQueue:
             self._filled = trio.Event()
         return taken
 
+    def wake(self) -> None:
+        """End `wait` although the queue may be empty."""
+        self._filled.set()
+
     async def wait(self) -> None:
         """Wait until there is something to take."""
         await self._filled.wait()

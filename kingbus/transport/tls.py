@@ -247,6 +247,13 @@ class TlsStream(trio.abc.Stream):
         await trio.lowlevel.checkpoint_if_cancelled()
         if self._unsent:
             await trio.lowlevel.wait_writable(self.socket)
+        count = self.send_now(buffers)
+        if self._unsent or count >= TURN_BYTES_MIN:
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        return count
+
+    def send_now(self, buffers: Sequence[Buffer]) -> int:
+        """Like `send_some`, without waiting."""
         rest, count = buffers, 0
         try:
             while rest and count < TURN_BYTES:
@@ -261,8 +268,6 @@ class TlsStream(trio.abc.Stream):
             pass
         except ssl.SSLError as error:
             raise TlsError(explained(error)) from None
-        if self._unsent or count >= TURN_BYTES_MIN:
-            await trio.lowlevel.cancel_shielded_checkpoint()
         return count
 
     def _encrypt(self, buffers: Sequence[Buffer]) -> None:

@@ -11,6 +11,7 @@ from functools import partial
 
 import pytest
 import trio
+import trio.testing
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -784,6 +785,24 @@ async def test_peers_talk_through_tls(tls_contexts):
 
         assert b.events.messages == [sent]
         assert (await a.transport.call(idb, "echo", b"x")).body == f"{ida:x} x".encode()
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+async def test_small_messages_leave_at_once_until_the_socket_is_full(tls_contexts, scheme):
+    """The one that fits only in part is completed, and the others follow it in order."""
+    client, server = tls_contexts if scheme == "https" else (None, None)
+    options = {"scheme": scheme, "client": client, "server": server, "timings": Timings()}
+    async with members("a", "b", **options) as (cluster, a, b):
+        ida, idb = cluster.named("a").id, cluster.named("b").id
+        await eventually(lambda: a.transport.facts(idb).connected)
+        await trio.testing.wait_all_tasks_blocked()
+        sent = [append(ida, idb, 30_000, index) for index in range(1000)]
+        a.transport.send(sent)
+        assert 0 < a.transport.facts(idb).queued < len(sent)
+        await eventually(lambda: len(b.events.messages) == len(sent))
+
+        assert b.events.messages == sent
+        assert a.transport.facts(idb).dropped == 0
 
 
 async def test_an_https_url_without_tls_is_an_error():
