@@ -5,6 +5,7 @@ only forwarded costs almost nothing. Must not know dumps, sockets or files. Seve
 object, which never changes.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Final
@@ -184,7 +185,7 @@ class ServedBatch:
         return self._transaction_before(self.count)
 
     def _transaction_before(self, packet: int) -> tuple[bytes, str, int] | None:
-        left = int(np.searchsorted(self.transaction_packets, packet))
+        left = bisect_left(self.transaction_packets.data, packet)
         if not left:
             return None
         for run in self.meta.gtid_runs:

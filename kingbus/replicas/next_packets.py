@@ -4,13 +4,14 @@ Pure. The packets are the same for all of them, except for their sequence number
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
 from typing import Final
 
 import numpy as np
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.relay.served_batch import ServedBatch, renumbered
+from kingbus.relay.served_batch import Numbers, ServedBatch
 from kingbus.relay.served_rows import Row, gtids_of
 from kingbus.state.changes import VisibleEnd
 
@@ -18,6 +19,8 @@ TOGETHER_BYTES_MAX: Final = 64 << 10
 """More than this is sent by each dump for itself: preparing it costs little beside sending it."""
 NUMBERED_BYTES_MAX: Final = 4 << 20
 """Kept of one set of packets with different sequence numbers, of which there are up to 256."""
+FEW_PACKETS: Final = 32
+"""Up to this many are numbered one by one, which costs less than calling numpy."""
 
 
 class NextPackets:
@@ -30,23 +33,23 @@ class NextPackets:
         """Each part is a row with its batch, and the first packet to be sent of it."""
         self.end = end
         _, batch, first = parts[0]
-        self.begins_transaction = first in batch.transaction_packets
+        self.begins_transaction = first in batch.transaction_packets.tolist()
         self.gtids = GtidSet()
         self.last_event_time = 0
         self.last_transaction: tuple[bytes, str, int] | None = None
-        pieces, places = [], []
+        self._packets = bytearray()
+        self._places: list[tuple[int, Numbers]] = []  # of the sequence numbers: shift and offsets
         self.count = self.size = 0
         for row, batch, first in parts:
             last = row.row.packets
-            pieces.append(renumbered(batch, first, last, self.count))
-            places.append(batch.offsets[first:last] + (self.size + 3 - int(batch.offsets[first])))
+            start, stop = batch.offsets.item(first), batch.offsets.item(last)
+            self._packets += batch.packets[start:stop]
+            self._places.append((self.size + 3 - start, batch.offsets[first:last]))
             self.count += last - first
-            self.size += len(pieces[-1])
+            self.size += stop - start
             self.gtids.update(gtids_of(row.row.gtids))
             self.last_event_time = batch.meta.last_time or self.last_event_time
             self.last_transaction = batch.transaction_before(last) or self.last_transaction
-        self._packets = np.concatenate(pieces)
-        self._places = np.concatenate(places)
         self._numbered: dict[int, memoryview] = {}
 
     def numbered(self, sequence: int) -> memoryview:
@@ -56,9 +59,19 @@ class NextPackets:
             if len(self._numbered) * self.size >= NUMBERED_BYTES_MAX:
                 self._numbered.clear()
             packets = self._packets.copy()
-            packets[self._places] += np.uint8(sequence)
-            found = self._numbered[sequence] = packets.data
+            if self.count <= FEW_PACKETS:
+                places = (shift + at for shift, offsets in self._places for at in offsets.tolist())
+                for number, place in enumerate(places, sequence):
+                    packets[place] = number & 0xFF
+            else:
+                numbers = np.arange(sequence, sequence + self.count).astype(np.uint8)
+                np.frombuffer(packets, np.uint8)[self._all_places] = numbers
+            found = self._numbered[sequence] = memoryview(packets)
         return found
+
+    @cached_property
+    def _all_places(self) -> Numbers:
+        return np.concatenate([offsets + shift for shift, offsets in self._places])
 
 
 def next_packets(
@@ -86,7 +99,7 @@ def next_packets(
             return None
         if batch.event_type(last - 1) == EventType.ROTATE:
             return None
-        size += int(batch.offsets[last] - batch.offsets[first])
+        size += batch.offsets.item(last) - batch.offsets.item(first)
         if size > TOGETHER_BYTES_MAX:
             return None
         parts.append((row, batch, first))

@@ -152,7 +152,8 @@ def facts(replica: Replica) -> tuple[object, ...]:
     return at.state, at.file, at.position, at.last_event_time, at.last_gtid
 
 
-async def test_all_that_stand_at_the_end_are_sent_the_new_bytes_at_once() -> None:
+@pytest.mark.parametrize("sizes", [(5, 70), (5,) * 40], ids=["few packets", "many"])
+async def test_all_that_stand_at_the_end_are_sent_the_new_bytes_at_once(sizes) -> None:
     """Each with its own sequence numbers; counters and positions as if it were alone."""
     feed, many = one_transaction(), [Together(waiting()) for _ in range(300)]
     for number, replica in enumerate(many):
@@ -161,7 +162,7 @@ async def test_all_that_stand_at_the_end_are_sent_the_new_bytes_at_once() -> Non
     async with sending(feed) as (sender, nursery):
         await attached(feed, sender, nursery, alone, *many)
         before = [replica.at_once for replica in many]
-        commit(feed, 5, 70)
+        commit(feed, *sizes)
         await trio.testing.wait_all_tasks_blocked()
         assert {replica.at_once - had for replica, had in zip(many, before, strict=True)} == {1}
         for number, replica in enumerate(many):
