@@ -5,6 +5,7 @@ Replacements have the same length, so that positions stay right (`Query_log_even
 `begin_event`).
 """
 
+from functools import lru_cache
 from typing import Final
 
 import numpy as np
@@ -38,6 +39,7 @@ _TIME_ZONE: Final = 5
 _DUMMY_VARIABLE: Final = b"!dummyvar"
 
 
+@lru_cache(maxsize=16)
 def types_to_change(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
     """For each event type, whether it must be changed for a client with this capability."""
     table = np.zeros(256, dtype=np.bool_)
@@ -46,6 +48,7 @@ def types_to_change(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
     )
     table[EventType.BINLOG_CHECKPOINT] = capability < BINLOG_CHECKPOINT
     table[EventType.GTID_MARIADB] = table[EventType.GTID_LIST] = capability < GTID
+    table.setflags(write=False)
     return table
 
 

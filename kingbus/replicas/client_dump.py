@@ -18,7 +18,7 @@ from kingbus.mysql.errors import (
     next_log_not_found,
     replaced_by_same_replica,
 )
-from kingbus.relay.streams import SendingSink, Stream
+from kingbus.relay.streams import SendingSink, Stream, socket_of
 from kingbus.replicas.connections import Connection, RunningDump
 from kingbus.replicas.dump_request import ALL_SENT, DumpProgress, DumpRefusedError, DumpRequest
 
@@ -147,6 +147,9 @@ class ClientDump:
         """
         dump = self._dump
         try:
+            if (plain := socket_of(self._stream)) is not None:
+                # Most replicas never send anything, and waiting in `receive_some` takes 2 kB more.
+                await trio.lowlevel.wait_readable(plain)
             while data := await self._stream.receive_some(RECEIVE_BYTES):
                 if dump.request.semi_sync:
                     dump.acks.receive(data)
