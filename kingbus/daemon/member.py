@@ -90,7 +90,7 @@ from kingbus.daemon.signals import Stop
 from kingbus.daemon.sockets import Sockets
 from kingbus.daemon.start import OpenedNode
 from kingbus.daemon.supervisor import keep_informed
-from kingbus.daemon.threads import Threads
+from kingbus.daemon.threads import QuickThread, Threads
 from kingbus.errors import KingbusError
 from kingbus.listening import bound_address, start_listening
 from kingbus.node.discovery import register_calls
@@ -184,6 +184,7 @@ class Member:
                 keep=partial(keep_start, opened.directory),
             ),
             room=self._room,
+            quick=QuickThread(),
             weigh=self._relays.weigh,
         )
         self._transport.attach(self._node)

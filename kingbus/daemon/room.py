@@ -60,9 +60,14 @@ class Room:
         self._tell()
         await trio.sleep(LOOK_SECONDS)
 
+    @property
+    def takes_state(self) -> bool:
+        """Whether the state can be written."""
+        return self._ballast.is_held
+
     async def for_state(self) -> None:
         """Wait until the state can be written; see `node.machine.Room`."""
-        while not self._ballast.is_held:
+        while not self.takes_state:
             await self._looked.wait()
 
     async def run(self, node: Node, changed: Callable[[], None]) -> None:

@@ -1,12 +1,19 @@
 """Threads for blocking calls."""
 
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from typing import TypeVar, TypeVarTuple
 
 import trio
 
 _Ts = TypeVarTuple("_Ts")
 _T = TypeVar("_T")
+
+QUICK_SECONDS = 0.001
+"""After a write that took longer, the event loop does not wait for the next one."""
+WAIT_SECONDS_MAX = 0.002
+"""The longest that a disk can hold the event loop."""
 
 
 class Threads:
@@ -24,3 +31,21 @@ class Threads:
         return await trio.to_thread.run_sync(
             function, *args, limiter=self._limiter, abandon_on_cancel=self._abandoned
         )
+
+
+class QuickThread:
+    """Implements `node.machine.QuickWrites`.
+
+    The event loop does not write itself, because it could not give up on a disk that stalls.
+    """
+
+    def __init__(self) -> None:
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="quick writes")
+
+    def begin(self, write: Callable[[], float], last_seconds: float) -> Future[float] | None:
+        if last_seconds > QUICK_SECONDS:
+            return None
+        result = self._thread.submit(write)
+        with suppress(TimeoutError):
+            result.exception(WAIT_SECONDS_MAX)
+        return result

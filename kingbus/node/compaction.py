@@ -140,6 +140,11 @@ class LogCompaction:
         self._installed.notify()
         return cluster
 
+    @property
+    def is_installing(self) -> bool:
+        """Whether a snapshot is being installed."""
+        return self._installing != 0
+
     async def wait_installed(self) -> None:
         """Wait while a snapshot is being installed."""
         while self._installing:

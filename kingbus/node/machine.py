@@ -4,6 +4,7 @@ relay/, storage/ and daemon/ implement these protocols.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Protocol, TypeVar, TypeVarTuple
 
@@ -60,6 +61,11 @@ class Room(Protocol):
 
     async def for_log(self, error: NoRoomError) -> None:
         """A write of the log found no space and changed nothing; return when to retry it."""
+        ...
+
+    @property
+    def takes_state(self) -> bool:
+        """Whether `for_state` would return at once."""
         ...
 
     async def for_state(self) -> None:
@@ -132,6 +138,17 @@ class Snapshots(Protocol):
 
     async def sync(self) -> None:
         """Make the applied state durable before its entries are cut from the log."""
+        ...
+
+
+class QuickWrites(Protocol):
+    """Runs a small write while the event loop waits, but only for a moment."""
+
+    def begin(self, write: Callable[[], float], last_seconds: float) -> Future[float] | None:
+        """The result of `write`, which may not be there yet.
+
+        None, and nothing was called, if the time that the last write took is too long to wait.
+        """
         ...
 
 

@@ -10,6 +10,9 @@ entries do not wait for its own disk. Entries are applied in order, on the event
 machine stores a membership change in the same database write as its entry. Nothing is applied while
 a snapshot is installed (`compaction`), and entries that the snapshot covers are never applied.
 
+A small batch takes a short way while these tasks are idle: it is stepped, written, answered and
+applied in the round that its message starts (decisions/0044-the-short-way.md).
+
 Ticks are due at absolute times, so a busy event loop loses none. After a long stall only some are
 made up for. Otherwise a node that was suspended would conclude that there is no leader. Must not
 know what the entries mean, or why membership or leadership changes.
@@ -43,7 +46,15 @@ from kingbus.node.errors import (
 from kingbus.node.handover import Handover, Invitation
 from kingbus.node.inbox import Inbox
 from kingbus.node.leadership import Leadership
-from kingbus.node.machine import AppliedBatch, Log, Room, Runner, Snapshots, StateMachine
+from kingbus.node.machine import (
+    AppliedBatch,
+    Log,
+    QuickWrites,
+    Room,
+    Runner,
+    Snapshots,
+    StateMachine,
+)
 from kingbus.node.membership import Membership
 from kingbus.node.peers import Peers
 from kingbus.node.proposals import Proposal, Proposals
@@ -51,6 +62,7 @@ from kingbus.node.reads import Reads
 from kingbus.node.sent_snapshots import SentSnapshots
 from kingbus.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
 from kingbus.node.succession import Succession
+from kingbus.node.writes import SMALL_BYTES
 from kingbus.pb import record_pb2
 from kingbus.raft.errors import ProposalDroppedError, RaftError
 from kingbus.raft.raw_node import RawNode
@@ -86,6 +98,8 @@ _log = get_logger("node")
 APPLY_ENTRIES, APPLY_BYTES = 128, 4 << 20
 """Applied in one turn of the event loop: about 0.1 ms per entry and a few ms per megabyte. An
 argument of `Node` gives the size that an entry counts as."""
+APPLY_NOW_ENTRIES = 8
+"""More entries than this are left to the apply task."""
 LATE_SECONDS = 10.0
 """Late heartbeats are logged at most this often."""
 CATCH_UP_TICKS_PART = 2
@@ -107,8 +121,8 @@ class Node:
     of a new cluster, given only with an empty log. `foreseen` is the membership that a joining node
     received; it is used until the log has caught up with it. `runner` runs a blocking call in a
     thread. Without `snapshots` the log is never cut, and no snapshot is sent or accepted.
-    Without `room` a full disk ends the node. Raises RestartError when the log and the state machine
-    do not match.
+    Without `room` a full disk ends the node. Without `quick` all writes go through `runner`. Raises
+    RestartError when the log and the state machine do not match.
     """
 
     def __init__(
@@ -126,6 +140,7 @@ class Node:
         foreseen: Cluster | None = None,
         snapshots: Snapshots | None = None,
         room: Room | None = None,
+        quick: QuickWrites | None = None,
         weigh: Callable[[Entry], int] = lambda entry: len(entry.data),
     ) -> None:
         self.member_id = member_id
@@ -158,6 +173,8 @@ class Node:
             self._raw.bootstrap([(m.id, m.to_context().SerializeToString()) for m in bootstrap])
 
         self._work = trio.Event()
+        self._is_in_round = False
+        self._acknowledged = (0, 0, 0)  # term, index, and the commit index at that time
         self._inbox = Inbox()
         self._responses: deque[Message] = deque()
         self._unreachable: set[int] = set()
@@ -170,6 +187,7 @@ class Node:
             install=self._install,
             deliver=self._deliver,
             room=room,
+            quick=quick,
         )
         self._room = room
         self._apply_queue: deque[Message] = deque()
@@ -234,9 +252,12 @@ class Node:
         try:
             await task()
         except Exception as error:  # noqa: BLE001  # whatever it is, it ends the node
-            if self._failure is None:
-                self._failure = error
-            self._stop()
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        if self._failure is None:
+            self._failure = error
+        self._stop()
 
     def _stop(self) -> None:
         if self._scope is not None:
@@ -259,21 +280,53 @@ class Node:
             self._take_inputs()
             self._tick()
             self._succeed()
-            if self._compaction.note_purge(self._raw.applied):
-                self._append.cut()
+            self._work = trio.Event()
+            self._round()
+            with trio.move_on_at(min(self._next_tick, self._succession.next_turn)):
+                await self._work.wait()
+
+    def _round(self) -> None:
+        """Do what the core asks for, and what follows from it without waiting."""
+        self._is_in_round = True
+        while True:
             while self._raw.has_ready():
                 self._observe()  # leader tasks stop before a message to a new leader is sent
                 self._handle(self._raw.ready())
-            self._observe()
-            self._round_done.notify()
-            with trio.move_on_at(min(self._next_tick, self._succession.next_turn)):
-                await self._work.wait()
-            self._work = trio.Event()
+            self._apply_now()
+            self._append.flush()
+            if not self._responses:
+                break
+            self._take_responses()
+        self._is_in_round = False
+        if self._compaction.note_purge(self._raw.applied):
+            self._append.cut()
+        self._observe()
+        self._round_done.notify()
+
+    def _round_now(self) -> None:
+        """Run a round in the caller's task, unless the loop is about to run one."""
+        if (
+            self._scope is None
+            or self._scope.cancel_called
+            or self._is_in_round
+            or self._work.is_set()
+            or trio.current_time() >= self._next_tick
+        ):
+            self._wake()
+            return
+        try:
+            self._take_inputs()
+            self._round()
+        except Exception as error:  # noqa: BLE001  # it ends the node, not the caller
+            self._fail(error)
+
+    def _take_responses(self) -> None:
+        while self._responses:
+            self._step(self._responses.popleft())
 
     def _take_inputs(self) -> None:
         raw = self._raw
-        while self._responses:
-            self._step(self._responses.popleft())
+        self._take_responses()
         now = trio.current_time()
         invitation = self._invitation.take(applied=raw.applied, now=now)
         if invitation is not None:
@@ -361,7 +414,6 @@ class Node:
                 self._append.put(message)
             elif message.to == APPLY_THREAD:
                 self._apply_queue.append(message)
-                self._apply_work.set()
             else:
                 if message.snapshot is not None:
                     self._sent_snapshots.add(
@@ -416,17 +468,48 @@ class Node:
         for message in responses:
             if message.to == self.member_id:
                 self._responses.append(message)
-            else:
+            elif self._is_news(message):
                 outgoing.append(message)
         if outgoing:
             self._transport.send(outgoing)
-        self._wake()
+        if not self._is_in_round:
+            self._wake()
+
+    def _is_news(self, response: Message) -> bool:
+        """False for a repeated acknowledgement that only answers a new commit index.
+
+        A leader that has lost the first one asks again after its next heartbeat, and is answered.
+        """
+        if response.type is not MessageType.APP_RESP or response.reject:
+            return True
+        term, index, committed = self._acknowledged
+        self._acknowledged = response.term, response.index, self._raw.committed
+        return (term, index) != (response.term, response.index) or committed == self._raw.committed
 
     # Applying
+
+    def _apply_now(self) -> None:
+        """Apply a few small commands at once; anything else is left to the apply task."""
+        if not self._apply_queue or self._apply_work.is_set():
+            return
+        entries = self._apply_queue[0].entries
+        if (
+            len(entries) <= APPLY_NOW_ENTRIES
+            and entries[0].index == self._applied + 1
+            and all(entry.type is EntryType.NORMAL for entry in entries)
+            and sum(map(self._weigh, entries)) <= SMALL_BYTES
+            and not self._compaction.is_installing
+            and (self._room is None or self._room.takes_state)
+        ):
+            self._apply(entries)
+            self._deliver(self._apply_queue.popleft().responses)
+        if self._apply_queue or self._machine.has_postponed:
+            self._apply_work.set()
 
     async def _apply_task(self) -> None:
         while True:
             await self._apply_work.wait()
+            await self._do_postponed()
             while self._apply_queue:
                 message = self._apply_queue.popleft()
                 for entries in _in_turns(message.entries, self._weigh):
@@ -514,7 +597,7 @@ class Node:
             if self._inbox.put(message):
                 self.peers.arrived(message.from_)
         if not all(map(self._waits_for_tick, messages)):
-            self._wake()
+            self._round_now()
 
     def _waits_for_tick(self, message: Message) -> bool:
         """Whether a message is a heartbeat response without news, and no read waits for it.
@@ -569,7 +652,10 @@ class Node:
 
     async def propose(self, data: bytes, *, checksum: int | None = None) -> Proposal:
         """Like `propose_now`, but waits while that raises ProposalDroppedError."""
-        await trio.lowlevel.checkpoint()
+        if self._proposals:
+            await trio.lowlevel.checkpoint()
+        else:
+            await trio.lowlevel.checkpoint_if_cancelled()
         while True:
             self.check_leader()
             if self._fits(len(data)) and not self._raw.lead_transferee:

@@ -12,6 +12,7 @@ from abc import ABC, abstractmethod
 from bisect import bisect_left, bisect_right, insort
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any
 
@@ -33,10 +34,16 @@ SEGMENT_BYTES = 16 << 10
 RESERVE_BYTES = 1 << 30
 KEY = RestKey.of(ClusterSecret.of(bytes(range(32))))
 FORMS = (AtRest(level=1, key=KEY), AtRest(level=1), AS_THEY_ARE, AtRest(key=KEY))
+QUICK_SECONDS = 0.01
 BEFORE_SHARE = 0.5
 """Of a call's time this much passes before it has any effect."""
 
 __all__ = ["Disk", "Durable", "PowerLostError", "RealDisk", "VirtualRunner", "VolatileDisk"]
+
+
+class _Late(Future):
+    def done(self) -> bool:
+        return False
 
 
 class VirtualRunner:
@@ -64,6 +71,18 @@ class VirtualRunner:
                 del self._shields[shield]
         if shield.cancelled_caught:
             await trio.sleep_forever()  # cancelled as well: the process is gone
+        return result
+
+    def begin(self, write: Callable[[], float], _last_seconds: float) -> Future[float] | None:
+        """Implements `QuickWrites`: a write is not tried, is in time, or is late."""
+        kind = self._rng.choice([None, Future, Future, _Late])
+        if kind is None or self._seconds() > QUICK_SECONDS:
+            return None
+        result = kind()
+        try:
+            result.set_result(write())
+        except Exception as error:  # noqa: BLE001 - as a thread passes it on
+            result.set_exception(error)
         return result
 
     def kill(self) -> None:

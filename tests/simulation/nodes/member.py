@@ -316,6 +316,7 @@ class Member:
             bootstrap=prepared.bootstrap,
             foreseen=prepared.foreseen,
             snapshots=self.snapshots,
+            quick=runner,
         )
         self.transport.attach(self.node)
         register_calls(self.transport, self.node)

@@ -90,6 +90,8 @@ class Bench:
         cluster=None,
         disk=None,
         foreseen=None,
+        quick=None,
+        room=None,
         **settings,
     ):
         cluster = cluster or Cluster(
@@ -118,6 +120,8 @@ class Bench:
                 heartbeat_seconds=0.1, election_seconds=ELECTION_SECONDS, **settings
             ),
             foreseen=foreseen,
+            quick=quick,
+            room=room,
         )
 
     def hear(self, kind, **fields):
