@@ -291,7 +291,7 @@ async def test_a_file_with_gaps_is_archived_as_it_is_held() -> None:
     entry = json.loads(node.store.objects["catalogue/0000000001-binlog.000001.json"])
     assert not entry["complete"]
     assert entry["gaps"] == [[packets[1].event.end, packets[6].event.start]]
-    assert node.catalogue.files()[0].row.gaps == relay.relays.state.files[0].gaps
+    assert node.catalogue.files()[0].row.gaps == relay.relay.state.files[0].gaps
 
 
 async def test_a_store_that_is_away_is_asked_again(autojump_clock: object) -> None:

@@ -82,7 +82,7 @@ async def test_each_transaction_is_there_after_its_piece(autojump_clock: object)
         growing.receive(2)
         await growing.write()
         (found,) = found_in(growing.node.store)
-        state = growing.relay.relays.state
+        state = growing.relay.relay.state
         assert (found.size, found.row.closed) == (state.visible.position, False)
         assert content(found, growing.node.store) == (FILE_MAGIC + file.bytes())[: found.size]
         assert found.after == state.executed
@@ -229,7 +229,7 @@ async def test_an_hour_without_a_transaction(autojump_clock: object) -> None:
     """A member only lists what is there, twice in half a minute; nothing is read or written. What
     comes then is archived at once, and after an outage as soon as the store is back."""
     growing = Growing([files_of(1, transactions=30)[0]])
-    store, state = growing.node.store, growing.relay.relays.state
+    store, state = growing.node.store, growing.relay.relay.state
     growing.receive(20)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(growing.node.archiver.run)
@@ -256,7 +256,7 @@ async def test_up_to_when_everything_is_archived(autojump_clock: object) -> None
     """The last transaction's time, or the last moment when the source and the log had no more. What
     is not archived yet does not take that back, and is not counted before it is."""
     growing = Growing([files_of(1, transactions=30)[0]])
-    node, state = growing.node, growing.relay.relays.state
+    node, state = growing.node, growing.relay.relay.state
     assert node.archiver.recoverable() == (None, GtidSet())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(node.archiver.run)
@@ -290,7 +290,7 @@ async def test_a_closed_file_takes_the_place_of_its_pieces(autojump_clock: objec
         await node.archiver.step()
         found = found_in(store)
         assert [file.row.ordinal for file in found] == list(range(1, len(found) + 1))
-        assert found[-1].after == growing.relay.relays.state.executed
+        assert found[-1].after == growing.relay.relay.state.executed
         await trio.sleep(EVERY)
     assert not growing.left
     assert [file.row.closed for file in found] == [True, True, False]
@@ -318,7 +318,7 @@ async def test_the_next_file_does_not_wait_for_the_closed_one(autojump_clock: ob
     assert [file.row.closed for file in found] == [True, False]
     assert content(found[0], growing.node.store) == FILE_MAGIC + files[0].bytes()
     assert found[0].after == found[1].before
-    assert found[1].after == growing.relay.relays.state.executed
+    assert found[1].after == growing.relay.relay.state.executed
     assert growing.node.archiver.status().files_behind == 1
     growing.node.purge(1)
     assert growing.node.archiver.status().files_missing == 0
@@ -363,7 +363,7 @@ async def test_the_open_file_does_not_wait_for_a_slow_upload(
                 await trio.sleep(0.01)
 
     def is_there() -> bool:
-        return node.archiver.recoverable()[1] == growing.relay.relays.state.executed
+        return node.archiver.recoverable()[1] == growing.relay.relay.state.executed
 
     growing.receive(8)
     async with trio.open_nursery() as nursery:
@@ -395,7 +395,7 @@ async def test_an_open_file_of_the_archive_serves_nobody(
     growing.node.purge(1)
     growing.node.store.calls_left = 1 << 30
     assert growing.node.dumper.files() == []
-    assert growing.node.dumper.purged() == growing.relay.relays.state.purged
+    assert growing.node.dumper.purged() == growing.relay.relay.state.purged
     await growing.node.archive_all()
     await trio.sleep(EVERY)
     await growing.write()
@@ -408,7 +408,7 @@ async def test_a_file_that_is_cut(is_archived: bool, autojump_clock: object) -> 
     file in the end, and nobody else has; otherwise it continues with the next file."""
     files = files_of(2)
     growing = Growing(files)
-    state = growing.relay.relays.state
+    state = growing.relay.relay.state
     growing.receive(8)
     if not is_archived:
         await growing.write()
@@ -481,7 +481,7 @@ async def test_two_leaders_at_once_do_no_harm(autojump_clock: object) -> None:
     await trio.sleep(EVERY)
     await growing.write(other)
     (found,) = found_in(growing.node.store)
-    assert found.after == growing.relay.relays.state.executed
+    assert found.after == growing.relay.relay.state.executed
     assert content(found, growing.node.store) == (FILE_MAGIC + file.bytes())[: found.size]
 
 
@@ -580,5 +580,5 @@ async def test_a_piece_can_be_read_without_kingbus(autojump_clock: object) -> No
     fields = json.loads(line)
     assert (fields["name"], fields["start"], fields["closed"]) == (file.name, 0, False)
     assert fields["end_position"] == len(data)
-    assert GtidSet.parse(fields["gtids"]) == growing.relay.relays.state.executed
+    assert GtidSet.parse(fields["gtids"]) == growing.relay.relay.state.executed
     assert fields["last_time"]

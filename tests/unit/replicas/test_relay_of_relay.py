@@ -31,7 +31,7 @@ def visible_bytes(node: RelayNode) -> list[tuple[str, bytes]]:
 def pull(upstream: RelayNode, relay: RelayNode, data: st.DataObject, *, whole: bool) -> None:
     """One session, which a cut connection or a lost leadership ends anywhere."""
     relay.session(uuid=RELAY_UUID)
-    point = relay.relays.state.resume_point()
+    point = relay.relay.state.resume_point()
     if point.by_position:
         own = derive_server_uuid(2)
         request = by_position(point.file_name, point.dump_position, replica_uuid=own)
@@ -52,9 +52,9 @@ def pull(upstream: RelayNode, relay: RelayNode, data: st.DataObject, *, whole: b
         at += step
         for batch in stream.take(idle=whole or data.draw(st.booleans())):
             if proposed != lost_after:
-                before = relay.relays.state.next_sequence
+                before = relay.relay.state.next_sequence
                 relay.command(batch_command(batch.meta), batch.packets)
-                assert relay.relays.state.next_sequence == before + 1, "accepted"
+                assert relay.relay.state.next_sequence == before + 1, "accepted"
                 proposed += 1
             else:
                 return
@@ -82,7 +82,7 @@ def test_a_relay_of_a_relay_holds_the_same(
     pull(feed.node, relay, data, whole=True)
 
     held, upstream = visible_bytes(relay), visible_bytes(feed.node)
-    assert relay.relays.state.executed == feed.node.relay.state.executed
+    assert relay.relay.state.executed == feed.node.relay.state.executed
     if not any(kind == "failover" and copied for kind, copied in actions):
         assert held == upstream[len(upstream) - len(held) :]
     else:
@@ -98,7 +98,7 @@ def test_an_upstream_batch_command_is_what_the_receiver_proposes() -> None:
     feed = history([("commit", [5]), ("send", 100)])
     relay = RelayNode()
     relay.session(uuid=UUID_A)
-    point = relay.relays.state.resume_point()
+    point = relay.relay.state.resume_point()
     request = DumpRequest(
         kind="gtid", gtid_set=point.executed.copy(), non_blocking=True, checksum="CRC32"
     )
@@ -108,4 +108,4 @@ def test_an_upstream_batch_command_is_what_the_receiver_proposes() -> None:
 
     relay.commit(encode(batch_command(batch.meta), batch.packets))
 
-    assert relay.relays.state.visible.position == feed.node.relay.state.visible.position
+    assert relay.relay.state.visible.position == feed.node.relay.state.visible.position
