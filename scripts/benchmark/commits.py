@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import Any
 
 from scripts.benchmark import catalogue
 from scripts.benchmark.figures import Series
@@ -99,7 +100,9 @@ def _by_relay(source: MySQLServer, directory: Path, product: Product, series: Se
 def _commit_milliseconds(source: MySQLServer, clients: int) -> float:
     """The median. Fails if the source did not wait, because that would look fast."""
     with ExitStack() as stack:
-        connections = [stack.enter_context(closing(source.connect())) for _ in range(clients)]
+        connections: list[Any] = [
+            stack.enter_context(closing(source.connect())) for _ in range(clients)
+        ]
         sockets = [connection._sock for connection in connections]  # noqa: SLF001
         _commit(sockets, _WARM_UP_SECONDS)
         yes, no = semi_sync_status(source, "yes_tx"), semi_sync_status(source, "no_tx")

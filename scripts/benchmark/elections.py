@@ -46,7 +46,7 @@ def _reset(cluster: KingbusCluster, node: KingbusNode) -> None:
 
 
 def _term(cluster: KingbusCluster) -> int:
-    return max(state["term"] for state in cluster.states())
+    return max(int(state["term"]) for state in cluster.states())
 
 
 def elections_after(

@@ -52,7 +52,7 @@ class Calibration:
     """Heartbeats, mostly."""
     wake_cpu_us: float
     """To wake one replica for one transaction while nothing else happens."""
-    with_tls: Mapping[str, float]
+    with_tls: Mapping[str, Any]
     """Those of the fields above that differ when all connections are encrypted."""
 
     def encrypted(self) -> "Calibration":

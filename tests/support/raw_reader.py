@@ -352,7 +352,7 @@ def open_dump(
 
 
 def _log_in(host: str, port: int, user: str, password: str, *, tls: bool = False) -> Any:
-    connection = pymysql.connect(
+    connection: Any = pymysql.connect(
         host=host,
         port=port,
         user=user,
