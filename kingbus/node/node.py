@@ -6,9 +6,9 @@
 The core runs with asynchronous storage writes, which decide the order. A message that depends on
 the disk is a response of a MsgStorageAppend, and is sent only after the append task (`append_task`)
 has made that write durable. All other messages are sent at once, so heartbeats and the leader's
-entries do not wait for its own disk. Entries are applied in order, on the event loop; the state
-machine stores a membership change in the same database write as its entry. Nothing is applied while
-a snapshot is installed (`compaction`), and entries that the snapshot covers are never applied.
+entries do not wait for its own disk. Entries are applied in order, on the event loop
+(`apply_task`); the state machine stores a membership change in the same database write as its
+entry.
 
 A small batch takes a short way while these tasks are idle: it is stepped, written, answered and
 applied in the round that its message starts (decisions/0044-the-short-way.md).
@@ -20,7 +20,7 @@ know what the entries mean, or why membership or leadership changes.
 
 import random as random_module
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 import trio
@@ -32,6 +32,7 @@ from kingbus.log import get_logger
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.node.append_task import AppendTask
+from kingbus.node.apply_task import ApplyTask
 from kingbus.node.changes import taken
 from kingbus.node.compaction import LogCompaction
 from kingbus.node.core import conf_state_of, core_config, initial_hard_state
@@ -62,7 +63,6 @@ from kingbus.node.reads import Reads
 from kingbus.node.sent_snapshots import SentSnapshots
 from kingbus.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
 from kingbus.node.succession import Succession
-from kingbus.node.writes import SMALL_BYTES
 from kingbus.pb import record_pb2
 from kingbus.raft.errors import ProposalDroppedError, RaftError
 from kingbus.raft.raw_node import RawNode
@@ -95,11 +95,6 @@ __all__ = [
 
 _log = get_logger("node")
 
-APPLY_ENTRIES, APPLY_BYTES = 128, 4 << 20
-"""Applied in one turn of the event loop: about 0.1 ms per entry and a few ms per megabyte. An
-argument of `Node` gives the size that an entry counts as."""
-APPLY_NOW_ENTRIES = 8
-"""More entries than this are left to the apply task."""
 LATE_SECONDS = 10.0
 """Late heartbeats are logged at most this often."""
 CATCH_UP_TICKS_PART = 2
@@ -121,8 +116,9 @@ class Node:
     of a new cluster, given only with an empty log. `foreseen` is the membership that a joining node
     received; it is used until the log has caught up with it. `runner` runs a blocking call in a
     thread. Without `snapshots` the log is never cut, and no snapshot is sent or accepted.
-    Without `room` a full disk ends the node. Without `quick` all writes go through `runner`. Raises
-    RestartError when the log and the state machine do not match.
+    Without `room` a full disk ends the node. Without `quick` all writes go through `runner`. `weigh`
+    gives the size that an entry counts as when it is applied. Raises RestartError when the log and
+    the state machine do not match.
     """
 
     def __init__(
@@ -144,7 +140,6 @@ class Node:
         weigh: Callable[[Entry], int] = lambda entry: len(entry.data),
     ) -> None:
         self.member_id = member_id
-        self._weigh = weigh
         self.settings = settings or NodeSettings()
         self.leadership = Leadership()
         self._cluster = cluster
@@ -189,9 +184,15 @@ class Node:
             room=room,
             quick=quick,
         )
-        self._room = room
-        self._apply_queue: deque[Message] = deque()
-        self._apply_work = trio.Event()
+        self._applying = ApplyTask(
+            machine=machine,
+            compaction=self._compaction,
+            applied=lambda: self._applied,
+            apply=self._apply,
+            deliver=self._deliver,
+            weigh=weigh,
+            room=room,
+        )
 
         self._proposals = Proposals()
         self._progressed = Broadcast()
@@ -236,7 +237,7 @@ class Node:
                 self._scope = nursery.cancel_scope
                 if self._removed is not None:
                     nursery.cancel_scope.cancel()
-                for task in (self._loop, self._append.run, self._apply_task):
+                for task in (self._loop, self._append.run, self._applying.run):
                     nursery.start_soon(self._guard, task)
                 task_status.started()
         finally:
@@ -292,7 +293,7 @@ class Node:
             while self._raw.has_ready():
                 self._observe()  # leader tasks stop before a message to a new leader is sent
                 self._handle(self._raw.ready())
-            self._apply_now()
+            self._applying.flush()
             self._append.flush()
             if not self._responses:
                 break
@@ -413,7 +414,7 @@ class Node:
             if message.to == APPEND_THREAD:
                 self._append.put(message)
             elif message.to == APPLY_THREAD:
-                self._apply_queue.append(message)
+                self._applying.put(message)
             else:
                 if message.snapshot is not None:
                     self._sent_snapshots.add(
@@ -486,57 +487,7 @@ class Node:
         self._acknowledged = response.term, response.index, self._raw.committed
         return (term, index) != (response.term, response.index) or committed == self._raw.committed
 
-    # Applying
-
-    def _apply_now(self) -> None:
-        """Apply a few small commands at once; anything else is left to the apply task."""
-        if not self._apply_queue or self._apply_work.is_set():
-            return
-        entries = self._apply_queue[0].entries
-        if (
-            len(entries) <= APPLY_NOW_ENTRIES
-            and entries[0].index == self._applied + 1
-            and all(entry.type is EntryType.NORMAL for entry in entries)
-            and sum(map(self._weigh, entries)) <= SMALL_BYTES
-            and not self._compaction.is_installing
-            and (self._room is None or self._room.takes_state)
-        ):
-            self._apply(entries)
-            self._deliver(self._apply_queue.popleft().responses)
-        if self._apply_queue or self._machine.has_postponed:
-            self._apply_work.set()
-
-    async def _apply_task(self) -> None:
-        while True:
-            await self._apply_work.wait()
-            await self._do_postponed()
-            while self._apply_queue:
-                message = self._apply_queue.popleft()
-                for entries in _in_turns(message.entries, self._weigh):
-                    if entries[0] is not message.entries[0]:
-                        await trio.lowlevel.checkpoint()
-                        await self._do_postponed()
-                    await self._wait_writable()
-                    if entries[-1].index > self._applied:
-                        self._apply(entries)
-                    # Otherwise a snapshot has covered them. Reported in the same turn, so that the
-                    # core knows everything that others see as applied.
-                self._deliver(message.responses)
-                await trio.lowlevel.checkpoint()
-                await self._do_postponed()
-            self._apply_work = trio.Event()
-
-    async def _wait_writable(self) -> None:
-        """Wait until the state machine may write: there is space, and no snapshot is installed."""
-        if self._room is not None:
-            await self._room.for_state()
-        await self._compaction.wait_installed()
-
-    async def _do_postponed(self) -> None:
-        while self._machine.has_postponed:
-            await self._wait_writable()
-            self._machine.do_postponed()
-            await trio.lowlevel.checkpoint()
+    # Called by the apply task
 
     def _apply(self, entries: Sequence[Entry]) -> None:
         assert entries[0].index == self._applied + 1, (entries[0].index, self._applied)
@@ -787,14 +738,3 @@ class Node:
         metrics.RAFT_COMMITTED_INDEX.set(raw.committed)
         metrics.RAFT_APPLIED_INDEX.set(self._applied)
         metrics.RAFT_UNCOMMITTED_BYTES.set(raw.uncommitted_size)
-
-
-def _in_turns(entries: Sequence[Entry], weigh: Callable[[Entry], int]) -> Iterator[Sequence[Entry]]:
-    """Split the entries into what is applied in one turn of the event loop."""
-    first = size = 0
-    for at, entry in enumerate(entries):
-        if at - first >= APPLY_ENTRIES or size >= APPLY_BYTES:
-            yield entries[first:at]
-            first, size = at, 0
-        size += weigh(entry)
-    yield entries[first:]

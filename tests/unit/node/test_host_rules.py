@@ -364,7 +364,7 @@ async def test_rule_08_entries_are_applied_in_order(autojump_clock):
         node._take_inputs()
         while node._raw.has_ready():
             node._handle(node._raw.ready())
-    assert len(node._apply_queue) == 2
+    assert len(node._applying._queue) == 2
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(node.run)

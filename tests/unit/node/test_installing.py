@@ -278,10 +278,10 @@ async def test_rule_02_what_a_snapshot_overtook_is_never_applied(nursery, autoju
     await wait_all_tasks_blocked()
     told = Message(MessageType.STORAGE_APPLY_RESP, to=1, from_=APPLY_THREAD)
     told.entries = [removal(4, 3)]
-    node._apply_queue.append(
+    node._applying._queue.append(
         Message(MessageType.STORAGE_APPLY, to=APPLY_THREAD, entries=told.entries, responses=[told])
     )
-    node._apply_work.set()
+    node._applying._work.set()
     await wait_all_tasks_blocked()
     assert (host.applied_index, host.applied_members) == (3, {})
     host.finishing.set()
@@ -290,7 +290,7 @@ async def test_rule_02_what_a_snapshot_overtook_is_never_applied(nursery, autoju
     assert host.applied_index == 50
     assert host.applied_members == {}
     assert node.cluster == CLUSTER
-    assert not node._apply_queue
+    assert not node._applying._queue
 
 
 async def test_rule_02_changes_that_the_membership_has_already_are_not_made_again(

@@ -1,0 +1,117 @@
+"""The apply task: hands committed entries to the state machine, in order and in short turns.
+
+Nothing is applied while the disk is full or a snapshot is installed (`compaction`), and entries
+that the snapshot covers are never applied. Must not know the core, or what an entry changes.
+
+While the task has nothing to do, `flush` applies a few small commands without it
+(decisions/0044-the-short-way.md).
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
+
+import trio
+
+from kingbus.node.compaction import LogCompaction
+from kingbus.node.machine import Room, StateMachine
+from kingbus.node.writes import SMALL_BYTES
+from kingbus.raft.types import Entry, EntryType, Message
+
+APPLY_ENTRIES, APPLY_BYTES = 128, 4 << 20
+"""Applied in one turn of the event loop: about 0.1 ms per entry and a few ms per megabyte."""
+APPLY_NOW_ENTRIES = 8
+"""More entries than this are left to the task."""
+
+
+class ApplyTask:
+    """`apply` applies entries, and `deliver` takes the responses that follow from it.
+
+    `weigh` gives the size that an entry counts as.
+    """
+
+    def __init__(
+        self,
+        *,
+        machine: StateMachine,
+        compaction: LogCompaction,
+        applied: Callable[[], int],
+        apply: Callable[[Sequence[Entry]], None],
+        deliver: Callable[[Sequence[Message]], None],
+        weigh: Callable[[Entry], int],
+        room: Room | None = None,
+    ) -> None:
+        self._machine = machine
+        self._compaction = compaction
+        self._applied = applied
+        self._apply = apply
+        self._deliver = deliver
+        self._weigh = weigh
+        self._room = room
+        self._queue: deque[Message] = deque()
+        self._work = trio.Event()
+
+    def put(self, message: Message) -> None:
+        """Queue a message with committed entries; `flush` has to follow."""
+        self._queue.append(message)
+
+    def flush(self) -> None:
+        """Apply a few small commands at once; anything else is left to the task."""
+        if not self._queue or self._work.is_set():
+            return
+        entries = self._queue[0].entries
+        if (
+            len(entries) <= APPLY_NOW_ENTRIES
+            and entries[0].index == self._applied() + 1
+            and all(entry.type is EntryType.NORMAL for entry in entries)
+            and sum(map(self._weigh, entries)) <= SMALL_BYTES
+            and not self._compaction.is_installing
+            and (self._room is None or self._room.takes_state)
+        ):
+            self._apply(entries)
+            self._deliver(self._queue.popleft().responses)
+        if self._queue or self._machine.has_postponed:
+            self._work.set()
+
+    async def run(self) -> None:
+        """Run until cancelled. Raises the errors of the machine."""
+        while True:
+            await self._work.wait()
+            await self._do_postponed()
+            while self._queue:
+                message = self._queue.popleft()
+                for entries in _in_turns(message.entries, self._weigh):
+                    if entries[0] is not message.entries[0]:
+                        await trio.lowlevel.checkpoint()
+                        await self._do_postponed()
+                    await self._wait_writable()
+                    if entries[-1].index > self._applied():
+                        self._apply(entries)
+                    # Otherwise a snapshot has covered them. Reported in the same turn, so that the
+                    # core knows everything that others see as applied.
+                self._deliver(message.responses)
+                await trio.lowlevel.checkpoint()
+                await self._do_postponed()
+            self._work = trio.Event()
+
+    async def _wait_writable(self) -> None:
+        """Wait until the state machine may write: there is space, and no snapshot is installed."""
+        if self._room is not None:
+            await self._room.for_state()
+        await self._compaction.wait_installed()
+
+    async def _do_postponed(self) -> None:
+        while self._machine.has_postponed:
+            await self._wait_writable()
+            self._machine.do_postponed()
+            await trio.lowlevel.checkpoint()
+
+
+def _in_turns(entries: Sequence[Entry], weigh: Callable[[Entry], int]) -> Iterator[Sequence[Entry]]:
+    """Split the entries into what is applied in one turn of the event loop."""
+    first = size = 0
+    for at, entry in enumerate(entries):
+        if at - first >= APPLY_ENTRIES or size >= APPLY_BYTES:
+            yield entries[first:at]
+            first, size = at, 0
+        size += weigh(entry)
+    yield entries[first:]
