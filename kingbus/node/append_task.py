@@ -131,10 +131,15 @@ class AppendTask:
                     await self._when_room(self._compaction.cut)
         finally:
             self._is_waiting = False
-            # Blocks, because the log must not be closed during a write.
-            left = self._left
-            if left is not None and left.result is not None and left.result.exception() is None:
-                self._log.publish(left.write)
+            await self._end_left()
+
+    async def _end_left(self) -> None:
+        """Wait for a late write, because the log must not be closed during one."""
+        left = self._left
+        if left is not None and left.result is not None:
+            with trio.CancelScope(shield=True):
+                if await self._runner(left.result.exception) is None:
+                    self._log.publish(left.write)
 
     async def _wait_for_work(self) -> None:
         self._idle_at = trio.current_time() + IDLE_SECONDS
