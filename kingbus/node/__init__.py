@@ -6,7 +6,8 @@ Use `node.Node`; `machine` says what it needs from other layers.
     the loop    `node`, with `core` (how the core is set up) and `sent_snapshots`
     to disk     `append_task`, with `writes` (what becomes one) and `compaction` (cut, install)
     applied     `apply_task`, with `changes` (of the membership, as entries hold them), `leadership`
-    leader      `membership` -> `handover` -> `driver` -> `node`; all three consult `peers`
+    leader      `membership` -> `handover` -> `driver` -> `node`; all three consult `peers`;
+                `slow_disk` says when the leader should give way
     no leader   `succession` (when to stand for election), `recover` (after a lost majority)
     start       `bootstrap` (start, join, restart), `joining`, `discovery` (what members ask)
     values      `status`, `errors`

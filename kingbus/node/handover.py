@@ -4,6 +4,7 @@ Must not know why leadership is transferred.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import trio
 
@@ -83,6 +84,11 @@ class Handover:
         if leader_id in {0, driver.member_id} or (member_id is not None and leader_id != target):
             raise TransferError(f"leadership did not move to {member.name}")
         return leader_id
+
+    def begin(self) -> None:
+        """Start a transfer to the most up-to-date voter, if one is up, and do not wait for it."""
+        with suppress(TransferError):
+            self._driver.begin_transfer(self._successor())
 
     def _present(self, member_id: int) -> int:
         member = self._driver.cluster.require(member_id)

@@ -61,6 +61,7 @@ from kingbus.node.peers import Peers
 from kingbus.node.proposals import Proposal, Proposals
 from kingbus.node.reads import Reads
 from kingbus.node.sent_snapshots import SentSnapshots
+from kingbus.node.slow_disk import SlowDisk
 from kingbus.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
 from kingbus.node.succession import Succession
 from kingbus.pb import record_pb2
@@ -116,9 +117,9 @@ class Node:
     of a new cluster, given only with an empty log. `foreseen` is the membership that a joining node
     received; it is used until the log has caught up with it. `runner` runs a blocking call in a
     thread. Without `snapshots` the log is never cut, and no snapshot is sent or accepted.
-    Without `room` a full disk ends the node. Without `quick` all writes go through `runner`. `weigh`
-    gives the size that an entry counts as when it is applied. Raises RestartError when the log and
-    the state machine do not match.
+    Without `room` a full disk ends the node. Without `quick` all writes go through `runner`.
+    `weigh` gives the size that an entry counts as when it is applied. Raises RestartError when the
+    log and the state machine do not match.
     """
 
     def __init__(
@@ -208,6 +209,7 @@ class Node:
         self._seen: tuple[Role, int, int] = (Role.FOLLOWER, 0, 0)
         self._succession = Succession(member_id)
         self._invitation = Invitation()
+        self._slow_disk = SlowDisk(self.settings.election_ticks)
         self._change_index = 0  # of the last membership change proposed here
         self._next_tick = 0.0
         self._ticks = 0
@@ -396,6 +398,8 @@ class Node:
             self._raw.tick()
             self.peers.tick()
         self._ticks += 1
+        if self._raw.role is Role.LEADER:
+            self._leave_slow_disk()
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
         if self._raw.role is Role.FOLLOWER and alone:
             # The only voter need not wait for other votes. As a candidate it waits for its own
@@ -405,6 +409,16 @@ class Node:
         self._export()
         if self.leadership.is_ready and self._ticks % self.settings.election_ticks == 0:
             self.membership.promote_who_caught_up()
+
+    def _leave_slow_disk(self) -> None:
+        raw, written = self._raw, self._log.last_index()
+        if self._slow_disk.tick(appended=raw.last_index, written=written, committed=raw.committed):
+            _log.warning(
+                "the disk is slower than those of the other members; transferring leadership",
+                written=written,
+                committed=raw.committed,
+            )
+            self.handover.begin()
 
     def _handle(self, ready: Ready) -> None:
         for state in ready.read_states:
@@ -439,6 +453,7 @@ class Node:
             self._sent_snapshots.forget()
         if seen[:2] != (old_role, old_term) and raw.role is Role.LEADER:
             self.peers.begin_leading()
+            self._slow_disk = SlowDisk(self.settings.election_ticks)
             _log.info("leader", term=raw.term)
         elif raw.leader_id != old_leader:
             known = self._foreseen or self._cluster

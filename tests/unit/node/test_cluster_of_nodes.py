@@ -173,7 +173,7 @@ async def test_a_starved_disk_does_not_stop_the_leader():
         leader.log.before_write = release.wait
         try:
             proposal = await leader.node.propose(b"one")
-            await cluster.ticks("b", 4)
+            await cluster.ticks("b", 2)
             followers = [cluster.members[name] for name in "bc"]
 
             assert [f.node.status().term for f in followers] == [status.term] * 2
@@ -184,6 +184,23 @@ async def test_a_starved_disk_does_not_stop_the_leader():
         finally:
             release.set()
         await proposal.applied()
+
+
+async def test_a_leader_whose_disk_stalls_hands_over():
+    """The others go on without it, and it catches up when its disk answers again."""
+    async with loopback_cluster("a", "b", "c") as cluster:
+        stalled = await cluster.elect("a")
+        release = threading.Event()
+        stalled.log.before_write = release.wait
+        try:
+            await stalled.node.propose(b"one")
+            leader = await cluster.wait_leader(other_than="a")
+            await propose(leader, b"two")
+        finally:
+            release.set()
+        await cluster.wait_equal("a", "b", "c")
+
+        assert stalled.machine.data == [b"one", b"two"]
 
 
 async def test_writes_that_wait_become_one():

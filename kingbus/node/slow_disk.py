@@ -1,0 +1,42 @@
+"""Notices that the leader's disk keeps up no longer, while those of the others do. Pure.
+
+The others commit without the leader's copy, but it applies only what it has written. So its disk
+delays the receiver, and with it every replica and every semi-sync commit.
+
+An election needs quick disks, too. If all are slow, the leader that there is has to stay.
+"""
+
+from collections import deque
+from typing import Final
+
+BEHIND_ELECTIONS: Final = 3
+"""For so many election timeouts the leader's disk has to be behind."""
+PATIENCE_ELECTIONS: Final = 10
+"""Added to that after the others were slow as well, and after an attempt to hand over."""
+
+
+class SlowDisk:
+    """For one term of a leader. A write is late after half an election timeout."""
+
+    def __init__(self, election_ticks: int) -> None:
+        self._election_ticks = election_ticks
+        self._appended: deque[int] = deque(maxlen=election_ticks // 2 + 1)
+        self._ticks = 0
+
+    def tick(self, *, appended: int, written: int, committed: int) -> bool:
+        """Note the last indexes at a tick; returns whether another member should lead."""
+        self._appended.append(appended)
+        due = self._appended[0] if len(self._appended) == self._appended.maxlen else 0
+        if committed < due:
+            self._be_patient()
+        elif written < due:
+            self._ticks += 1
+        else:
+            self._ticks = min(0, self._ticks + 1)
+        if self._ticks < BEHIND_ELECTIONS * self._election_ticks:
+            return False
+        self._be_patient()
+        return True
+
+    def _be_patient(self) -> None:
+        self._ticks = -PATIENCE_ELECTIONS * self._election_ticks

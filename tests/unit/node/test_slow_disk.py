@@ -1,0 +1,49 @@
+"""A leader gives way if only its own disk is slow."""
+
+import pytest
+
+from kingbus.node.slow_disk import BEHIND_ELECTIONS, PATIENCE_ELECTIONS, SlowDisk
+
+ELECTION = 10
+
+
+def handovers(*, own, others, every=1, ticks=300):
+    """The ticks at which the leader gives way, with a new entry `every` ticks.
+
+    Its own writes and those of the others take so many ticks.
+    """
+    disk = SlowDisk(ELECTION)
+
+    def index(tick):
+        return tick // every + 1 if tick >= 0 else 0
+
+    return [
+        tick
+        for tick in range(ticks)
+        if disk.tick(
+            appended=index(tick), written=index(tick - own), committed=index(tick - others)
+        )
+    ]
+
+
+@pytest.mark.parametrize("every", [1, 7, 1000])
+def test_a_disk_that_stalls_is_left_and_not_again_at_once(every):
+    """Also if there is only a single entry."""
+    first, second, *_ = handovers(own=1000, others=1, every=every)
+    assert BEHIND_ELECTIONS * ELECTION <= first <= (BEHIND_ELECTIONS + 1) * ELECTION
+    assert second - first > PATIENCE_ELECTIONS * ELECTION
+
+
+def test_a_disk_that_is_always_late_is_left():
+    assert handovers(own=15, others=1)
+
+
+@pytest.mark.parametrize(("own", "every"), [(0, 1), (5, 1), (25, 40)])
+def test_a_quick_disk_and_single_late_writes_change_nothing(own, every):
+    assert not handovers(own=own, others=1, every=every)
+
+
+@pytest.mark.parametrize("every", [1, 100])
+def test_the_leader_stays_if_all_disks_are_slow(every):
+    """No election would end: a vote has to be written within an election timeout."""
+    assert not handovers(own=80, others=20, every=every)
