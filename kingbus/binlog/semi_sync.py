@@ -4,18 +4,21 @@ With semi-sync each event has a header of two bytes: `0xef`, and whether the sou
 acknowledgement. After an event for which it waits, the source restarts its packet numbers. Both are
 removed here, so that the stored bytes are the same as without semi-sync.
 
-Runs of complete packets are changed by a few numpy calls. Large events are passed on as their bytes
-come. They are handled packet by packet, because without the header an event that needs several
-packets is split at other places.
+Runs of complete packets are changed by some forty numpy calls, which for a few small transactions
+would take longer than a loop. Large events are passed on as their bytes come. They are handled
+packet by packet, because without the header an event that needs several packets is split at other
+places.
 """
 
 from collections.abc import Iterator
+from struct import Struct
 from typing import Final, Protocol
 
 import numpy as np
 
 from kingbus.binlog.boundary import Indexes
 from kingbus.binlog.errors import MalformedStreamError, SourceError
+from kingbus.binlog.few_events import FEW_BYTES_MAX
 from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX, ReceiveBuffer
 
 MARK: Final = 0xEF
@@ -35,6 +38,7 @@ _FEW_PACKETS: Final = 16 << 10
 smaller packets a single copy of everything is faster."""
 _SMALLEST: Final = _SIZE_AT + 4 - PACKET_HEADER
 """The shortest packet that contains an event's size; no event is shorter."""
+_head: Final = Struct("<IBBB").unpack_from
 
 
 def acknowledgement(file_name: str, position: int) -> bytes:
@@ -127,11 +131,36 @@ class SemiSyncStream:
         if self._left and not self._continue_packet():
             return
         buffer = self._buffer
+        if len(buffer) <= FEW_BYTES_MAX and self._large is None:
+            self._convert_few()
+            if not len(buffer):
+                return
         offsets, stop = buffer.walk(buffer.base, buffer.end)
         if len(offsets):
             self._convert_packets(offsets, stop)
             buffer.base = stop
         self._begin_incomplete()
+
+    def _convert_few(self) -> None:
+        """Converts packets one by one, up to the first that is unusual or not complete."""
+        buffer, plain = self._buffer, bytearray()
+        while len(buffer) >= PACKET_HEADER + _SMALLEST:
+            word, ok, mark, is_wanted = _head(buffer.data, buffer.base)
+            length = word & PACKET_LENGTH_MAX
+            stop = buffer.base + PACKET_HEADER + length
+            if (
+                stop > buffer.end
+                or not _SMALLEST <= length < self._length_max
+                or (word >> 24, ok, mark) != (self._came, 0, MARK)
+            ):
+                break
+            plain += self._header(length - MARK_BYTES) + b"\0"
+            plain += buffer.view[buffer.base + _MARK_AT + MARK_BYTES : stop]
+            buffer.base = stop
+            self._came = 1 if is_wanted else (self._came + 1) & 0xFF
+            if is_wanted:
+                self._note_asked(1)
+        self._plain.receive(plain)
 
     def _convert_packets(self, offsets: Indexes, stop: int) -> None:
         lengths = np.diff(offsets, append=stop) - PACKET_HEADER

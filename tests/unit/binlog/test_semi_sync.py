@@ -11,6 +11,14 @@ from kingbus.binlog.semi_sync import SemiSyncStream, acknowledgement
 SHORT = 60  # instead of 16 MiB - 1
 
 
+@pytest.fixture(autouse=True, scope="module", params=[0, 8 << 10], ids=["numpy", "one by one"])
+def few_bytes(request):
+    """Both ways have to give the same."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(semi_sync, "FEW_BYTES_MAX", request.param)
+        yield
+
+
 class Collected:
     """Takes the plain stream."""
 
