@@ -4,7 +4,7 @@
 |---|---|
 | `receiver` | when to connect, to which candidate, retries, the status |
 | `sessions` | the steps of a session |
-| `pump`, `dated_stream` | the dump's way from the socket into the log |
+| `pump`, `gathering`, `dated_stream` | the dump's way from the socket into the log |
 | `acknowledging` | semi-sync acknowledgements to the source |
 | `watch` | changes of the source's settings during a session |
 | `candidates` | checks of a source before a session |

@@ -2,11 +2,11 @@
 
 Owns a session after its dump command: how much is read at once, how many batches are in flight, and
 the wait while the reserve is full. The first batch that is refused or lost ends the session.
-`binlog.ingest` decides what is stored, and `acknowledging` what is acknowledged.
+`binlog.ingest` decides what is stored, `gathering` when, and `acknowledging` what is acknowledged.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -22,10 +22,8 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposing import Node, Proposal
 from kingbus.source.acknowledging import Acknowledger
 from kingbus.source.connection import SourceConnection
+from kingbus.source.gathering import Gathering
 from kingbus.state.command import encode
-
-UNDER_WAY_MAX: Final = 8
-"""While this many proposals are in flight, new data is collected into a larger batch."""
 
 READ_BYTES: Final = 512 << 10
 """Read at once before other tasks run; takes a millisecond or two."""
@@ -117,24 +115,16 @@ class Pump:
 
     async def _read(self) -> None:
         """Reads, cuts batches and proposes them; never returns."""
-        connection, pipeline = self._connection, self._pipeline
-        stream, inlet = self.stream, self._inlet
+        pipeline, stream, gathering = self._pipeline, self.stream, Gathering()
         read_bytes, heartbeats = READ_BYTES_MIN, 0
         while True:
-            came, count = 0, None
-            while came < read_bytes:
-                room = inlet.free()
-                if read_bytes < READ_BYTES:
-                    room = room[: read_bytes - came]
-                count = connection.read_now(room)
-                if not count:
-                    break
-                inlet.wrote(count)
-                came += count
-            is_idle = not count
-            # A few small batches in flight are enough: meanwhile new data makes a larger one.
-            moved = pipeline.moved.next_change()
-            flush = is_idle and (count == 0 or pipeline.under_way < UNDER_WAY_MAX)
+            came, count = self._receive(read_bytes)
+            is_idle, now, pause = not count, trio.current_time(), None
+            gathering.received(came, now)
+            if count is None:
+                is_awaited = self.acknowledger is not None and self.acknowledger.wants
+                pause = gathering.pause(now, in_flight=pipeline.under_way, is_awaited=is_awaited)
+            flush = is_idle and pause is None
             gathers = is_idle or read_bytes == READ_BYTES
             batches = stream.take(idle=flush or not gathers)
             if len(batches) > BATCHES_AT_ONCE:
@@ -146,6 +136,7 @@ class Pump:
                     await trio.lowlevel.checkpoint()
                 await self._wait_for_room()
                 await pipeline.propose(batch)
+                gathering.proposed(now)
                 self._count(batch)
             if flush and stream.is_going_on:
                 pipeline.handed_on()
@@ -163,10 +154,30 @@ class Pump:
                 raise StreamEndedError("the source closed the connection")
             if not is_idle:
                 await trio.lowlevel.checkpoint()
-            elif flush:
-                await connection.wait_readable()
+            elif pause is None:
+                await self._connection.wait_readable()
+            elif pause.is_for_stream:
+                await trio.sleep(pause.seconds)
             else:
-                await _first_of(connection.wait_readable, moved.wait)
+                with trio.move_on_after(pause.seconds):
+                    await pipeline.moved.wait()
+
+    def _receive(self, bytes_max: int) -> tuple[int, int | None]:
+        """Read what is there, up to this much.
+
+        Returns how many bytes came, and the result of the last `read_now`. TLS gives one record
+        at a time, but the stream gets them together, because it has a fixed cost for each piece.
+        """
+        came = 0
+        while True:
+            room, filled, count = self._inlet.free()[: bytes_max - came], 0, None
+            while filled < len(room) and (count := self._connection.read_now(room[filled:])):
+                filled += count
+            if filled:
+                self._inlet.wrote(filled)
+            came += filled
+            if not count or came == bytes_max:
+                return came, count
 
     async def _wait_for_room(self) -> None:
         """Wait while the reserve is full; raises ReserveFullError if it stays full."""
@@ -241,22 +252,6 @@ class _Pipeline:
         """Wait until nothing is in flight."""
         while self._waiting:
             await self.moved.wait()
-
-
-async def _first_of(*waits: Callable[[], Awaitable[object]]) -> None:
-    """Run both until one returns or raises."""
-    try:
-        async with trio.open_nursery() as nursery:
-
-            async def run(wait: Callable[[], Awaitable[object]]) -> None:
-                await wait()
-                nursery.cancel_scope.cancel()
-
-            for wait in waits:
-                nursery.start_soon(run, wait)
-    except BaseExceptionGroup as group:
-        _raise_first(group)
-        raise
 
 
 def _raise_first(group: BaseExceptionGroup[BaseException]) -> None:
