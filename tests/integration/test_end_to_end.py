@@ -112,7 +112,7 @@ def test_leader_killed_under_load(world: World, installation: Installation) -> N
     follower = cluster.followers()[0]
     replica = attach(world, installation, follower, server_id=2)
     beside = attach(world, installation, leader, server_id=3)
-    with workload.Writer(source) as writer:
+    with workload.Writer(source, pause_seconds=0) as writer:
         writer.wait_for_more(300)
         leader.kill9()
         writer.wait_for_more(300)

@@ -80,7 +80,7 @@ def fill_and_empty(
     page.open(others[0].admin_url)
     page.see("OK 3 of 3 members up")
     disk.fill()
-    with workload.Writer(source) as writer:
+    with workload.Writer(source, pause_seconds=0) as writer:
         wait_for(lambda: is_told(full), what="the full disk to be told", explain=cluster.logs)
         page.see(f"{full.name}: the disk is full")
         wait_for(lambda: not full.is_leader(), what="another leader", explain=cluster.logs)

@@ -44,7 +44,14 @@ def python() -> Path:
             for old in cache.glob("lowest-????????????"):
                 shutil.rmtree(old)
             subprocess.run([sys.executable, "-m", "venv", str(target)], check=True)
-            install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
+            install = [
+                "-m",
+                "pip",
+                "install",
+                "--quiet",
+                "--disable-pip-version-check",
+                "--no-compile",
+            ]
             subprocess.run([str(target / "bin/python"), *install, *wanted], check=True)
             (target / "complete").touch()
     return target / "bin/python"

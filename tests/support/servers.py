@@ -32,6 +32,16 @@ REPLICATION_PASSWORD = "repl-secret-5up"
 _HANGS = (5, 7, 20)
 """This release sometimes hangs at the end of its shutdown, although no client is left."""
 _START_SECONDS = 120.0
+_LEAN = (
+    "innodb_flush_method=nosync",
+    "innodb_doublewrite=0",
+    "innodb_log_buffer_size=8M",
+    "innodb_read_io_threads=1",
+    "innodb_write_io_threads=1",
+    "loose_innodb_log_writer_threads=OFF",
+    "loose_innodb_buffer_pool_load_at_startup=OFF",
+)
+"""Half the memory, and no syncs: a killed process loses nothing that it has written."""
 _SYSTEM_SCHEMAS = ("mysql", "information_schema", "performance_schema", "sys", "test")
 
 
@@ -77,8 +87,12 @@ class MySQLServer:
         gtid: bool = True,
         extra: Sequence[str] = (),
         stays: bool = False,
+        is_lean: bool = False,
     ) -> None:
-        """Prepare the directory; nothing runs before `start`. `extra` are lines of [mysqld]."""
+        """Prepare the directory; nothing runs before `start`. `extra` are lines of [mysqld].
+
+        `is_lean` is for servers that nobody measures.
+        """
         self.installation = installation
         self.directory = directory
         self.server_id = server_id
@@ -90,6 +104,7 @@ class MySQLServer:
         self._gtid = gtid
         self._extra = tuple(extra)
         self._stays = stays
+        self._lean = _LEAN if is_lean else ()
         self._process: subprocess.Popen[bytes] | None = None
         self._connection: pymysql.Connection[Any] | None = None
         directory.mkdir(parents=True, exist_ok=True)
@@ -116,7 +131,7 @@ class MySQLServer:
     def start(self) -> Self:
         """Start the process and wait until it answers a query."""
         assert not self.is_running
-        self._launch(self._settings())
+        self._launch([*self._lean, *self._settings()])
         return self
 
     def stop(self) -> None:

@@ -1,4 +1,4 @@
-"""Work for a source: small and large transactions, giant rows, and a writer that never pauses."""
+"""Work for a source: small and large transactions, giant rows, and a steady writer."""
 
 import contextlib
 import threading
@@ -112,14 +112,20 @@ class WritingThread:
 
 
 class Writer(WritingThread):
-    """Commits small transactions without pause until it is stopped.
+    """Commits small transactions until it is stopped.
 
     `wait_for_more` tells that the load goes on. A source that goes away is waited for: what was
     not acknowledged is written again, under another number, so that rows may be more than commits.
     """
 
-    def __init__(self, source: MySQLServer, *, number: int = 1, pause_seconds: float = 0.0) -> None:
-        """Nothing is written before the context is entered; `pause_seconds` slow the load down."""
+    def __init__(
+        self, source: MySQLServer, *, number: int = 1, pause_seconds: float = 0.002
+    ) -> None:
+        """Nothing is written before the context is entered.
+
+        The usual pause is shorter than a transaction's way through a cluster, so one is always in
+        flight. Without any, the writer takes a whole core from the tests beside it.
+        """
         super().__init__()
         self._source = source
         self._number = number

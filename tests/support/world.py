@@ -25,7 +25,8 @@ class World:
     ) -> MySQLServer:
         """A running server, of the class that the installation needs."""
         kind = MariaDBServer if installation.name == MARIADB else MySQLServer
-        server = kind(installation, self.directory / name, server_id=server_id, **options)
+        options = {"server_id": server_id, "is_lean": True, **options}
+        server = kind(installation, self.directory / name, **options)
         self.started.append(server)
         return server.start()
 
