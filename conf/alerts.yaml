@@ -118,6 +118,19 @@ groups:
             Files that it needs are purged. Unless the archive has them it gets error 1236, and has
             to be restored from a backup.
 
+      - alert: KingbusReplicaRefused
+        # Every member exports this, and learns only after some seconds that the replica is back.
+        expr: >-
+          max by (job, channel, replica, host, reason) (kingbus_replica_refused)
+          unless on (job, channel, replica) kingbus_replica_lag_seconds
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Replica {{ $labels.host }} of {{ $labels.job }} is refused with error 1236 ({{ $labels.reason }})"
+          description: >-
+            It has stopped, and does not try again. `kingbus doctor` says what to do. If it is gone
+            for good, `kingbus replica forget` ends this alert.
+
       - alert: KingbusReserveTooSmall
         expr: >-
           min by (job) (kingbus_binlog_oldest_file_age_seconds) < 86400

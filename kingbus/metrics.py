@@ -180,6 +180,11 @@ REPLICA_BYTES_UNTIL_CUT_OFF = _gauge(
     "Bytes that can still be written before a file this replica needs is purged.",
     ("replica",),
 )
+REPLICA_REFUSED = _gauge(
+    "kingbus_replica_refused",
+    "1 for a replica whose last dump ended with error 1236.",
+    ("channel", "replica", "host", "reason"),
+)
 REPLICA_SECONDS_UNTIL_CUT_OFF = _gauge(
     "kingbus_replica_seconds_until_cut_off",
     "The same as time, at the rate of the last ten minutes. Missing while nothing is written.",

@@ -256,7 +256,8 @@ class ClusterReplicaData(ReplicaData):
 class SeenReplicaData(Data):
     """A replica that was seen on any member. `seconds_until_cut_off` is at the present rate; null
     if nothing is written, or for a node that has just started. `is_cut_off` is true once a file
-    that it needs is purged.
+    that it needs is purged. `refusal` is `purged`, `ahead` or `other` if its last dump ended with
+    error 1236.
     """
 
     uuid: str
@@ -266,6 +267,7 @@ class SeenReplicaData(Data):
     is_cut_off: bool
     bytes_until_cut_off: int
     seconds_until_cut_off: float | None
+    refusal: str | None = None
 
 
 class MeasuresData(Data):

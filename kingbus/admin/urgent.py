@@ -23,6 +23,11 @@ NO_REDUNDANCY: Final = "the cluster has had no redundancy since its recovery"
 """So begin other warnings of members."""
 ENDED: Final = "it has ended"
 """So begins the problem of a member that told why."""
+REFUSED: Final = "refused with error 1236"
+_REFUSALS: Final = {
+    "purged": "it needs transactions that are purged",
+    "ahead": "it has transactions that the relay lacks",
+}
 _UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
 
 
@@ -55,8 +60,24 @@ def urgent(told: Facts) -> list[str]:
             found.setdefault(f"{left_out} more replicas", []).append(member["name"])
     return [
         *(f"{', '.join(names)}: {warning}" for warning, names in found.items()),
+        *_refused(told),
         *_soon_cut_off(told),
     ]
+
+
+def refused(told: Facts) -> list[Facts]:
+    """The replicas that got error 1236 and have not come back. Older nodes do not tell that."""
+    return [each for each in told["away"] if each.get("refusal")]
+
+
+def why_refused(replica: Facts) -> str:
+    """The reason of one of them."""
+    return _REFUSALS.get(replica["refusal"], "its Last_IO_Error has the reason")
+
+
+def _refused(told: Facts) -> list[str]:
+    names = ReplicaNames.in_cluster(told)
+    return [f"replica {names.of(each)} is {REFUSED}: {why_refused(each)}" for each in refused(told)]
 
 
 def lacks_listener(told: Facts) -> bool:
@@ -108,7 +129,7 @@ def cut_off_in(seconds: float) -> str:
 def _soon_cut_off(told: Facts) -> list[str]:
     """Replicas that have to be helped within the hour. One that only just lags has time."""
     slow = [each for each in told["replicas"] if (each["lag_seconds"] or 0) > LAG_SECONDS]
-    away = [each for each in told["away"] if not each["is_cut_off"]]
+    away = [each for each in told["away"] if not each["is_cut_off"] and not each.get("refusal")]
     names = ReplicaNames.in_cluster(told)
     return [
         f"replica {names.of(each)} {what}, and {cut_off_in(each['seconds_until_cut_off'])}"

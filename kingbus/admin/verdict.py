@@ -5,7 +5,15 @@ from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final
 
-from kingbus.admin.urgent import DISK_FULL, NO_LOGIN, Facts, lacks_listener
+from kingbus.admin.urgent import (
+    DISK_FULL,
+    NO_LOGIN,
+    REFUSED,
+    Facts,
+    ReplicaNames,
+    lacks_listener,
+    refused,
+)
 
 OK: Final = "OK"
 DEGRADED: Final = "DEGRADED"
@@ -60,6 +68,7 @@ def verdict_of(
             faults.append(f"channel {channel}: {fault}" if channel else fault)
     if told is not None:
         faults += _faults_of_members(told)
+        faults += _faults_of_replicas(told)
     if faults:
         return Verdict(status=DEGRADED, reason="; ".join(faults))
     return Verdict(status=OK, reason=f"{counted}; {_can_lose(spare)}")
@@ -82,6 +91,15 @@ def _faults_of_members(told: Facts) -> Iterator[str]:
     # While all known replicas are attached, a refused stranger is only a warning.
     if (told["away"] or not told["replicas"]) and (names := warning_of(NO_LOGIN)):
         yield f"{NO_LOGIN} to {names}"
+
+
+def _faults_of_replicas(told: Facts) -> Iterator[str]:
+    """Replicas that were stopped by the relay. Others that are away may be so on purpose."""
+    found = refused(told)
+    if len(found) == 1:
+        yield f"replica {ReplicaNames.in_cluster(told).of(found[0])} is {REFUSED}"
+    elif found:
+        yield f"{len(found)} replicas are {REFUSED}"
 
 
 def _can_lose(spare: int) -> str:

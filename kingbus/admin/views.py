@@ -246,6 +246,7 @@ def seen_replica(replica: "SeenReplica", channel: str, now: float) -> replies.Se
         channel=channel,
         last_seen=schema.time_text(now - replica.need.seen_seconds_ago),
         is_cut_off=replica.is_cut_off,
+        refusal=replica.need.refusal or None,
         bytes_until_cut_off=replica.bytes_left,
         seconds_until_cut_off=None if seconds is None else round(seconds, 1),
     )

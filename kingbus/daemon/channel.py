@@ -346,8 +346,7 @@ class Channel:
         yield from filter(None, (each.warning() for each in self._passwords))
 
     def attached(self) -> Iterable[tuple[str, str]]:
-        """Uuid and file of every replica that reads here, or has since the last call."""
-        yield from self.server.take_left()
+        """Uuid and file of every replica that reads here."""
         yield from self.server.reading()
         yield from self._extras.readers()
 

@@ -98,6 +98,7 @@ from kingbus.node.joining import dial_back
 from kingbus.node.node import Node, NodeSettings, Removed
 from kingbus.pb.command_pb2 import Advertised, MemberAttributes, TlsOptions
 from kingbus.relay.attempts import Attempt
+from kingbus.relay.departures import Departure
 from kingbus.relay.purger import CALL_METHOD as RETENTION_METHOD
 from kingbus.relay.purger import Purger
 from kingbus.relay.replica_needs import ARCHIVE
@@ -210,6 +211,7 @@ class Member:
                 replica_seconds=retain.replicas_for,
             ),
             hosts=self._hosts_of_replicas,
+            departures=self._departures,
         )
         self._transport.register(RETENTION_METHOD, self._purger.handle_call)
         self._measures = Measures(
@@ -225,6 +227,11 @@ class Member:
     def _hosts_of_replicas(self) -> Iterator[tuple[str, str]]:
         for channel in self._channels.all().values():
             yield from channel.server.connections.hosts()
+
+    def _departures(self) -> Iterator[tuple[int, Departure]]:
+        for channel in self._channels.all().values():
+            for each in channel.server.take_left():
+                yield channel.number, each
 
     def _attempts_of_replicas(self) -> Iterator[Attempt]:
         for channel in self._channels.all().values():

@@ -9,6 +9,7 @@
 | `ended_log`, `log_end` | the log as it was at a chosen end |
 | `file_content`, `gtid_position` | the bytes of a file, and the GTIDs before a position in it |
 | `purger`, `replica_needs`, `growth` | purges, and the files that replicas still need |
+| `departures` | how the dump of a replica ended |
 | `attempts` | the addresses from which replicas were refused |
 | `snapshots`, `check` | snapshots, and whether the database agrees with the log |
 | `proposing` | proposals by the leader |

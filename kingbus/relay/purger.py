@@ -27,6 +27,7 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.departures import PURGED, Departure
 from kingbus.relay.growth import Growth
 from kingbus.relay.proposing import Node, propose_and_apply
 from kingbus.relay.replica_needs import ARCHIVE, ReplicaNeeds, decode_needs, encode_needs
@@ -164,7 +165,8 @@ class Purger:
 
     `relay` is the default channel's; `channels` returns all channels, that one first. `others`
     returns the ids of the other members. `policy` applies while this node leads. `clock` is the
-    wall clock. `hosts` returns uuid and host of the replicas that are attached to this node.
+    wall clock. `hosts` returns uuid and host of the replicas that are attached to this node,
+    `departures` the dumps that have ended here since the last call, with their channels' numbers.
     """
 
     def __init__(
@@ -179,8 +181,10 @@ class Purger:
         policy: Policy,
         clock: Callable[[], float] = time.time,
         hosts: Callable[[], Iterable[tuple[str, str]]] = tuple,
+        departures: Callable[[], Iterable[tuple[int, Departure]]] = tuple,
     ) -> None:
         self._hosts = hosts
+        self._departures = departures
         self._growth = Growth()
         self._channels = channels
         self._node = node
@@ -357,12 +361,40 @@ class Purger:
         self._needs.merge(need for need in decode_needs(needs) if need.channel in numbers)
 
     def _note_attached(self) -> None:
+        for number, departure in self._departures():
+            self._note_departure(self._channel(number), departure)
         hosts = dict(self._hosts())
         for each in self._all():
             for replica, file in each.attached():
                 row = each.state.file_named(file)
                 if replica and row is not None:
                     self._needs.see(replica, row.first_index, each.number, hosts.get(replica, ""))
+
+    def _note_departure(self, channel: Channel, left: Departure) -> None:
+        state = channel.state
+        row = state.file_named(left.file)
+        index = None if row is None else row.first_index
+        if left.refusal:
+            known = self._needs.index_of(left.replica, channel.number)
+            if known is None and index is None and not left.is_server:
+                return  # such programs may invent a uuid for each attempt, and never come back
+            if state.source is not None and state.source.source_uuid == left.replica:
+                return  # it has become the source
+            if left.refusal == PURGED:
+                index = 0  # so earlier versions know that it is cut off, too
+            elif index is None:
+                newest = state.files[-1].first_index if state.files else 0
+                index = newest if known is None else known
+        if left.replica and index is not None:
+            need = Need(
+                replica=left.replica,
+                index=index,
+                seen_seconds_ago=left.seconds_ago,
+                channel=channel.number,
+                host=left.host,
+                refusal=left.refusal,
+            )
+            self._needs.see_leave(need)
 
     # -- deciding ---------------------------------------------------------------------------
 
@@ -541,7 +573,7 @@ class Purger:
         need = next((each for each in known if each.replica == replica), None)
         if need is None or replica == ARCHIVE:
             raise UnknownReplicaError(f"no replica {replica} has been seen")
-        if need.seen_seconds_ago <= ATTACHED_SECONDS:
+        if need.seen_seconds_ago <= ATTACHED_SECONDS and not need.refusal:
             raise AttachedError(
                 f"replica {replica} is attached, or was a moment ago",
                 hint="On the replica: STOP REPLICA; RESET REPLICA ALL",
@@ -598,7 +630,9 @@ class Purger:
         return {
             need.replica
             for need in self._needs.all()
-            if need.channel == channel and need.seen_seconds_ago <= 2 * IDLE_ASK_SECONDS
+            if need.channel == channel
+            and need.seen_seconds_ago <= 2 * IDLE_ASK_SECONDS
+            and not need.refusal
         }
 
     async def replicas_now(self, channel: int) -> Sequence[str]:
@@ -610,7 +644,7 @@ class Purger:
         return [
             need.replica
             for need in self._needs.all()
-            if need.channel == channel and need.seen_seconds_ago <= seconds
+            if need.channel == channel and need.seen_seconds_ago <= seconds and not need.refusal
         ]
 
     def _present_needs(self, channel: Channel) -> list[Need]:
@@ -638,13 +672,17 @@ class Purger:
         for each in named.values():
             metrics.CHANNEL_BINLOG_FILES.labels(each.name).set(len(each.state.files))
         metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.clear()
+        metrics.REPLICA_REFUSED.clear()
         for replica in self._seen_replicas():
             need, left = replica.need, replica.bytes_left
             is_known = need.channel == 0 or need.channel in named
-            if is_known and replica.seconds_left is not None and need.replica != ARCHIVE:
+            if is_known and need.replica != ARCHIVE:
                 name = named[need.channel].name if need.channel else ""
                 labels = (name, need.replica, need.host)
-                metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.labels(*labels).set(replica.seconds_left)
+                if replica.seconds_left is not None:
+                    metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.labels(*labels).set(replica.seconds_left)
+                if need.refusal:
+                    metrics.REPLICA_REFUSED.labels(*labels, need.refusal).set(1)
             if need.channel == 0:
                 metrics.REPLICA_BYTES_UNTIL_CUT_OFF.labels(need.replica).set(left)
             elif need.channel in named:

@@ -3,8 +3,8 @@
 Owns a small table by replica uuid, and how the tables of several nodes are merged: the newest entry
 wins. The table is in memory only. The leader collects it and passes it on, so every node has all of
 it, and a restart or a change of leader loses nothing. A replica that an operator wants forgotten
-stays in the table with a mark, because other nodes still know it. Must not know how it is sent, or
-what is decided from it.
+stays in the table with a mark, because other nodes still know it; one that got error 1236 has
+another mark. Must not know how the table is sent, or what is decided from it.
 """
 
 import math
@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.log import get_logger
+from kingbus.relay.departures import OTHER, REFUSALS
 from kingbus.state.retention import Need
 from kingbus.texts import plain
 
@@ -26,6 +27,8 @@ ARCHIVE: Final = "archive"
 """The archive's name in the table. It reads like a replica."""
 ECHO_SECONDS: Final = 10.0
 """Each transfer makes an entry seem newer, but by less than this."""
+DELAY_SECONDS: Final = 0.5
+"""By so much an entry that was passed on a few times may seem newer than the end of its dump."""
 HOST_CHARACTERS_MAX: Final = 60
 """MySQL's limit for host names before 8.0.17."""
 
@@ -36,6 +39,7 @@ class _Sight:
     seen_at: float
     host: str = ""
     is_forgotten: bool = False
+    refusal: str = ""
 
 
 class ReplicaNeeds:
@@ -47,9 +51,21 @@ class ReplicaNeeds:
 
     def see(self, replica: str, index: int, channel: int = 0, host: str = "") -> None:
         """Note that the replica is attached here and reads the file that begins at `index`."""
-        # ASCII only: in JSON any other character takes six bytes, and the table must fit one call.
-        shown = host[:HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
-        self._note((replica, channel), _Sight(index, self._clock(), shown))
+        self._note((replica, channel), _Sight(index, self._clock(), _shown(host)))
+
+    def see_leave(self, need: Need) -> None:
+        """Note how a dump ended here, unless the replica was seen since."""
+        key, now = (need.replica, need.channel), self._clock()
+        known, seen_at = self._sights.get(key), now - need.seen_seconds_ago
+        if need.refusal:  # it has to win over what other nodes have of the same dump
+            seen_at = min(now, seen_at + DELAY_SECONDS)
+        if known is None or seen_at >= known.seen_at:
+            self._note(key, _Sight(need.index, seen_at, _shown(need.host), refusal=need.refusal))
+
+    def index_of(self, replica: str, channel: int) -> int | None:
+        """Where the file begins that a replica was reading; None if it is unknown or forgotten."""
+        known = self._sights.get((replica, channel))
+        return None if known is None or known.is_forgotten else known.index
 
     def merge(self, told: Iterable[Need]) -> None:
         """Merge the table of another node."""
@@ -58,11 +74,11 @@ class ReplicaNeeds:
             key = need.replica, need.channel
             known = self._sights.get(key)
             seen_at = now - max(0.0, need.seen_seconds_ago)
-            if known is not None and known.is_forgotten and not need.is_forgotten:
-                # An earlier version returns the entry without its mark.
-                seen_at -= ECHO_SECONDS
-            if known is None or seen_at > known.seen_at:
-                self._note(key, _Sight(need.index, seen_at, need.host, need.is_forgotten))
+            # An earlier version returns the entry without its mark.
+            may_be_echo = known is not None and _is_marked(known) and not _is_marked(need)
+            if known is None or seen_at - ECHO_SECONDS * may_be_echo > known.seen_at:
+                sight = _Sight(need.index, seen_at, need.host, need.is_forgotten, need.refusal)
+                self._note(key, sight)
 
     def forget_replica(self, replica: str, index: int, channel: int = 0) -> None:
         """Note on all nodes that a replica needs nothing, until it is seen again.
@@ -118,19 +134,29 @@ class ReplicaNeeds:
                 channel=channel,
                 host=sight.host,
                 is_forgotten=sight.is_forgotten,
+                refusal=sight.refusal,
             )
             for (replica, channel), sight in sorted(self._sights.items())
         ]
 
 
+def _shown(host: str) -> str:
+    """ASCII only: in JSON any other character takes six bytes, and the table must fit one call."""
+    return host[:HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
+
+
+def _is_marked(entry: Need | _Sight) -> bool:
+    return entry.is_forgotten or bool(entry.refusal)
+
+
 def encode_needs(needs: Sequence[Need]) -> list[list[Any]]:
-    """The table for JSON. Channel, host and mark come last, and are left out if empty."""
+    """The table for JSON. Channel, host and marks come last, and are left out if empty."""
     return [_encoded(each) for each in needs]
 
 
 def _encoded(need: Need) -> list[Any]:
     found = [need.replica, need.index, round(need.seen_seconds_ago, 3)]
-    last = [need.channel, need.host, int(need.is_forgotten)]
+    last = [need.channel, need.host, int(need.is_forgotten), REFUSALS.index(need.refusal)]
     while last and not last[-1]:
         last.pop()
     return [*found, *last]
@@ -159,6 +185,12 @@ def _need(told: Any) -> Need | None:
             channel=int(rest[0]) if rest else 0,
             host=plain(str(rest[1]), HOST_CHARACTERS_MAX) if len(rest) > 1 else "",
             is_forgotten=len(rest) > 2 and bool(rest[2]),
+            refusal=_refusal(int(rest[3])) if len(rest) > 3 else "",
         )
     except (TypeError, ValueError, OverflowError):
         return None
+
+
+def _refusal(number: int) -> str:
+    """A later version may know more reasons."""
+    return REFUSALS[number] if 0 <= number < len(REFUSALS) else OTHER

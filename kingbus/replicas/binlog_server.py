@@ -28,6 +28,7 @@ from kingbus.mysql.messages import encode_err
 from kingbus.mysql.packet import encode_payload
 from kingbus.open_files import REPLICAS_MAX, PortLimits
 from kingbus.relay.attempts import Attempts
+from kingbus.relay.departures import Departure
 from kingbus.relay.streams import SendingSink
 from kingbus.replicas.client import FAREWELL_SECONDS_MAX, Client
 from kingbus.replicas.connections import Connection, ConnectionRegistry, ReplicaFacts
@@ -259,8 +260,8 @@ class BinlogServer:
         """Replica uuid and current file of every running dump."""
         return self.connections.reading()
 
-    def take_left(self) -> list[tuple[str, str]]:
-        """Replica uuid and file of each dump that has ended since the last call."""
+    def take_left(self) -> list[Departure]:
+        """The last dump of each replica that has ended since the last call."""
         return self.connections.take_left()
 
     def replicas(self) -> Collection[ReplicaFacts]:

@@ -57,7 +57,7 @@ from kingbus.relay.streams import Stream
 from kingbus.replicas.client_dump import RECEIVE_BYTES, ClientDump
 from kingbus.replicas.compressed_stream import CompressedStream
 from kingbus.replicas.connections import INFO_CHARACTERS_MAX, QUERY, SLEEP, Connection
-from kingbus.replicas.dump_command import request_of
+from kingbus.replicas.dump_command import request_of, sender_of
 from kingbus.replicas.secure_stream import accept_tls
 from kingbus.replicas.standing import check_login
 from kingbus.sql.prepared import PreparedStatements
@@ -417,13 +417,15 @@ class Client:
 
     async def _dump(self, command: BinlogDump | BinlogDumpGtid) -> None:
         """Serve a dump command to its end. The connection is closed after it in any case."""
+        # Other programs with the same attributes do not register.
+        is_server = self._is_server and self._connection.registered is not None
         try:
             self._session.require(REPLICATION, privilege="REPLICATION SLAVE")
-            # Other programs with the same attributes do not register.
-            is_server = self._is_server and self._connection.registered is not None
             request = request_of(command, self._session, is_server=is_server)
             request = replace(request, end=self._connection.end)
         except MySQLError as error:
+            sender = sender_of(command, self._session, is_server=is_server)
+            self._server.connections.refuse_dump(self._connection, sender, error)
             await self._farewell(error)
             return
         self._note_attempt(is_refused=False)

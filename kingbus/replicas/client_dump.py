@@ -121,6 +121,7 @@ class ClientDump:
         if sink.is_broken:
             return False
         if failure is not None:
+            dump.failure = failure
             metrics.DUMP_REFUSED.inc()
             _log.warning(
                 "a dump was refused",

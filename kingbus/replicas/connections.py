@@ -8,7 +8,7 @@ UUIDs are equal or, if neither has one, their server ids.
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
 import trio
@@ -16,6 +16,7 @@ import trio
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.commands import RegisterReplica
 from kingbus.mysql.errors import MySQLError, not_owner_of_thread, unknown_thread
+from kingbus.relay.departures import Departure, refusal_of
 from kingbus.relay.log_end import LogEnd
 from kingbus.replicas.dump_request import DumpProgress, DumpRequest
 from kingbus.replicas.replica_acks import ReplicaAcks
@@ -49,6 +50,8 @@ class RunningDump:
     overtaken: bool = False
     refused: MySQLError | None = None
     """Set if the user may no longer replicate."""
+    failure: MySQLError | None = None
+    """The error with which it has ended."""
     stuck_at: tuple[str, int] | None = None  # purged file and bytes sent, at the last check
 
     @property
@@ -143,7 +146,7 @@ class ConnectionRegistry:
         self._clock = clock
         self._started_at = clock()
         self._connections: dict[int, Connection] = {}
-        self._left: dict[str, tuple[str, str]] = {}  # see `take_left`; file and host by uuid
+        self._left: dict[str, tuple[float, Departure]] = {}  # see `take_left`; by uuid, with times
         self._last_thread_id = first_thread_id
         self._empty = trio.Event()
         self._empty.set()
@@ -203,9 +206,30 @@ class ConnectionRegistry:
     def end_dump(self, connection: Connection) -> None:
         """The dump on this connection has ended."""
         dump, connection.dump = connection.dump, None
-        if dump is None or connection.end is not None or dump.request.non_blocking:
+        if dump is not None:
+            self._note_left(connection, dump)
+
+    def refuse_dump(self, connection: Connection, request: DumpRequest, error: MySQLError) -> None:
+        """A dump was refused before it began."""
+        dump = RunningDump(request=request, progress=DumpProgress(), failure=error)
+        self._note_left(connection, dump)
+
+    def _note_left(self, connection: Connection, dump: RunningDump) -> None:
+        request = dump.request
+        if connection.end is not None or request.non_blocking:
             return  # nobody who comes back for more
-        self._left[self._name_of(dump)] = dump.progress.file, _host(connection)
+        # All runs of `mysqlbinlog` have the same name, and one that is replaced is still attached.
+        is_identified = (request.is_server or bool(request.replica_uuid)) and not dump.replaced
+        left = Departure(
+            replica=self._name_of(dump),
+            host=_host(connection),
+            file=dump.progress.file,
+            refusal=refusal_of(dump.failure) if dump.failure and is_identified else "",
+            is_server=request.is_server,
+        )
+        if not left.file and not left.refusal:
+            return  # it says nothing about the replica
+        self._left[left.replica] = self._clock(), left
         if len(self._left) > LEFT_MAX:
             del self._left[next(iter(self._left))]
 
@@ -334,15 +358,13 @@ class ConnectionRegistry:
         for uuid, _, dump in self._readers():
             yield uuid, dump.progress.file
 
-    def take_left(self) -> list[tuple[str, str]]:
-        """Replica uuid and file of each dump that has ended since the last call."""
-        left, self._left = self._left, {}
-        return [(uuid, file) for uuid, (file, _) in left.items()]
+    def take_left(self) -> list[Departure]:
+        """The last dump of each replica that has ended since the last call."""
+        left, self._left, now = self._left, {}, self._clock()
+        return [replace(each, seconds_ago=max(0.0, now - at)) for at, each in left.values()]
 
     def hosts(self) -> Iterator[tuple[str, str]]:
-        """The uuids of `reading` and `take_left` with the hosts that `replicas` shows."""
-        for uuid, (_, host) in self._left.items():
-            yield uuid, host
+        """The uuids of `reading` with the hosts that `replicas` shows."""
         for uuid, connection, _ in self._readers():
             yield uuid, _host(connection)
 

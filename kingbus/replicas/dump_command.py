@@ -11,6 +11,24 @@ from kingbus.sql.queries import Session
 from kingbus.texts import plain
 
 
+def sender_of(
+    command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool
+) -> DumpRequest:
+    """Who asks, without what is asked for: all that is known if `request_of` fails."""
+    return DumpRequest(
+        kind="position",
+        non_blocking=_is_non_blocking(command),
+        server_id=command.server_id,
+        replica_uuid=plain(session.user_variables.replica_uuid),
+        is_server=is_server,
+    )
+
+
+def _is_non_blocking(command: BinlogDump | BinlogDumpGtid) -> bool:
+    """Without a server id a dump never waits for more, whatever the flag says."""
+    return bool(command.flags & DumpFlag.NON_BLOCK) or command.server_id == 0
+
+
 def request_of(
     command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool = False
 ) -> DumpRequest:
@@ -45,8 +63,7 @@ def request_of(
         ignores_duplicates=str(variables.get("slave_gtid_ignore_duplicates") or 0)
         not in {"0", "OFF"},
         wants_annotations=is_mariadb and bool(flags & MARIADB_SEND_ANNOTATE_ROWS),
-        # Without a server id a dump never waits for more, whatever the flag says.
-        non_blocking=bool(flags & DumpFlag.NON_BLOCK) or command.server_id == 0,
+        non_blocking=_is_non_blocking(command),
         # This bit has another meaning for MariaDB's clients.
         heartbeat_v2_accepted=bool(flags & DumpFlag.USE_HEARTBEAT_EVENT_V2)
         and not variables.speaks_mariadb

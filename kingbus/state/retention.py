@@ -131,7 +131,8 @@ class Need:
     """A replica, and the first log index of the file that it is reading.
 
     `channel` is the number of the channel that it reads, `host` its address for messages. One that
-    `is_forgotten` was attached once, and needs nothing any more.
+    `is_forgotten` was attached once, and needs nothing any more. `refusal` says why its last dump
+    ended with error 1236, if it did.
     """
 
     replica: str
@@ -140,6 +141,7 @@ class Need:
     channel: int = 0
     host: str = ""
     is_forgotten: bool = False
+    refusal: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -83,7 +83,9 @@ def replicas(seen: Sequence["SeenReplica"], names: dict[int, str]) -> Iterator[F
         if channel is None:
             continue
         name = shown.of({"host": need.host, "uuid": need.replica, "channel": channel})
-        if replica.is_cut_off:
+        if need.refusal and not replica.is_cut_off:
+            state, more = "refused", " with error 1236"
+        elif replica.is_cut_off:
             state, more = "cut off", ": a file that it needs was purged"
         else:
             state, more = ("away" if need.seen_seconds_ago > AWAY_SECONDS else "attached"), ""
@@ -93,7 +95,7 @@ def replicas(seen: Sequence["SeenReplica"], names: dict[int, str]) -> Iterator[F
             name=name,
             state=state,
             text=f"replica {name} is {state}{more}",
-            usual=not replica.is_cut_off,
+            usual=not replica.is_cut_off and not need.refusal,
         )
 
 

@@ -172,7 +172,7 @@ function replicaCard(replica, number) {
   const cutOff = `cut off in ${duration(left)}${replica.lag_bytes === 0 ? " if it stops" : ""}`;
   const lines = [
     isAway ? `away since ${new Date(replica.last_seen).toLocaleString()}` : `at ${replica.node}`,
-    isAway ? "" : lagOf(replica),
+    isAway ? replica.refusal && "refused with error 1236" : lagOf(replica),
     replica.is_cut_off ? "is cut off: what it needs is purged" : left !== null && cutOff,
   ];
   return card(`replica-${number}`, nameOf(replica), lines, { isOff: isAway });

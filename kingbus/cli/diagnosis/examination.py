@@ -11,6 +11,7 @@ CHECKS: Final[tuple[Callable[[Facts], Iterable[Finding]], ...]] = (
     sources.pulling,
     sources.keeping,
     members.absent,
+    replicas.refused,
     replicas.lost,
     replicas.away,
     warnings.warned,

@@ -1,7 +1,9 @@
-"""Findings about the replicas: cut off or soon to be, disconnected, or lagging. Pure."""
+"""Findings about the replicas: refused, cut off or soon to be, disconnected, or lagging. Pure."""
 
 from collections.abc import Iterator
+from typing import Final
 
+from kingbus.admin import urgent
 from kingbus.admin.urgent import (
     LAG_SECONDS,
     SOON_SECONDS,
@@ -11,6 +13,27 @@ from kingbus.admin.urgent import (
 )
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding
 from kingbus.cli.glance import replica_names
+
+_AFTER_REFUSAL: Final = {
+    "purged": "rebuild it from a backup or another replica",
+    "ahead": "compare its gtid_executed with that of the source. If the relay only lacked them for "
+    "a while: `START REPLICA`; if the source has lost them, rebuild the replica",
+}
+_AFTER_ANY: Final = "on the replica: `SHOW REPLICA STATUS`; remove the cause, then `START REPLICA`"
+
+
+def refused(facts: Facts) -> Iterator[Finding]:
+    """Replicas that got error 1236, after which they do not try again."""
+    told, names = facts["cluster_status"], replica_names(facts)
+    for replica in urgent.refused(told) if told else ():
+        yield Finding(
+            severity=BROKEN,
+            code="replica-cut-off" if replica["refusal"] == "purged" else "replica-does-not-fit",
+            subject=f"replica {names.of(replica)}",
+            problem=f"it was {urgent.REFUSED} at {replica['last_seen']}, and has stopped",
+            cause=urgent.why_refused(replica),
+            action=f"{_AFTER_REFUSAL.get(replica['refusal'], _AFTER_ANY)}. {_if_gone(replica)}",
+        )
 
 
 def lost(facts: Facts) -> Iterator[Finding]:
@@ -58,9 +81,10 @@ def _if_gone(replica: Facts) -> str:
 
 
 def _away(facts: Facts) -> list[Facts]:
-    """Those with the least time left first."""
+    """Those that were not refused, with the least time left first."""
     told = facts["cluster_status"]
-    return sorted(told["away"] if told else (), key=urgency)
+    found = told["away"] if told else ()
+    return sorted((each for each in found if not each.get("refusal")), key=urgency)
 
 
 def slow(facts: Facts) -> Iterator[Finding]:

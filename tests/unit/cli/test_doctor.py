@@ -117,6 +117,14 @@ def away(seconds: float | None, *, is_cut_off: bool = False, archived: bool = Fa
     return fault
 
 
+def refused(reason: str) -> Fault:
+    def fault(facts: Facts) -> None:
+        away(0.0, is_cut_off=reason == "purged", archived=True)(facts)
+        facts["cluster_status"]["away"][0]["refusal"] = reason
+
+    return fault
+
+
 def dead(*names: str, of: int) -> Fault:
     """Of so many voters."""
 
@@ -199,6 +207,9 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         (away(600.0), 1, "replica db7", ["replica-cut-off-soon"]),
         (away(0.0, is_cut_off=True), 2, "replica db7", ["replica-cut-off"]),
         (away(0.0, is_cut_off=True, archived=True), 1, "replica db7", ["replica-away"]),
+        (refused("purged"), 2, "replica db7", ["replica-cut-off"]),
+        (refused("ahead"), 2, "replica db7", ["replica-does-not-fit"]),
+        (refused("other"), 2, "replica db7", ["replica-does-not-fit"]),
         (replica(lag_seconds=90.0), 1, "replica host-of-a", ["replica-slow"]),
         (
             replica(lag_seconds=90.0, seconds_until_cut_off=600.0),

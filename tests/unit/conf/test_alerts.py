@@ -173,6 +173,20 @@ FAULTS = {
             )
         },
     ),
+    "a replica is refused": Fault(
+        changes={'kingbus_replica_refused{channel="",replica="7",host="db7",reason="ahead"}': "1"},
+        alerts={
+            "KingbusReplicaRefused": of_job(
+                "Replica db7 of kingbus is refused with error 1236 (ahead)",
+                replica="7",
+                host="db7",
+                reason="ahead",
+            )
+        },
+    ),
+    "a refused replica is back": Fault(
+        changes={f'kingbus_replica_refused{REPLICA[:-1]},reason="ahead"}}': "1"}, nodes=("n2",)
+    ),
     "a small reserve": Fault(
         changes={"kingbus_binlog_oldest_file_age_seconds": "7200"},
         alerts={"KingbusReserveTooSmall": of_job("kingbus keeps binary logs for only 2h 0m 0s")},

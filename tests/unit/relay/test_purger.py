@@ -12,6 +12,7 @@ from kingbus import metrics
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, LogEnd, MemberAttributes, User, UserChanges
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.departures import Departure
 from kingbus.relay.purger import (
     AttachedError,
     Channel,
@@ -113,6 +114,7 @@ class Rig:
         self.members = Members()
         self.attached: list[tuple[str, str]] = []
         self.overtaken: list[Callable[[str], bool]] = []
+        self.left: list[Departure] = []
         self.now = 0.0
         self.purger = Purger(
             node=self.node,
@@ -123,6 +125,7 @@ class Rig:
             channels=self.channels,
             policy=policy,
             clock=lambda: self.now,
+            departures=lambda: [(0, self.left.pop(0)) for _ in self.left.copy()],
         )
         self.all = self.files
 
@@ -389,3 +392,25 @@ async def test_who_is_attached_now_is_asked_of_every_member(autojump_clock) -> N
     await trio.sleep(1)
     rig.members.says(2, replicas=[["there", index, 1.0]])
     assert await rig.purger.replicas_now(0) == []
+
+
+async def test_who_is_remembered_as_refused() -> None:
+    """Servers, and programs that have read before. They can be forgotten at once."""
+    rig = Rig()
+    rig.left = [
+        Departure(replica="known", host="h", file=rig.files[1]),
+        Departure(replica="known", host="h", file="", refusal="other"),
+        Departure(replica="stranger", host="h", file="", refusal="purged"),
+        Departure(replica="new", host="h", file="", refusal="ahead", is_server=True),
+        Departure(replica="old", host="h", file="", refusal="purged", is_server=True),
+    ]
+    assert [
+        (each.need.replica, each.need.refusal, each.is_cut_off) for each in rig.purger.seen()
+    ] == [
+        ("known", "other", False),
+        ("new", "ahead", False),
+        ("old", "purged", True),
+    ]
+    assert rig.purger.replicas_seen() == set()
+    await rig.purger.forget_replica("old")
+    assert len(rig.purger.seen()) == 2

@@ -709,6 +709,7 @@ async def test_dumps_refused_at_once(gtid_mode: str, payload: bytes, code: int) 
             assert (await client.error()).code == code
             assert await client.packet() is None
         assert server.dumper.requests == []
+        assert [each.refusal for each in server.take_left()] == ["other"] * (code == 1236)
 
 
 @pytest.mark.parametrize(
@@ -728,6 +729,7 @@ async def test_a_dump_that_fails_tells_the_replica_alone(failure: Exception, cod
         assert "defect" not in error.message
         assert await client.packet() is None
         assert await other.execute("SET @a = 1") == OK
+        assert [each.refusal for each in server.take_left()] == ["other" if code == 1236 else ""]
 
 
 async def test_a_client_that_leaves_ends_its_dump() -> None:
@@ -1135,10 +1137,12 @@ async def test_a_replica_that_left_is_reported_once_more() -> None:
         async with await replica(server) as client:
             await begin_dump(client)
             assert list(server.reading()) == [(REPLICA, "binlog.000003")]
+            assert list(server.connections.hosts()) == [(REPLICA, "127.0.0.1")]
         await until(lambda: not server.replicas())
-        assert list(server.connections.hosts()) == [(REPLICA, "127.0.0.1")]
         assert list(server.reading()) == []
-        assert server.take_left() == [(REPLICA, "binlog.000003")]
+        (left,) = server.take_left()
+        assert (left.replica, left.host, left.file) == (REPLICA, "127.0.0.1", "binlog.000003")
+        assert not left.refusal
         assert server.take_left() == []
 
 

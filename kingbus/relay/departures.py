@@ -1,0 +1,45 @@
+"""How the dump of a replica ended: where it was, and whether it was refused for good."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus.mysql.errors import NEXT_LOG_MISSING, MySQLError
+
+PURGED: Final = "purged"
+AHEAD: Final = "ahead"
+OTHER: Final = "other"
+REFUSALS: Final = ("", PURGED, AHEAD, OTHER)
+"""Members exchange the positions in this list, so it may only grow at its end."""
+
+_FATAL: Final = 1236
+_TEXTS: Final = {
+    "the source purged required binary logs": PURGED,
+    "required binlog files have been purged": PURGED,
+    NEXT_LOG_MISSING: PURGED,
+    "has more GTIDs than the source has": AHEAD,
+    "which is not in the master's binlog": AHEAD,
+}
+"""These texts are MySQL's and MariaDB's, and do not change."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Departure:
+    """The end of a replica's last dump on this node.
+
+    `file` is empty if it was sent nothing, `refusal` unless it got error 1236. One that `is_server`
+    is a MySQL or MariaDB server, and no other program.
+    """
+
+    replica: str
+    host: str
+    file: str
+    seconds_ago: float = 0.0
+    refusal: str = ""
+    is_server: bool = False
+
+
+def refusal_of(error: MySQLError) -> str:
+    """Why this error stops a replica for good; empty if it does not."""
+    if error.code != _FATAL:
+        return ""
+    return next((kind for text, kind in _TEXTS.items() if text in error.message), OTHER)

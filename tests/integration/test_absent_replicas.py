@@ -1,0 +1,95 @@
+"""Replicas that do not come back by themselves are not lost from sight."""
+
+from typing import Any
+
+import pytest
+
+from tests.support import workload
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
+from tests.support.doctor import found
+from tests.support.installations import Installation
+from tests.support.servers import MySQLServer, mysqlbinlog
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+
+LOGIN = {"user": LISTENER_USER, "password": LISTENER_PASSWORD}
+
+
+def away(node: KingbusNode) -> dict[str, Any]:
+    """The refusal of each replica that is away."""
+    return {each["uuid"]: each["refusal"] for each in node.get("/cluster/status")["away"]}
+
+
+def wait_away(cluster: KingbusCluster, wanted: dict[str, Any]) -> None:
+    wait_for(
+        lambda: all(away(node) == wanted for node in cluster),
+        what=f"all members to know {wanted}",
+        explain=lambda: [away(node) for node in cluster],
+    )
+
+
+def verdict(node: KingbusNode) -> tuple[int, str]:
+    checked = node.command("status", "--check")
+    return checked.returncode, checked.stdout.partition("\n")[0]
+
+
+def attach(replica: MySQLServer, node: KingbusNode) -> None:
+    replica.stop_replica()
+    replica.change_source(host="127.0.0.1", port=node.listen_port, **LOGIN)
+    replica.start_replica()
+
+
+def test_a_refused_replica_is_shown_until_it_is_back_or_forgotten(
+    world: World, modern: Installation
+) -> None:
+    """One that was never attached and lacks what is purged, then one that is ahead."""
+    source = world.server(modern, "source", server_id=1)
+    workload.make_tables(source)
+    source.execute("FLUSH BINARY LOGS")
+    workload.small_transactions(source, 2)
+    cluster = world.cluster()
+    cluster.start_receiver(source)
+    cluster.start_listeners()
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    asked, (refusing, other) = cluster.leader(), cluster.followers()
+    asked.ask("POST", "/binlog/purge", {"to": source.binlog_files()[-1]})
+
+    for options in ((), ("--stop-never",)):
+        read = mysqlbinlog(*options, "no.000009", port=refusing.listen_port, check=False, **LOGIN)
+        assert b"Could not find first log file name" in read.stderr
+    assert away(refusing) == {}
+
+    replica = world.server(modern, "replica", server_id=2)
+    uuid = replica.server_uuid()
+    attach(replica, refusing)
+    wait_away(cluster, {uuid: "purged"})
+    assert verdict(asked) == (1, "DEGRADED replica 127.0.0.1 is refused with error 1236")
+    assert "replica-cut-off" in found(other)
+    assert asked.command("replica", "forget", uuid).returncode == 0
+    wait_away(cluster, {})
+    assert verdict(asked)[0] == 0
+
+    # It gets everything, and then one transaction more than the relay.
+    asked.ask("PUT", "/binlog/syncer/stop")
+    workload.small_transactions(source, 1)
+    replica.stop_replica()
+    replica.change_source(host="127.0.0.1", port=source.port)
+    replica.start_replica()
+    replica.wait_for_gtids(source.gtid_executed())
+    attach(replica, refusing)
+    wait_away(cluster, {uuid: "ahead"})
+    assert "replica-does-not-fit" in found(other)
+
+    asked.ask("PUT", "/binlog/syncer/start", {})
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    attach(replica, other)
+    wait_away(cluster, {})
+    assert verdict(asked)[0] == 0
+    wait_for(
+        lambda: not any("replica_refused" in name for node in cluster for name in node.metrics()),
+        what="the end of the refusal",
+    )
+    replica.stop_replica()
+    wait_away(cluster, {uuid: None})
