@@ -174,7 +174,7 @@ class SyncerStatusData(Data):
     clock_difference_seconds: int | None = None
     """By how much the source's clock was ahead when the session began."""
     source_keeps_seconds: int | None = None
-    """How long the source keeps closed files; null if for ever, or unknown."""
+    """How long the source keeps closed files: 0 if not at all; null if for ever, or unknown."""
 
 
 class FailoverData(Data):

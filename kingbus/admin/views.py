@@ -162,7 +162,8 @@ def syncer_status(
         clock_difference_seconds=None
         if receiver.clock_difference is None
         else round(receiver.clock_difference),
-        source_keeps_seconds=receiver.source_keeps_seconds or None,
+        # It is negative for a source that keeps nothing, and 0 for one that keeps everything.
+        source_keeps_seconds=max(keeps, 0) if (keeps := receiver.source_keeps_seconds) else None,
     )
 
 

@@ -77,7 +77,7 @@ class SourceSettings:
     group: Group | None = None
     """The replication group that it is in, if the user may see that."""
     keeps_seconds: int = 0
-    """How long it keeps closed binary log files; 0 if until somebody purges them."""
+    """How long it keeps closed binary log files; see `expiry.keeps_seconds`."""
     semi_sync: bool = True
     """Whether semi-sync is on, where the source has it."""
 

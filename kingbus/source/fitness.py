@@ -11,7 +11,8 @@ from typing import Final
 
 from kingbus.addresses import Address
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
-from kingbus.source.facts import GTID, POSITION, SourceFacts, kept_seconds, warnings_of
+from kingbus.source import expiry
+from kingbus.source.facts import GTID, POSITION, SourceFacts, warnings_of
 from kingbus.source.group import OUTSIDE
 
 CLOCK_SECONDS_MAX: Final = 5.0
@@ -293,30 +294,28 @@ def _retention(facts: SourceFacts, survey: Survey) -> Check:
             hint="Query it as the administrator: CALL mysql.rds_show_configuration",
         )
     told = survey.variables
+    seconds = expiry.keeps_seconds(facts.version, told, survey.rds_retention)
     if survey.rds_retention is not None:
+        hint = _RDS_RETENTION
         if not survey.rds_retention.isdecimal():
-            is_aurora = "aurora_version" in told  # it keeps them for about a day anyway
+            is_aurora = seconds != expiry.AT_ONCE
             return Check(
                 name=name,
                 value="binlog retention hours: NULL",
                 verdict=WARNING if is_aurora else ERROR,
                 problem=_KEEPS_NOTHING,
-                hint=_RDS_RETENTION,
+                hint=hint,
             )
-        seconds, hint = int(survey.rds_retention) * 3600.0, _RDS_RETENTION
+        setting = "binlog retention hours"
+    elif "binlog_expire_logs_seconds" in told or _is_azure(facts, survey):
+        setting = "binlog_expire_logs_seconds"
+        hint = _set(facts, survey, setting, str(_RETENTION_HINT_SECONDS))
     else:
-        seconds = float(kept_seconds(told))
-        if "binlog_expire_logs_seconds" in told:
-            hint = _set(facts, survey, "binlog_expire_logs_seconds", str(_RETENTION_HINT_SECONDS))
-        else:
-            hint = _set(facts, survey, "expire_logs_days", str(_RETENTION_HINT_SECONDS // 86400))
-    if not seconds and _is_azure(facts, survey):  # its default, and the opposite of MySQL's 0
+        setting = "expire_logs_days"
+        hint = _set(facts, survey, setting, str(_RETENTION_HINT_SECONDS // 86400))
+    if seconds == expiry.AT_ONCE:
         return Check(
-            name=name,
-            value="binlog_expire_logs_seconds: 0",
-            verdict=ERROR,
-            problem=_KEEPS_NOTHING,
-            hint=_set(facts, survey, "binlog_expire_logs_seconds", str(_RETENTION_HINT_SECONDS)),
+            name=name, value=f"{setting}: 0", verdict=ERROR, problem=_KEEPS_NOTHING, hint=hint
         )
     if not seconds:
         return Check(name=name, value="until purged")
@@ -419,7 +418,7 @@ def _console(facts: SourceFacts, survey: Survey) -> str:
 
 
 def _is_azure(facts: SourceFacts, survey: Survey) -> bool:
-    return "aad_auth_only" in survey.variables or "-azure" in facts.version
+    return expiry.is_azure(facts.version, survey.variables)
 
 
 def _span(seconds: float) -> str:

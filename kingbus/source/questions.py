@@ -15,14 +15,13 @@ from pymysql.constants import CR
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position
+from kingbus.source import expiry
 from kingbus.source.driver import Parts
 from kingbus.source.facts import (
-    EXPIRY_VARIABLES,
     SourceFacts,
     SourceRefusedError,
     SourceSettings,
     flavor_of,
-    kept_seconds,
     mariadb_uuid,
     owned_set,
 )
@@ -120,23 +119,33 @@ class Questions:
 
     def settings(self) -> SourceSettings:
         """The settings that can change while the source is connected."""
-        wanted = (*SOURCE_VARIABLES, "gtid_mode", *_LOGS_APPLIED, *EXPIRY_VARIABLES, *_SEMI_SYNC)
+        wanted = (*SOURCE_VARIABLES, "gtid_mode", *_LOGS_APPLIED, *expiry.VARIABLES, *_SEMI_SYNC)
         names = ", ".join(f"'{name}'" for name in wanted)
         rows = self._query(f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names})")
         values = {str(name).lower(): str(value)[:VARIABLE_CHARS_MAX] for name, value in rows}
         logs = {name: values.pop(name) for name in _LOGS_APPLIED if name in values}
         is_off = "OFF" in logs.values()
         gtid_mode = values.pop("gtid_mode", "OFF").upper()
-        expiry = {name: values.pop(name) for name in EXPIRY_VARIABLES if name in values}
+        of_expiry = {name: values.pop(name) for name in expiry.VARIABLES if name in values}
+        hours = self._rds_hours() if expiry.is_rds(of_expiry) else None
         semi_sync = [values.pop(name) for name in _SEMI_SYNC if name in values]
         return SourceSettings(
             gtid_mode="ON" if self._flavor == MARIADB else gtid_mode,
             variables=values,
             unlogged=next(iter(logs)) if is_off and self._applies() else "",
             group=self._group() if self._flavor != MARIADB else None,
-            keeps_seconds=kept_seconds(expiry),
+            keeps_seconds=expiry.keeps_seconds(self._parts.server_version, of_expiry, hours),
             semi_sync="OFF" not in semi_sync,
         )
+
+    def _rds_hours(self) -> str | None:
+        """RDS's own retention; None if the user may not see it."""
+        try:
+            return expiry.rds_hours(self._query(expiry.RDS_QUESTION))
+        except pymysql.err.MySQLError as error:
+            if error.args[:1] and CR.CR_ERROR_FIRST <= error.args[0] <= CR.CR_ERROR_LAST:
+                raise  # the connection is lost
+            return None
 
     def _group(self) -> Group | None:
         """The replication group. None also if the user may not see it."""

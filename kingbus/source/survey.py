@@ -12,19 +12,15 @@ import pymysql.cursors
 from pymysql.connections import Connection
 
 from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.source import expiry
 from kingbus.source.facts import flavor_of
 from kingbus.source.fitness import Survey
 
 _VARIABLES: Final = (
-    "aad_auth_only",
-    "aurora_version",
-    "basedir",
+    *expiry.VARIABLES,
     "binlog_checksum",
-    "binlog_expire_logs_auto_purge",
-    "binlog_expire_logs_seconds",
     "binlog_format",
     "binlog_row_image",
-    "expire_logs_days",
     "group_replication_group_name",
     "gtid_strict_mode",
     "innodb_flush_log_at_trx_commit",
@@ -36,8 +32,6 @@ _VARIABLES: Final = (
     "rpl_semi_sync_source_wait_point",
     "sync_binlog",
 )
-_RDS_DIRECTORY: Final = "/rdsdbbin/"
-_RDS_RETENTION: Final = "binlog retention hours"
 _FILTERS: Final = ("binlog_do_db", "binlog_ignore_db")
 
 
@@ -54,15 +48,15 @@ def ask_survey(connection: "Connection[Any]") -> Survey:
         connection, ["SHOW SLAVE HOSTS"] if is_mariadb else ["SHOW REPLICAS", "SHOW SLAVE HOSTS"]
     )
     written = _first(connection, ["SHOW BINARY LOG STATUS", "SHOW MASTER STATUS"])
-    told = _first(connection, ["CALL mysql.rds_show_configuration"])
-    retention = [str(row["value"]) for row in told if row.get("name") == _RDS_RETENTION]
+    told = _first(connection, [expiry.RDS_QUESTION])
+    retention = expiry.rds_hours(tuple(row.values()) for row in told)
     return Survey(
         variables=variables,
         encryption=str(encryption[0]["value"]) if encryption else "",
         replicas={int(row["server_id"]): f"{row['host']}:{row['port']}" for row in replicas},
         filters={name: str(row[name]) for row in written for name in _FILTERS if row.get(name)},
-        is_rds=bool(retention) or _RDS_DIRECTORY in variables.get("basedir", ""),
-        rds_retention=retention[0] if retention else None,
+        is_rds=retention is not None or expiry.is_rds(variables),
+        rds_retention=retention,
     )
 
 

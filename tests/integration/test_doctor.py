@@ -1,10 +1,13 @@
 """`kingbus doctor` with real servers: what it finds is so, and what it says helps."""
 
 import json
+import time
 from typing import Any
 
 import pytest
 
+from kingbus.cli.diagnosis.examination import examined
+from kingbus.cli.status import facts_of
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.doctor import found
@@ -76,3 +79,41 @@ def test_a_password_and_an_applier(world: World, modern: Installation) -> None:
     broken = [each for each in told["findings"] if each["severity"] == "BROKEN"]
     assert [each["code"] for each in broken] == ["replica-not-applying"]
     assert "twice" in broken[0]["cause"]
+
+
+@pytest.mark.thorough
+def test_a_source_with_the_retention_of_rds(world: World, modern: Installation) -> None:
+    """A server with the directory and the procedure of RDS, where MySQL's 30 days do not count."""
+    base = world.directory / "rdsdbbin/mysql"
+    base.mkdir(parents=True)
+    source = world.server(modern, "source", server_id=1, extra=(f"basedir={base}",))
+    source.execute("CREATE TABLE mysql.retention (hours INT PRIMARY KEY)")
+    source.execute(
+        "CREATE PROCEDURE mysql.rds_show_configuration() SELECT 'binlog retention hours' AS name, "
+        "MAX(hours) AS value, '' AS description FROM mysql.retention"
+    )
+    cluster = world.cluster(count=1)
+    (node,) = cluster.nodes
+    cluster.start_receiver(source)
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+
+    def wait_kept(seconds: int | None) -> None:
+        wait_for(
+            lambda: node.receiver_status()["source_keeps_seconds"] == seconds,
+            what=f"a retention of {seconds} s",
+            explain=node.receiver_status,
+        )
+
+    wait_kept(None)  # the user may not ask
+    source.execute(f"GRANT EXECUTE ON PROCEDURE mysql.rds_show_configuration TO {REPLICATION_USER}")
+    wait_kept(0)
+    source.execute("INSERT INTO mysql.retention VALUES (2)")
+    wait_kept(7200)
+    node.ask("PUT", "/binlog/syncer/stop")
+    node.ask("PUT", "/binlog/syncer/start", {})
+    workload.make_tables(source)
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    node.ask("PUT", "/binlog/syncer/stop")
+    for seconds, is_found in ((600, False), (5400, True)):
+        findings = examined(facts_of(node.admin_url, None), time.time() + seconds)
+        assert ("source-purges" in {each.code for each in findings}) is is_found

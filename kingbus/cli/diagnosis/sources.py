@@ -140,20 +140,24 @@ def keeping(facts: Facts) -> Iterator[Finding]:
             lacks: float = source.get("seconds_behind_source") or 0
         else:
             lacks = facts["now"] - parse_time(received) if received else 0
-        if not keeps or lacks <= LAG_SECONDS:
+        if keeps is None or lacks <= LAG_SECONDS:
             continue
         left = keeps - lacks
         if left < min(PURGE_SECONDS, keeps / 2):
             when = f"in {duration(left)}" if left > 0 else "now"
+            kept = (
+                f"closed binlog files for {duration(keeps)}" if keeps else "no closed binlog files"
+            )
             yield Finding(
                 severity=WARNING,
                 code="source-purges",
                 subject=_name(source, channel),
                 problem=f"{when} it may purge transactions that the relay has not received",
-                cause=f"it keeps closed binlog files for {duration(keeps)}, but the relay's newest "
-                f"event is {duration(lacks)} old",
+                cause=f"it keeps {kept}, but the relay's newest event is {duration(lacks)} old",
                 action="until the relay has caught up, at the source: `SET GLOBAL "
-                f"binlog_expire_logs_seconds = {KEEP_SECONDS}` (before 8.0: expire_logs_days)",
+                f"binlog_expire_logs_seconds = {KEEP_SECONDS}` (before 8.0: expire_logs_days; on "
+                "Azure: in its server parameters; on RDS and Aurora: `CALL "
+                "mysql.rds_set_configuration('binlog retention hours', 168)`)",
             )
 
 

@@ -161,14 +161,13 @@ def reserve_full(facts: Facts) -> None:
     warns("reserve-data-size is used up: the receiver is paused")(facts)
 
 
-def behind(hours: float, state: str = "running") -> Fault:
-    """Of a source that keeps its files for two days."""
+def behind(hours: float, state: str = "running", *, keeps_hours: int = 48) -> Fault:
     seconds = int(hours * 3600)
     return source(
         status=state,
         seconds_behind_source=seconds if state == "running" else None,
         last_received=status.schema.time_text(NOW - seconds),
-        source_keeps_seconds=48 * 3600,
+        source_keeps_seconds=keeps_hours * 3600,
     )
 
 
@@ -201,6 +200,8 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         (source(clock_difference_seconds=1), 0, "", []),
         (behind(1), 1, "", ["source-lag"]),
         (behind(40), 1, "", ["source-purges", "source-lag"]),
+        (behind(0, keeps_hours=0), 0, "", []),
+        (behind(1, keeps_hours=0), 1, "", ["source-purges", "source-lag"]),
         (behind(1, "stopped"), 1, "", ["source-stopped"]),
         (behind(50, "stopped"), 1, "", ["source-stopped", "source-purges"]),
         (away(None), 1, "replica db7", ["replica-away"]),

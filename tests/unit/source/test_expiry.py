@@ -1,0 +1,48 @@
+"""How long the receiver takes a source to keep its files, by the answers to its questions."""
+
+from unittest.mock import MagicMock
+
+import pymysql
+import pytest
+
+from kingbus.source.expiry import AT_ONCE, RDS_QUESTION
+from kingbus.source.questions import Questions
+
+MONTH = {"binlog_expire_logs_seconds": "2592000"}
+NEVER = {"binlog_expire_logs_seconds": "0"}
+RDS = MONTH | {"basedir": "/rdsdbbin/mysql-8.0.39.R1/"}
+DENIED = "denied"
+
+
+@pytest.mark.parametrize(
+    ("version", "variables", "hours", "seconds"),
+    [
+        ("8.0.39", MONTH | {"basedir": "/usr/"}, "never asked", 2592000),
+        ("8.0.39", NEVER, "never asked", 0),
+        ("8.0.39-azure", NEVER, "never asked", AT_ONCE),
+        ("8.0.39", NEVER | {"aad_auth_only": "OFF"}, "never asked", AT_ONCE),
+        ("8.0.39-azure", MONTH, "never asked", 2592000),
+        ("8.0.39", RDS, "24", 86400),
+        ("8.0.39", RDS, None, AT_ONCE),
+        ("8.0.39", RDS, DENIED, 0),
+        ("8.0.39", MONTH | {"aurora_version": "3.08.0"}, None, 86400),
+    ],
+)
+def test_providers_have_their_own_rules(
+    version: str, variables: dict[str, str], hours: str | None, seconds: int
+) -> None:
+    def execute(statement: str) -> None:
+        if statement.startswith("SHOW GLOBAL VARIABLES"):
+            rows = [each for each in variables.items() if f"'{each[0]}'" in statement]
+        elif statement == RDS_QUESTION and hours != DENIED:
+            rows = [("target delay", "0", ""), ("binlog retention hours", hours, "")]
+        else:
+            raise pymysql.err.OperationalError(1370 if statement == RDS_QUESTION else 1142, DENIED)
+        cursor.fetchall.return_value = rows
+
+    connection = MagicMock(server_version=version)
+    cursor = connection.cursor.return_value.__enter__.return_value
+    cursor.execute.side_effect = execute
+    settings = Questions(connection, "db:3306").settings()
+    assert settings.keeps_seconds == seconds
+    assert not settings.variables, "they would get into the log"
