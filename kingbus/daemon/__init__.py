@@ -10,6 +10,7 @@
 | `channel`, `channels` | one channel; all channels, and what the failure of one means |
 | `configured`, `reconcile` | how configured sources and listeners get into the log |
 | `given_password`, `password_memory`, `reloading` | the same for passwords in files |
+| `replica_memory` | the replicas that were seen, over a restart |
 | `attributes`, `new_voter` | what this member publishes, and whether it is a new voter |
 | `endpoints` | the admin API and the metrics over HTTP |
 | `certificates`, `listener_tls`, `admin_tls` | certificates for clients |

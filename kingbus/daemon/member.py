@@ -85,6 +85,7 @@ from kingbus.daemon.peer_trust import PeerTrust
 from kingbus.daemon.reconcile import reconcile
 from kingbus.daemon.recoveries import RecoveryLeases
 from kingbus.daemon.reloading import Reloading
+from kingbus.daemon.replica_memory import ReplicaMemory
 from kingbus.daemon.room import Room
 from kingbus.daemon.signals import Stop
 from kingbus.daemon.sockets import Sockets
@@ -212,6 +213,9 @@ class Member:
             ),
             hosts=self._hosts_of_replicas,
             departures=self._departures,
+        )
+        self._replica_memory = ReplicaMemory(
+            self._directory, cluster_id=self._identity.cluster_id, runner=self._runner
         )
         self._transport.register(RETENTION_METHOD, self._purger.handle_call)
         self._measures = Measures(
@@ -619,11 +623,13 @@ class Member:
             self._operations.node_ended.set()
             stop.requested.set()
 
+        self._purger.restore(await self._runner(self._replica_memory.read))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._transport.run)
             await self._serve_peers(nursery)
             nursery.start_soon(run_node)
             nursery.start_soon(self._purger.run)
+            nursery.start_soon(self._replica_memory.run, self._purger.table)
             nursery.start_soon(self._neighbours.run)
             if self._archiving is not None:
                 nursery.start_soon(self._archiving.archiver.run)

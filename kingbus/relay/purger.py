@@ -356,6 +356,14 @@ class Purger:
         }
         return json.dumps(answer).encode()
 
+    def table(self) -> list[Need]:
+        """What is worth knowing of replicas after a restart. The archive tells its need itself."""
+        return [each for each in self._needs.table() if each.replica != ARCHIVE]
+
+    def restore(self, table: Iterable[Need]) -> None:
+        """Take over the `table` of before a restart."""
+        self._needs.merge(table)
+
     def _merge_needs(self, needs: Any) -> None:
         numbers = {each.number for each in self._all()}
         self._needs.merge(need for need in decode_needs(needs) if need.channel in numbers)

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from kingbus.daemon.replica_memory import FILE
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.doctor import found
@@ -93,3 +94,33 @@ def test_a_refused_replica_is_shown_until_it_is_back_or_forgotten(
     )
     replica.stop_replica()
     wait_away(cluster, {uuid: None})
+
+
+def test_a_replica_is_still_away_after_all_members_were_killed(
+    world: World, modern: Installation
+) -> None:
+    """A purge names it as before."""
+    source = world.server(modern, "source", server_id=1)
+    workload.make_tables(source)
+    cluster = world.cluster()
+    cluster.start_receiver(source)
+    cluster.start_listeners()
+    replica = world.server(modern, "replica", server_id=2)
+    uuid = replica.server_uuid()
+    attach(replica, cluster.nodes[0])
+    replica.wait_for_gtids(source.gtid_executed())
+    replica.stop_replica()
+    wait_for(
+        lambda: all(uuid in (node.data_dir / FILE).read_text() for node in cluster),
+        what="all members to store the replica",
+        tolerate=(FileNotFoundError,),
+    )
+    for node in cluster:
+        node.kill9()
+    cluster.start()
+    assert [away(node) for node in cluster] == [{uuid: None}] * 3
+    source.execute("FLUSH BINARY LOGS")
+    workload.small_transactions(source, 1)
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    lost = cluster.leader().get(f"/binlog/purge?to={source.binlog_files()[-1]}")
+    assert [each["uuid"] for each in lost] == [uuid]

@@ -1,0 +1,93 @@
+"""Keeps the table of replicas in a file, so that it survives a restart of all members.
+
+The file is only a hint: what other members know and is newer wins, and a node starts without it.
+"""
+
+import json
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from kingbus import log
+from kingbus.daemon.threads import Threads
+from kingbus.relay.purger import IDLE_ASK_SECONDS, REPLICAS_SECONDS
+from kingbus.relay.replica_needs import decode_needs, encode_needs
+from kingbus.state.retention import Need
+from kingbus.storage.directory import DataDirectory
+from kingbus.storage.errors import StorageError
+
+_log = log.get_logger("daemon")
+
+FILE: Final = "replicas-seen"
+PRECISION_SECONDS: Final = 60
+"""The file is not written more often only because replicas are still attached."""
+AWAY_SECONDS_MIN: Final = 2 * IDLE_ASK_SECONDS + 1
+"""However quick the restart was, no replica of the file may count as attached."""
+
+
+class ReplicaMemory:
+    """Run `run` in the member's nursery. `clock` is the wall clock."""
+
+    def __init__(
+        self,
+        directory: DataDirectory,
+        *,
+        cluster_id: int,
+        runner: Threads,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._directory = directory
+        self._cluster_id = cluster_id
+        self._runner = runner
+        self._clock = clock
+        self._written: list[tuple[Need, float]] = []
+
+    def read(self) -> list[Need]:
+        """The table, older by the time since it was written. Blocks."""
+        path = self._directory.path / FILE
+        try:
+            stored = json.loads(path.read_bytes())
+            if stored["cluster_id"] != self._cluster_id:
+                return []  # the indexes may be those of another log
+            passed = max(0.0, self._clock() - stored["time"])
+            needs = decode_needs(stored["replicas"])
+        except FileNotFoundError:
+            return []
+        except (OSError, ValueError, TypeError, KeyError) as error:
+            _log.warning(
+                "a file cannot be read and will be replaced", file=str(path), reason=str(error)
+            )
+            return []
+        return [_older(each, passed) for each in needs]
+
+    async def run(self, table: Callable[[], Sequence[Need]]) -> None:
+        """Write the table whenever it has changed, until cancelled."""
+        while True:
+            await trio.sleep(REPLICAS_SECONDS)
+            await self.keep(table())
+
+    async def keep(self, needs: Sequence[Need]) -> None:
+        """Write the table if it has changed. A failure is only logged."""
+        now = self._clock()
+        content = [
+            (replace(each, seen_seconds_ago=0), (now - each.seen_seconds_ago) // PRECISION_SECONDS)
+            for each in needs
+        ]
+        if content == self._written:
+            return
+        stored = {"cluster_id": self._cluster_id, "time": now, "replicas": encode_needs(needs)}
+        try:
+            await self._runner(self._directory.write_file, FILE, json.dumps(stored).encode())
+        except StorageError as error:
+            _log.debug("the table of replicas was not stored", reason=str(error))
+        else:
+            self._written = content
+
+
+def _older(need: Need, seconds: float) -> Need:
+    age = need.seen_seconds_ago + seconds
+    is_marked = need.is_forgotten or need.refusal  # a mark has to stay newer than what it replaced
+    return replace(need, seen_seconds_ago=age if is_marked else max(age, AWAY_SECONDS_MIN))

@@ -1,0 +1,55 @@
+"""The table of replicas over a restart."""
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from kingbus.daemon.replica_memory import AWAY_SECONDS_MIN, FILE, ReplicaMemory
+from kingbus.daemon.threads import Threads
+from kingbus.state.retention import Need
+from kingbus.storage.errors import StorageError
+
+AWAY = Need(replica="a", index=7, seen_seconds_ago=100, channel=2, host="db7", refusal="ahead")
+ATTACHED = Need(replica="b", index=9, seen_seconds_ago=0)
+
+
+def memory(path: Path, *, now: float, cluster_id: int = 1) -> ReplicaMemory:
+    def write_file(name: str, data: bytes) -> None:
+        if not path.exists():
+            raise StorageError("no room")
+        (path / name).write_bytes(data)
+
+    directory: Any = SimpleNamespace(path=path, write_file=write_file)
+    return ReplicaMemory(directory, cluster_id=cluster_id, runner=Threads(1), clock=lambda: now)
+
+
+async def test_replicas_grow_older_while_the_node_is_stopped(tmp_path: Path) -> None:
+    """None counts as attached afterwards, and none belongs to another cluster."""
+    await memory(tmp_path, now=1000).keep([AWAY, ATTACHED])
+    assert memory(tmp_path, now=1002).read() == [
+        replace(AWAY, seen_seconds_ago=102),
+        replace(ATTACHED, seen_seconds_ago=AWAY_SECONDS_MIN),
+    ]
+    assert memory(tmp_path, now=0).read()[0] == AWAY
+    assert memory(tmp_path, now=1002, cluster_id=2).read() == []
+
+
+async def test_only_changes_are_written(tmp_path: Path) -> None:
+    """A write that fails is tried again."""
+    path = tmp_path / "later"
+    kept = memory(path, now=1000)
+    await kept.keep([AWAY])
+    path.mkdir()
+    await kept.keep([AWAY])
+    (path / FILE).unlink()
+    await kept.keep([AWAY])
+    assert kept.read() == []
+
+
+@pytest.mark.parametrize("text", ["", "[]", "{}", '{"cluster_id": 1, "time": "x"}', "\udcff"])
+def test_a_damaged_file_is_ignored(tmp_path: Path, text: str) -> None:
+    (tmp_path / FILE).write_text(text, errors="surrogateescape")
+    assert memory(tmp_path, now=0).read() == []
