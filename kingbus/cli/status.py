@@ -185,11 +185,11 @@ def _show(facts: dict[str, Any], *, verbose: bool) -> None:
     replicas, away = replica_rows(facts), away_rows(facts)
     if replicas:
         show_table(replicas, REPLICA_COLUMNS)
+    else:
+        say("none is attached" if away else "none")
     if away:
-        say("\nREPLICAS THAT ARE AWAY" if replicas else "none is attached; these were:")
+        say("\nREPLICAS THAT ARE AWAY")
         show_table(away, AWAY_COLUMNS)
-    if not replicas and not away:
-        say("none")
     recoveries = facts["node"].get("recoveries", [])
     if recoveries:
         say("\nRECOVERIES")

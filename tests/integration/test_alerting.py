@@ -1,4 +1,7 @@
-"""A real Prometheus, set up as the manual says, sees faults."""
+"""A real Prometheus, set up as the manual says, sees faults.
+
+The thorough tests also compare `status`, `doctor` and the page with the manual's table of faults.
+"""
 
 import os
 import signal
@@ -14,6 +17,7 @@ from tests.support import workload
 from tests.support.alerting import watched
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster
 from tests.support.doctor import found
+from tests.support.faults import on_call
 from tests.support.installations import Installation
 from tests.support.issued import issue
 from tests.support.machines import few_files, slow_disk, with_clock_ahead
@@ -37,14 +41,56 @@ def test_members_that_die(tmp_path: Path) -> None:
 
 
 @pytest.mark.thorough
+def test_what_is_said_of_members_that_die(tmp_path: Path) -> None:
+    with (
+        KingbusCluster(tmp_path / "cluster") as cluster,
+        watched(tmp_path, cluster) as alerts,
+        on_call(tmp_path, cluster.nodes[0], alerts) as operator,
+    ):
+        cluster.nodes[2].kill9()
+        operator.sees("one member is dead")
+        cluster.nodes[1].kill9()
+        operator.sees("two members are dead")
+
+
+@pytest.mark.thorough
+def test_a_refused_replica_and_a_full_reserve(world: World, modern: Installation) -> None:
+    """The replica was never attached, and the source's open file is larger than the reserve."""
+    source = world.server(modern, "source", server_id=1, extra=CHURN_SETTINGS)
+    make_churn(source)
+    source.execute("FLUSH BINARY LOGS")
+    churn(source, MIB)
+    cluster = world.cluster(count=1, reserve_data_size="16MB", segment_size="2MB")
+    (node,) = cluster.nodes
+    cluster.start_receiver(source)
+    cluster.start_listeners()
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    node.ask("POST", "/binlog/purge", {"to": source.binlog_files()[-1]})
+    replica = world.server(modern, "replica", server_id=2)
+    replica.change_source(
+        host="127.0.0.1", port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD
+    )
+    with (
+        watched(world.directory, cluster) as alerts,
+        on_call(world.directory, node, alerts) as operator,
+    ):
+        replica.start_replica()
+        operator.sees("a replica is refused")
+        assert node.command("replica", "forget", replica.server_uuid()).returncode == 0
+        alerts.wait_over("KingbusReplicaRefused")
+        churn(source, 20 * MIB)
+        operator.sees("the reserve is full")
+
+
+@pytest.mark.thorough
 def test_faults_of_a_machine(tmp_path: Path) -> None:
     """Its clock, its limit of open files, and a slow disk."""
     cluster = KingbusCluster(tmp_path / "cluster")
     cluster.nodes[0]._program = with_clock_ahead(tmp_path / "clock", seconds=90)
     with cluster, watched(tmp_path, cluster) as alerts:
         node = cluster.nodes[1]
-        alerts.wait({"KingbusClocksDiffer"}, others=True)
-        assert "clock-differs" in found(node)
+        with on_call(tmp_path, node, alerts) as operator:
+            operator.sees("a clock is wrong")
         with few_files(node.pid):
             alerts.wait({"KingbusFilesRunOut"}, others=True)
         alerts.wait_over("KingbusFilesRunOut")
@@ -69,10 +115,14 @@ def test_a_disk_that_fills_up(world: World, modern: Installation) -> None:
     with small_disk(cluster.nodes[0].data_dir, megabytes=96) as disk:
         cluster.start()
         cluster.start_receiver(source)
-        with watched(world.directory, cluster) as alerts, workload.Writer(source) as writer:
+        with (
+            watched(world.directory, cluster) as alerts,
+            on_call(world.directory, cluster.nodes[1], alerts) as operator,
+            workload.Writer(source) as writer,
+        ):
             writer.wait_for_more(10)
             disk.fill()
-            alerts.wait({"KingbusDiskFull"}, others=True)
+            operator.sees("the disk is full")
             disk.fill()  # also what the node has given up since
             alerts.wait({"KingbusNotApplying"}, others=True)
             disk.empty()
@@ -115,7 +165,10 @@ def test_faults_around_the_members(world: World, modern: Installation) -> None:
     churn(source, MIB)
     replica.wait_for_gtids(source.gtid_executed())
     user = f"'{REPLICATION_USER}'@'%'"
-    with watched(world.directory, cluster) as alerts:
+    with (
+        watched(world.directory, cluster) as alerts,
+        on_call(world.directory, cluster.nodes[0], alerts) as operator,
+    ):
 
         def see(alert: str, finding: str) -> None:
             alerts.wait({alert}, others=True)
@@ -123,7 +176,7 @@ def test_faults_around_the_members(world: World, modern: Installation) -> None:
             wait_for(lambda: finding in asked(), what=finding, explain=asked)
 
         alerts.wait_scraped("kingbus_receiver_semi_sync_active == 1")
-        see("KingbusCertificateExpires", "certificate-expires")
+        operator.sees("a certificate expires")
         content = cert.read_text()
         cert.write_text("not a certificate")
         see("KingbusCertificateUnusable", "certificate-unusable")
@@ -132,32 +185,33 @@ def test_faults_around_the_members(world: World, modern: Installation) -> None:
 
         source.execute(f"ALTER USER {user} IDENTIFIED BY 'another-password-5e'")
         source.restart()
-        see("KingbusReceiverFailed", "source-password")
+        operator.sees("the source's password has changed")
         source.execute(f"ALTER USER {user} IDENTIFIED BY '{REPLICATION_PASSWORD}'")
         cluster.leader().ask("PUT", "/binlog/syncer/start", {})
         alerts.wait_over("KingbusReceiverFailed")
         see("KingbusSemiSyncOff", "semi-sync-off")  # the restart has forgotten the setting
 
         source.kill9()
-        see("KingbusSourceUnreachable", "source-unreachable")
+        operator.sees("the source is down")
         source.start()
         alerts.wait_over("KingbusSourceUnreachable")
 
         os.kill(replica.pid, signal.SIGSTOP)
         churn(source, 10 * MIB)
-        alerts.wait({"KingbusReplicaLags"}, others=True)
+        operator.sees("a replica receives slowly", seconds=90)  # the doctor allows it a minute
         os.kill(replica.pid, signal.SIGCONT)
         replica.wait_for_gtids(source.gtid_executed())
         alerts.wait_over("KingbusReplicaLags")
 
         alerts.wait_over("KingbusReplicaAway")
         replica.stop_replica()
-        alerts.wait({"KingbusReplicaAway"}, others=True)
+        operator.sees("a replica is stopped")
         churn(source, 4 * MIB)
-        see("KingbusReplicaCutOffSoon", "replica-cut-off-soon")
+        operator.sees("a replica is cut off soon")
         archive.rename(world.directory / "gone")
         archive.write_text("no directory any more")
         churn(source, 80 * MIB)
         alerts.wait(
             {"KingbusReplicaCutOff", "KingbusReserveTooSmall", "KingbusArchiveBehind"}, others=True
         )
+        operator.sees("the archive cannot be written")

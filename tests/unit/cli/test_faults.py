@@ -18,6 +18,7 @@ from kingbus.admin.page import live
 from kingbus.cli.main import invoke
 from kingbus.source import pump
 from tests.support.browser import opened_page
+from tests.support.faults import rows
 from tests.unit.cli.test_doctor import (
     DENIED,
     Captured,
@@ -37,7 +38,6 @@ from tests.unit.cli.test_doctor import (
 __all__ = ["healthy"]  # a fixture
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = (ROOT / "docs/operating/troubleshooting.md").read_text()
 ALERTS = yaml.safe_load((ROOT / "conf/alerts.yaml").read_text())
 
 
@@ -47,6 +47,10 @@ def together(*faults: Fault) -> Fault:
             each(facts)
 
     return fault
+
+
+def none_attached(facts: Facts) -> None:
+    facts["cluster_status"]["replicas"] = []
 
 
 REFUSED = "10.0.0.9:3306: Connection refused"
@@ -61,7 +65,7 @@ FAULTS: dict[str, Fault] = {
     "two members are dead": dead("n2", "n3", of=3),
     "the source is down": source(status="connecting", error=REFUSED),
     "the source's password has changed": source(status="error", error=DENIED),
-    "a replica is stopped": away(None),
+    "a replica is stopped": together(away(None), none_attached),
     "a replica receives slowly": replica(host="db4", lag_bytes=1, lag_seconds=600.0),
     "a replica is cut off soon": away(2400.0),
     "a replica is refused": refused("purged"),
@@ -69,19 +73,19 @@ FAULTS: dict[str, Fault] = {
     "the disk is full": together(FULL, NO_ROOM),
     "a clock is wrong": AHEAD,
     "a certificate expires": warns("certificate (admin): admin.pem expires 2027-01-01"),
-    "the archive is behind": archive(**LATE),
+    "the archive cannot be written": warns("the archive is not written: no such bucket"),
+    "the archive is slow": archive(**LATE),
 }
-
-
-def rows() -> dict[str, list[str]]:
-    """The manual's table: what is said of each fault."""
-    section = PAGE.partition("## What a fault looks like")[2].partition("\n## ")[0]
-    cells = [line.strip("| ").split(" | ") for line in section.splitlines() if line[:2] == "| "]
-    return {fault: [each.strip("`| ") for each in said] for fault, *said in cells[1:]}
 
 
 def test_all_faults_are_in_the_manual() -> None:
     assert rows().keys() == FAULTS.keys()
+
+
+def test_all_faults_are_also_caused_for_real() -> None:
+    """Except one, which would take ten minutes."""
+    real = (ROOT / "tests/integration/test_alerting.py").read_text()
+    assert [name for name in FAULTS if f'.sees("{name}"' not in real] == ["the archive is slow"]
 
 
 @pytest.mark.parametrize("name", FAULTS)
