@@ -1,8 +1,8 @@
 """The files that replicas still need: where each replica was last seen, on any node.
 
 Owns a small table by replica uuid, and how the tables of several nodes are merged: the newest entry
-wins. The leader collects the table and passes it on, so every node has all of it, and a restart or a
-change of leader loses nothing. For a restart of all nodes, each also keeps it in a file.
+wins. The leader collects the table and passes it on, so every node has all of it, and a restart or
+a change of leader loses nothing. For a restart of all nodes, each also keeps it in a file.
 
 A replica that an operator wants forgotten stays in the table with a mark, because other nodes still
 know it; one that got error 1236 has another mark. Must not know how the table is sent or stored, or
