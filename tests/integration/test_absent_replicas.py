@@ -124,3 +124,23 @@ def test_a_replica_is_still_away_after_all_members_were_killed(
     cluster.wait_for_gtids(source.gtid_executed(), source)
     lost = cluster.leader().get(f"/binlog/purge?to={source.binlog_files()[-1]}")
     assert [each["uuid"] for each in lost] == [uuid]
+
+
+def test_a_refused_mariadb_replica(world: World, mariadb: Installation) -> None:
+    """It has no uuid, and its errors have other texts."""
+    source = world.server(mariadb, "source", server_id=1)
+    workload.make_tables(source)
+    source.execute("FLUSH BINARY LOGS")
+    workload.small_transactions(source, 2)
+    cluster = world.cluster(count=1)
+    (node,) = cluster.nodes
+    cluster.start_receiver(source, flavor="mariadb")
+    cluster.start_listeners()
+    wait_for(
+        lambda: node.receiver_status()["last_binlog_file"] == source.binlog_files()[-1],
+        what="the newest file",
+    )
+    node.ask("POST", "/binlog/purge", {"to": source.binlog_files()[-1]})
+    attach(world.server(mariadb, "replica", server_id=2), node)
+    wait_away(cluster, {"mariadb-server-2": "purged"})
+    assert verdict(node)[0] == 1
