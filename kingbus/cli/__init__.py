@@ -16,5 +16,5 @@
 | `recovering` | `recover` |
 | `storage`, `restoring` | `storage` |
 | `servers`, `server_url`, `replica_servers` | connections to MySQL servers |
-| `progress_bar` | the progress of long commands |
+| `progress_bar`, `any_member` | for long commands: their progress, and a member that answers |
 """

@@ -3,10 +3,12 @@
 import os
 import sys
 import time
-from typing import TYPE_CHECKING, Annotated, Any
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 
 import typer
 
+from kingbus.cli.any_member import AnyMember
 from kingbus.cli.common import (
     DEFAULT_ADMIN_URL,
     Admin,
@@ -25,7 +27,7 @@ from kingbus.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from kingbus.admin.client import AdminClient
+    from kingbus.admin.client import AdminApiError, AdminClient
 
 NOT_READY = 3
 """The exit code if the candidate was not ready in time."""
@@ -37,7 +39,8 @@ CLOSE_SECONDS = 2
 """A candidate that lags no more than this gets the rest while the receiver waits for it."""
 ASK_SECONDS_MAX = 30.0
 UNAVAILABLE = 503
-PASSING = {502, UNAVAILABLE}
+SOURCE_REFUSED = 502
+NO_REPLY = 0
 
 _COLUMNS = {
     "mysql_addr": "address",
@@ -56,7 +59,7 @@ def candidates(
     as_json: Json = False,
 ) -> None:
     """Compare what the stored candidates and the attached replicas have with the relay."""
-    with client(admin, token_file) as api:
+    with client(admin, token_file, asks_others=True) as api:
         found = _compared(api, channel)
     if as_json:
         show_json(found)
@@ -97,10 +100,11 @@ def failover(
     Exit code 3: it was not ready within --wait, and nothing has changed. 4: only --hook failed.
     """
     seconds = seconds_of("--wait", wait) if wait else 0.0
-    with client(admin, token_file) as api:
-        if seconds:
-            facts = _Waiting(api, channel, to, seconds).fail_over()
-        else:
+    if seconds:
+        with ExitStack() as stack:
+            facts = _Waiting(AnyMember(stack, admin, token_file), channel, to, seconds).fail_over()
+    else:
+        with client(admin, token_file, asks_others=True) as api:
             facts = _fail_over(api, channel, to)
     if as_json:
         show_json(facts)
@@ -150,17 +154,19 @@ def _row(candidate: dict[str, Any]) -> dict[str, Any]:
 class _Waiting:
     """Checks one candidate until it is ready, and changes to it."""
 
-    def __init__(self, api: "AdminClient", channel: str, to: str, seconds: float) -> None:
-        self._api = api
+    def __init__(self, member: AnyMember, channel: str, to: str, seconds: float) -> None:
+        self._member = member
         self._channel = channel
         self._give_up_at = time.monotonic() + seconds
         self._tell_at = 0.0
         self._missing = self._trouble = ""
+        self._is_unsure = False
+        """A request for the change got no answer, so it may have been made."""
         self._to = to or self._next()
 
     def _next(self) -> str:
         """The candidate of a failover without an address."""
-        found = _compared(self._api, self._channel)
+        found = _compared(self._member.api, self._channel)
         following = [str(each["mysql_addr"]) for each in found if each["is_next"]]
         if following:
             return following[0]
@@ -172,41 +178,69 @@ class _Waiting:
 
     def fail_over(self) -> dict[str, Any]:
         """The cluster's reply. Raises KingbusErrors, and typer.Exit when the time is over."""
-        from kingbus.admin.client import AdminApiError
-
         while True:
             found = self._look()
             before, self._missing = self._missing, _missing(found)
             if is_due(found, before=before):
-                try:
-                    return _fail_over(self._api, self._channel, self._to)
-                except AdminApiError as error:
-                    if "already pulls from" in str(error):
-                        # The relay took it by itself, or a script is run again.
-                        return {"mysql_addr": self._to, "notes": []}
-                    # It may not have received the rest while the receiver waited for it.
-                    found = self._look() if error.status in PASSING else None
-                    if found is None or found["verdict"] not in {"behind", "unreachable"}:
-                        raise
+                if (facts := self._change()) is not None:
+                    return facts
+                found = self._look()
             is_over = time.monotonic() >= self._give_up_at
             if is_over or time.monotonic() >= self._tell_at:
                 complain(f"kingbus: {self._described(found)}")
                 self._tell_at = time.monotonic() + REPORT_SECONDS
             if is_over:
-                complain("kingbus: it was not ready in time; nothing has changed")
-                raise typer.Exit(NOT_READY)
+                self._give_up()
             time.sleep(LOOK_SECONDS)
 
-    def _look(self) -> dict[str, Any] | None:
-        """The candidate; None without a leader. Raises AdminApiError if it is unfit."""
+    def _give_up(self) -> NoReturn:
+        from kingbus.admin.client import AdminApiError
+
+        if self._is_unsure:
+            raise AdminApiError(
+                f"the time is over, and it is unknown whether the relay pulls from {self._to}",
+                hint="run the command again",
+            )
+        complain("kingbus: it was not ready in time; nothing has changed")
+        raise typer.Exit(NOT_READY)
+
+    def _change(self) -> dict[str, Any] | None:
+        """The cluster's reply; None if it is worth waiting on."""
         from kingbus.admin.client import AdminApiError
 
         try:
-            (found,) = _compared(self._api, self._channel, to=self._to)
+            return _fail_over(self._member.api, self._channel, self._to)
         except AdminApiError as error:
-            if error.status != UNAVAILABLE:
+            if "already pulls from" in str(error):
+                # The relay took it by itself, or the request is repeated.
+                return {"mysql_addr": self._to, "notes": []}
+            if self._outlasts(error):
+                self._is_unsure = True
+                return None
+            if error.status != SOURCE_REFUSED:
                 raise
-            self._trouble = str(error)
+            # It may not have received the rest while the receiver waited for it.
+            found = self._look()
+            if found is not None and found["verdict"] not in {"behind", "unreachable"}:
+                raise
+            return None
+
+    def _outlasts(self, error: "AdminApiError") -> bool:
+        """Whether to go on: the leader is lost, or the member is and another one answers."""
+        if error.status not in {NO_REPLY, UNAVAILABLE}:
+            return False
+        self._trouble = str(error)
+        return self._member.change() or error.status == UNAVAILABLE
+
+    def _look(self) -> dict[str, Any] | None:
+        """The candidate; None if member or leader is lost. Raises AdminApiError if it is unfit."""
+        from kingbus.admin.client import AdminApiError
+
+        try:
+            (found,) = _compared(self._member.api, self._channel, to=self._to)
+        except AdminApiError as error:
+            if not self._outlasts(error):
+                raise
             return None
         if found["verdict"] == "unfit":
             raise AdminApiError(found["reason"], hint=found["hint"])
@@ -217,6 +251,8 @@ class _Waiting:
             return f"waiting: {self._trouble}"
         if found["verdict"] == "unreachable":
             return f"waiting for {self._to}: {found['reason']}"
+        if found["verdict"] != "behind":
+            return f"waiting: {self._trouble}"
         missing = f"{self._to} lacks {found['missing_transactions']:,} transactions"
         behind = found["seconds_behind"]
         late = f", {behind} s behind the relay" if behind is not None else ""

@@ -1,6 +1,7 @@
 """The next source: whether a server is fit, who could take over, and waiting for a late one."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -142,3 +143,31 @@ def test_a_replica_that_is_behind_becomes_the_source(
     wait_pulling(cluster, late)
     workload.small_transactions(late, 5)
     cluster.wait_for_gtids(late.gtid_executed(), late)
+
+
+@pytest.mark.thorough
+def test_the_wait_goes_on_when_the_member_that_is_asked_dies(
+    world: World, modern: Installation, capsys: Captured
+) -> None:
+    """It is the leader, too."""
+    old, cluster = relayed(world, modern, count=3)
+    node = cluster.leader()
+    late = world.server(modern, "late", server_id=2)
+    attach(late, cluster.followers()[0])
+    late.wait_for_gtids(old.gtid_executed())
+    late.execute("STOP REPLICA SQL_THREAD")
+    workload.small_transactions(old, 30)
+    cluster.wait_for_gtids(old.gtid_executed(), old)
+    old.kill9()
+
+    words = ["source", "failover", "--to", address(late), "--wait", "60s"]
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(invoke, [*words, "--admin", node.admin_url])
+        wait_for(lambda: "lacks 30" in capsys.readouterr().err, what="the command to wait")
+        node.kill9()
+        late.execute("START REPLICA SQL_THREAD")
+        assert done.result() == 0
+    told = capsys.readouterr()
+    assert told.out == f"pulling from {address(late)}\n"
+    assert f"instead of {node.admin_url}" in told.err
+    wait_pulling(cluster, late)

@@ -1,7 +1,10 @@
 """`kingbus source candidates`, and `failover --wait` with its progress and exit codes."""
 
+from typing import Any
+
 import pytest
 
+from kingbus.admin.client import AdminApiError, AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli import source_failover
 from kingbus.cli.main import invoke
@@ -120,3 +123,59 @@ def test_a_candidate_that_is_nearly_there_is_tried(
     assert invoke(["source", "failover", "--wait", "10m", "--to", "h:2"]) == 1
     assert len(receiver.checked) == tries
     assert first(api) == "h:1"
+
+
+def lose_first_member(
+    monkeypatch: pytest.MonkeyPatch, api: RunningApi, *, at: str, other_id: str = ""
+) -> list[str]:
+    """The options for a member that dies while it answers a request with this method. It has named
+    the running one, or with `other_id` one whose URL leads to that from here.
+    """
+    lost, ask = api.url.replace("127.0.0.1", "localhost"), AdminClient.ask
+    is_dead = False
+
+    def asked(self: AdminClient, method: str, path: str, *more: Any, **options: Any) -> Any:
+        nonlocal is_dead
+        if path == "/cluster":
+            return [{"Id": other_id or ask(self, "GET", "/status")["id"], "adminURLs": [api.url]}]
+        if self.url == lost and is_dead:
+            raise AdminApiError("Connection refused")
+        data = ask(self, method, path, *more, **options)
+        if self.url == lost and method == at:
+            is_dead = True
+            api.pair.n1.receiver.now.address = first(api)
+            raise AdminApiError("the reply was interrupted")
+        return data
+
+    monkeypatch.setattr(AdminClient, "ask", asked)
+    api.pair.n1.receiver.comparison.known = [READY]
+    return ["--admin", lost, "--to", "h:2"]
+
+
+@pytest.mark.parametrize("at", ["GET", "PUT"])
+def test_another_member_is_asked_when_the_first_dies(
+    api: RunningApi, capfd: Captured, monkeypatch: pytest.MonkeyPatch, at: str
+) -> None:
+    """Before the change or after it; the hook runs once."""
+    options = lose_first_member(monkeypatch, api, at=at)
+    assert invoke(["source", "failover", "--wait", "1m", "--hook", "echo promoted", *options]) == 0
+    told = capfd.readouterr().err
+    assert f"going on with {api.url}" in told
+    assert told.count("promoted") == 1
+    assert first(api) == "h:2"
+
+
+def test_a_node_of_another_cluster_is_not_asked_instead(
+    api: RunningApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = lose_first_member(monkeypatch, api, at="GET", other_id="feed")
+    assert invoke(["source", "failover", "--wait", "1m", *options]) == 1
+    assert first(api) == "h:1"
+
+
+def test_a_change_without_an_answer_is_not_said_to_have_changed_nothing(
+    api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    options = lose_first_member(monkeypatch, api, at="PUT")
+    assert invoke(["source", "failover", "--wait", "1ms", *options]) == 1
+    assert "it is unknown whether" in capsys.readouterr().err
