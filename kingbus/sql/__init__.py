@@ -11,5 +11,6 @@
 | `users`, `hosts`, `user_table` | users, their hosts and rights, and how they are shown |
 | `requirement`, `revoked` | what logins require of TLS, and revoked certificates |
 | `session`, `system_variables`, `user_variables`, `prepared` | the state of a connection |
+| `failover_tools` | the answers that keep a relay from being promoted |
 | `budget` | the limit of work for a statement |
 """

@@ -15,6 +15,7 @@ from kingbus.sql.audited import change_of
 from kingbus.sql.budget import Budget
 from kingbus.sql.evaluation import Scope, evaluate, evaluate_all
 from kingbus.sql.expressions import Call, Word
+from kingbus.sql.failover_tools import switched_off
 from kingbus.sql.functions import TABLE, utc_now
 from kingbus.sql.selecting import ROW_CHARS_MAX, select
 from kingbus.sql.selects import Select
@@ -68,6 +69,7 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
         if isinstance(statement, Show) and statement.what in {"warnings", "errors"}:
             return warnings(statement, session)
         session.notes, session.error = (), None
+        session.system_variables.switched_off = switched_off(sql)
         scope = Scope(session=session, connections=connections, budget=Budget())
         if len(sql) > _LONG_STATEMENT:
             await scope.budget.turn()  # parsing has already taken its time

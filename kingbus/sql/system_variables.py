@@ -277,7 +277,14 @@ _OF_TLS: Final = frozenset({"have_openssl", "have_ssl"})
 class SystemVariables:
     """The system variables as one session sees them."""
 
-    __slots__ = ("_facts", "_has_source_list", "_offers_semi_sync", "_offers_tls", "_session")
+    __slots__ = (
+        "_facts",
+        "_has_source_list",
+        "_offers_semi_sync",
+        "_offers_tls",
+        "_session",
+        "switched_off",
+    )
 
     def __init__(
         self,
@@ -292,6 +299,8 @@ class SystemVariables:
         self._offers_semi_sync = offers_semi_sync
         self._has_source_list = has_source_list
         self._session: dict[str, Value] = {}
+        self.switched_off: frozenset[str] = frozenset()
+        """Switches that are OFF for the present statement; see `failover_tools`."""
 
     def _has(self, variable: Variable) -> bool:
         match variable.needs:
@@ -319,6 +328,8 @@ class SystemVariables:
         variable = TABLE.get(name)
         if variable is None or not self._has(variable):
             raise unknown_variable(name)
+        if name in self.switched_off:
+            return "OFF"
         if variable.read is not None:
             return variable.read(self._facts)
         if name in _OF_TLS and not self._offers_tls:

@@ -35,6 +35,7 @@ class Instance:
     server_id: int
     reads_from: tuple[str, int] | None
     read_only: bool
+    logs_applied: bool
     rule: str
     replicas: frozenset[tuple[str, int]]
 
@@ -53,7 +54,7 @@ def ask(at: MySQLServer, host: str, port: int, user: str, password: str) -> Inst
 
         assert int(rows("show global status like 'Uptime'")[0]["Value"]) >= 0
         (identity,) = rows(IDENTITY)
-        _, _, server_id, _, _, read_only, _, log_bin, _ = identity.values()
+        _, _, server_id, _, _, read_only, _, log_bin, logs_applied = identity.values()
         assert log_bin
         rows("show global status like 'rpl_semi_sync_%_status'")
         ((is_gtid, *_),) = (row.values() for row in rows(GTIDS))
@@ -70,7 +71,7 @@ def ask(at: MySQLServer, host: str, port: int, user: str, password: str) -> Inst
             "Yes"
         }
         replicas = frozenset((each["Host"], int(each["Port"])) for each in hosts)
-        return Instance(int(server_id), source, bool(read_only), rule, replicas)
+        return Instance(int(server_id), source, bool(read_only), bool(logs_applied), rule, replicas)
 
 
 def test_a_relay_is_drawn_where_it_is_and_never_promoted(
@@ -121,8 +122,9 @@ def test_a_relay_is_drawn_where_it_is_and_never_promoted(
     cluster.wait_for_gtids(executed, source)
     direct.wait_for_gtids(executed)
     source.kill9()
-    # orchestrator considers only what replicates from the lost source itself.
-    (chosen,) = [each for each in (beside, *relays) if each.rule != "must_not"]
+    # orchestrator considers only what replicates from the lost source itself. By default it has no
+    # rules, and takes what logs what it applies.
+    (chosen,) = [each for each in (beside, *relays) if each.logs_applied]
     assert chosen.server_id == direct.server_id
     promote(direct)
     hook = used.command("source", "failover", "--to", address(direct), "--wait", "60s")

@@ -694,3 +694,24 @@ async def test_variables_are_where_the_version_has_them(flavor: str, version: st
     assert await ask("SELECT UPPER(Variable_name) FROM information_schema.global_status", on)
     with pytest.raises(MySQLError, match="Unknown table"):
         await ask(question, session(MemorySource()))
+
+
+@pytest.mark.parametrize("name", ["log_slave_updates", "log_replica_updates"])
+async def test_orchestrator_is_told_that_a_relay_logs_nothing_that_it_applies(name: str) -> None:
+    """Only in its own statement: Maxwell needs the opposite."""
+    on = session()
+    start = "select @@global.hostname, ifnull(@@global.report_host, ''), "
+    found = await ask(f"{start}@@global.log_bin, @@global.{name}", on)
+    assert found is not None
+    assert found[0][2:] == [1, 0]
+    assert await ask(f"SHOW VARIABLES LIKE '{name}'", on) == [[name, "ON"]]
+
+
+async def test_replication_manager_is_told_that_a_relay_writes_no_binary_log() -> None:
+    on = session()
+    rest = (
+        "UPPER(Variable_name) AS variable_name, UPPER(Variable_Value) AS value "
+        "FROM performance_schema.global_variables"
+    )
+    assert ["LOG_BIN", "OFF"] in (await ask(f"SELECT /*replication-manager*/ {rest}", on) or [])
+    assert ["LOG_BIN", "ON"] in (await ask(f"SELECT {rest}", on) or [])
