@@ -78,6 +78,7 @@ log-level: info
 #   flavor: mysql                     # mysql or mariadb; fixed by the cluster's first source
 #   compression: none                 # of the connection to the source: none, zlib or zstd
 #   connect-timeout: 60s              # for each step of a login and each answer
+#   follow: auto                      # in a replication group: primary, secondary, any; auto: as addr is
 #   tls:                              # towards the source; can also be written under tls.source
 #     mode: preferred                 # disabled preferred required verify-ca verify-identity
 #     ca: /etc/kingbus/source-ca.pem  # required for verify-ca and verify-identity

@@ -316,6 +316,7 @@ class SourceSection(_Model):
     flavor: Annotated[str, BeforeValidator(_flavor)] = "mysql"
     compression: Literal["none", "zlib", "zstd"] = "none"
     connect_timeout: Annotated[Duration, Field(ge=1, le=3600)] = 60.0
+    follow: Literal["auto", "primary", "secondary", "any"] = "auto"
     tls: TlsOptions | None = None
 
     @property

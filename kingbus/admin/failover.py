@@ -27,6 +27,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.source.candidates import SourceCheckError
 from kingbus.source.comparing import never_received
 from kingbus.source.facts import POSITION, SourceFacts, purged_gap
+from kingbus.source.following import better_members, fixed_role
 from kingbus.source.group import OUTSIDE, candidates_of
 from kingbus.source.history import HistoryDiffersError, gap_behind, lost_in
 from kingbus.source.receiver import Receiver
@@ -84,6 +85,7 @@ class SourceFailover:
         with self._receiver.held():
             mark = await self._wait_for_receiver(stored)
             facts = await self._wait_until_fit(alone, password)
+            _refuse_other_role(stored, facts)
             if self._relay.state.source_config is not mark:
                 # Another member was the leader meanwhile, and its settings may have been changed.
                 raise ConflictError("the source's settings were changed meanwhile")
@@ -274,11 +276,22 @@ def with_addresses(config: SourceConfig, addresses: list[str]) -> SourceConfig:
     return copy
 
 
+def _refuse_other_role(stored: SourceConfig, facts: SourceFacts) -> None:
+    """Raise ConflictError for a member of a group that the receiver would leave again."""
+    role = fixed_role(stored)
+    better = better_members(facts.group, role, stored)
+    if better:
+        raise ConflictError(
+            f"{facts.address} is not a {role} of its replication group, as {better[0]} is",
+            hint="to allow that, stop the receiver and run: kingbus source set --follow any",
+        )
+
+
 def _promotion(address: str, facts: SourceFacts) -> list[str]:
     """How to make a server a source, if it does not look like one."""
     if facts.group is not None and facts.group.is_outside:
         return [f"{address}: {OUTSIDE}. The relay follows it alone from now on"]
-    if not facts.read_only:
+    if not facts.read_only or (facts.group is not None and facts.group.members):
         return []
     note = (
         f"{address} is read-only. Promote it, unless that is in progress: STOP REPLICA; RESET "

@@ -175,6 +175,8 @@ class SyncerStatusData(Data):
     """By how much the source's clock was ahead when the session began."""
     source_keeps_seconds: int | None = None
     """How long the source keeps closed files: 0 if not at all; null if for ever, or unknown."""
+    follows: str | None = None
+    """In a replication group: primary, secondary or any."""
 
 
 class FailoverData(Data):

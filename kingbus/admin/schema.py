@@ -308,6 +308,7 @@ class SourceSettings(OfChannel):
     mode: Literal["", "gtid", "position"] = ""
     compression: Literal["", "none", "zlib", "zstd"] = ""
     connect_timeout: Annotated[StrictInt | None, Field(ge=1, le=3600)] = None
+    follow: Literal["auto", "primary", "secondary", "any"] | None = None
 
     @property
     def addresses(self) -> list[str]:

@@ -36,6 +36,7 @@ from kingbus.source.facts import (
     unfit_config,
     unfit_flavor,
 )
+from kingbus.source.following import stored_follow
 from kingbus.source.group import candidates_of
 from kingbus.source.receiver import Receiver, ReceiverStatus
 from kingbus.state.contents import copy_of
@@ -328,6 +329,7 @@ class SourceOperations:
                 if wanted.connect_timeout is None
                 else stored_timeout(wanted.connect_timeout)
             ),
+            follow=stored.follow if wanted.follow is None else stored_follow(wanted.follow),
         )
         if wanted.tls is not None:
             config.tls.CopyFrom(TlsOptions(**wanted.tls.model_dump()))

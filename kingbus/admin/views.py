@@ -14,6 +14,7 @@ from kingbus.membership.member import Member
 from kingbus.pb import record_pb2
 from kingbus.pb.command_pb2 import JoinToken, ServerConfig
 from kingbus.relay.file_content import gaps_of
+from kingbus.source.following import wanted_role
 from kingbus.state.backups import Backup
 from kingbus.state.contents import FIRST_POSITION
 from kingbus.state.relay_state import RelayState
@@ -164,6 +165,7 @@ def syncer_status(
         else round(receiver.clock_difference),
         # It is negative for a source that keeps nothing, and 0 for one that keeps everything.
         source_keeps_seconds=max(keeps, 0) if (keeps := receiver.source_keeps_seconds) else None,
+        follows=(wanted_role(config, source) or None) if config is not None else None,
     )
 
 

@@ -68,6 +68,10 @@ def set_source(
         int | None,
         typer.Option("--connect-timeout", help="Seconds for each step of the login (0: 60)."),
     ] = None,
+    follow: Annotated[
+        str,
+        typer.Option("--follow", help="In a replication group: auto, primary, secondary or any."),
+    ] = "",
     flavor: Annotated[
         str, typer.Option("--flavor", help="mysql or mariadb; fixed by the cluster's first source.")
     ] = "",
@@ -97,6 +101,7 @@ def set_source(
         "mode": mode or None,
         "compression": compression or None,
         "connect_timeout": CONNECT_SECONDS if connect_timeout == 0 else connect_timeout,
+        "follow": follow or None,
         "flavor": flavor or None,
         "tls": _given(tls_said) or None,
     }

@@ -30,6 +30,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.relays import Relays
 from kingbus.secrets import Secret
 from kingbus.source.facts import stored_timeout
+from kingbus.source.following import stored_follow
 from kingbus.sql.users import fast_digest_of, has_password
 
 _log = log.get_logger("daemon")
@@ -293,6 +294,7 @@ def _source_config(source: SourceSection | None, tls: ConfiguredTls) -> SourceCo
         flavor=source.flavor,
         compression="" if source.compression == "none" else source.compression,
         connect_timeout=stored_timeout(source.connect_timeout),
+        follow=stored_follow(source.follow),
     )
     paths = {"ca": str(tls.ca or ""), "cert": str(tls.cert or ""), "key": str(tls.key or "")}
     wanted.tls.CopyFrom(TlsOptions(mode=tls.mode, **paths))

@@ -507,6 +507,7 @@ class SourceConfig(_message.Message):
     TLS_FIELD_NUMBER: _builtins.int
     COMPRESSION_FIELD_NUMBER: _builtins.int
     CONNECT_TIMEOUT_FIELD_NUMBER: _builtins.int
+    FOLLOW_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     started: _builtins.bool
     user: _builtins.str
@@ -524,6 +525,8 @@ class SourceConfig(_message.Message):
     """of the connection: empty, zlib or zstd"""
     connect_timeout: _builtins.int
     """seconds for each step of the login and each answer; 0: 60"""
+    follow: _builtins.str
+    """in a replication group: primary, secondary or any; empty: auto"""
     @_builtins.property
     def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port"""
@@ -549,10 +552,11 @@ class SourceConfig(_message.Message):
         tls: Global___TlsOptions | None = ...,
         compression: _builtins.str = ...,
         connect_timeout: _builtins.int = ...,
+        follow: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["password", b"password", "tls", b"tls"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "channel", b"channel", "compression", b"compression", "connect_timeout", b"connect_timeout", "flavor", b"flavor", "mode", b"mode", "password", b"password", "semi_sync", b"semi_sync", "server_id", b"server_id", "server_uuid", b"server_uuid", "start_from", b"start_from", "started", b"started", "tls", b"tls", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "channel", b"channel", "compression", b"compression", "connect_timeout", b"connect_timeout", "flavor", b"flavor", "follow", b"follow", "mode", b"mode", "password", b"password", "semi_sync", b"semi_sync", "server_id", b"server_id", "server_uuid", b"server_uuid", "start_from", b"start_from", "started", b"started", "tls", b"tls", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

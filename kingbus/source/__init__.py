@@ -11,7 +11,7 @@
 | `facts` | the properties of a source, and whether its transactions fit the relay's |
 | `fitness`, `examining`, `survey` | whether its settings fit, and the check before it is stored |
 | `expiry` | how long it keeps its binary log, also at providers |
-| `group` | sources that are a replication group |
+| `group`, `following` | sources that are a replication group, and which member to pull from |
 | `comparing` | compares candidates with the relay, to choose the next source |
 | `history`, `witnesses`, `differing` | sources that lost history and write another one |
 | `mode_change` | the change from positions to GTIDs |

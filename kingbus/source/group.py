@@ -5,7 +5,7 @@ that the relay pulls from reports the group, which is stored with that source's 
 for later leaders. Plain functions.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -16,6 +16,8 @@ MEMBERS: Final = "replication_group"
 FOUND_BY: Final = "replication_group_found_by"
 """The first candidate when the group was found: its members may know it by another address."""
 OUTSIDE: Final = "it takes writes outside of its replication group"
+PRIMARY: Final = "primary"
+SECONDARY: Final = "secondary"
 _TEXT_MAX: Final = 1000
 
 _UP: Final = frozenset({"ONLINE", "RECOVERING"})
@@ -34,15 +36,26 @@ class Group:
     """Group replication was stopped there, and it is read-only: it will rejoin, or is no source."""
     is_outside: bool = False
     """It is set up there and does not run, but clients may write: the others never get that."""
+    role: str = ""
+    """Of the queried member; "" while no primary is known."""
+    primaries: tuple[str, ...] = ()
+    secondaries: tuple[str, ...] = ()
+    """Both have only members that are ONLINE."""
 
 
 def group_of(
-    rows: Iterable[tuple[str, str, int, str]], server_uuid: str, *, read_only: bool, name: str
+    rows: Iterable[tuple[str, str, int, str]],
+    server_uuid: str,
+    *,
+    read_only: bool,
+    name: str,
+    primaries: Collection[str] = (),
 ) -> Group:
     """The group by id, host, port and state of each member; without members if there is none.
 
-    `name` is the one that is configured at the server. Group Replication makes a member read-only
-    when it stops, but not one that is started without it (`group_replication_start_on_boot=OFF`).
+    `primaries` are ids in lower case. `name` is the one that is configured at the server. Group
+    Replication makes a member read-only when it stops, but not one that is started without it
+    (`group_replication_start_on_boot=OFF`).
 
     A member that was expelled shows its own ERROR, and one that has lost the majority the others as
     UNREACHABLE: both still answer, and look like an idle source.
@@ -58,7 +71,20 @@ def group_of(
     elif 2 * len(up) <= len(found):
         problem = "it has lost the majority of its replication group, and receives nothing more"
     members = [str(Address(host=host, port=port)) for _, host, port, _ in up if host and port]
-    return Group(members=tuple(members), problem=problem)
+    if not primaries:
+        return Group(members=tuple(members), problem=problem)
+    online = {
+        str(Address(host=host, port=port)): uuid.lower() in primaries
+        for uuid, host, port, state in up
+        if host and port and state == "ONLINE"
+    }
+    return Group(
+        members=tuple(members),
+        problem=problem,
+        role=PRIMARY if server_uuid.lower() in primaries else SECONDARY,
+        primaries=tuple(each for each, is_primary in online.items() if is_primary),
+        secondaries=tuple(each for each, is_primary in online.items() if not is_primary),
+    )
 
 
 def reason_to_leave(

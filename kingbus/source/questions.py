@@ -164,7 +164,22 @@ class Questions:
         server_uuid = self._value("SELECT @@GLOBAL.SERVER_UUID")
         read_only = self._value("SELECT @@GLOBAL.SUPER_READ_ONLY", unknown="0") in {"1", "ON"}
         name = self._value("SELECT IFNULL(@@GLOBAL.GROUP_REPLICATION_GROUP_NAME, '')", unknown="")
-        return group_of(members, server_uuid, read_only=read_only, name=name)
+        primaries = self._primaries() if members and name else set()
+        return group_of(members, server_uuid, read_only=read_only, name=name, primaries=primaries)
+
+    def _primaries(self) -> set[str]:
+        """The ids of the group's primaries, in lower case."""
+        try:
+            rows = self._query(
+                "SELECT MEMBER_ID FROM performance_schema.replication_group_members "
+                "WHERE MEMBER_ROLE = 'PRIMARY'"
+            )
+        except pymysql.err.MySQLError as error:
+            if not error.args or error.args[0] not in _UNSEEN_CODES:
+                raise
+            # MySQL 5.7 has no such column.
+            rows = self._query("SHOW GLOBAL STATUS LIKE 'group_replication_primary_member'")
+        return {str(row[-1]).lower() for row in rows} - {"", "undefined"}
 
     def _applies(self) -> bool:
         """Whether the server is a replica, too: by its status, if the user may see that.

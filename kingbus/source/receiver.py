@@ -14,6 +14,8 @@ After a session:
   because each retry adds an entry to the log. A start by the operator retries at once.
 * The source's history differs from what was stored of it: that is proposed, so that every leader
   knows it, and nothing is pulled from that server until an operator decides.
+* Another member of the source's group has the role that is followed: the next session is with it,
+  at once.
 * The reserve is full: a purge usually frees space at once, so for some seconds only reading stops.
   Then the status is `error`, with a check every second.
 
@@ -53,6 +55,7 @@ from kingbus.source.facts import (
     unfit_config,
     unfit_flavor,
 )
+from kingbus.source.following import OtherMemberError, is_named_anew
 from kingbus.source.group import members_of, with_members
 from kingbus.source.history import HistoryDiffersError
 from kingbus.source.pump import RESERVE_FULL, ReserveFullError
@@ -207,9 +210,7 @@ class Receiver:
         quiet_at = self.quiet_at
         return ReceiverStatus(
             status=self._status,
-            error=self._error
-            or self._silence()
-            or "; ".join(self._sessions.warnings if self._status == "running" else ()),
+            error=self._error or self._silence() or self._warnings(),
             address=self._sessions.address,
             seconds_behind_source=self._seconds_behind(),
             semi_sync_active=acknowledger is not None and acknowledger.is_used,
@@ -220,6 +221,11 @@ class Receiver:
             clock_difference=self._sessions.clock_difference if self._status == "running" else None,
             source_keeps_seconds=self._sessions.source_keeps_seconds,
         )
+
+    def _warnings(self) -> str:
+        """What an operator should know although events arrive."""
+        found = (*self._sessions.warnings, self._sessions.following.problem)
+        return "; ".join(filter(None, found)) if self._status == "running" else ""
 
     def _silence(self) -> str:
         """That the source has yet to answer; it has a minute until that is an error."""
@@ -348,6 +354,7 @@ class Receiver:
         delay, fatal_delay = timings.retry_min, timings.operator_retry
         behind_delay = timings.retry_min
         self._sessions.retry = Retry()
+        self._sessions.following.forget()
         self._differing.forget_unlogged()
         self._show("connecting")
         while True:
@@ -355,6 +362,9 @@ class Receiver:
             proposed, is_chosen = self._sessions.proposed, self._sessions.takes_first
             try:
                 await self._one_round(config, attempts)
+            except OtherMemberError as error:
+                _log.info("changing to another member", reason=str(error), **self._named)
+                continue
             except ReserveFullError:
                 self._show("error", RESERVE_FULL)
                 await trio.sleep(timings.full_retry)
@@ -431,6 +441,11 @@ class Receiver:
             present=present,
             left=self._sessions.left,
         )
+        wanted = self._sessions.following.take_next()
+        if members and not wanted and is_named_anew(config, source):
+            wanted = config.addresses[0]
+        if wanted:
+            candidates = list(dict.fromkeys([wanted, *candidates]))
         refusal: KingbusError | None = None
         silence: KingbusError | None = None
         for address in candidates:

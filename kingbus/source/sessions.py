@@ -60,7 +60,8 @@ from kingbus.source.facts import (
     start_file,
     warnings_of,
 )
-from kingbus.source.group import known_group, members_of, reason_to_leave, with_group
+from kingbus.source.following import Following, choice
+from kingbus.source.group import Group, known_group, members_of, reason_to_leave, with_group
 from kingbus.source.history import WITHOUT_GTIDS, HistoryDiffersError, differing
 from kingbus.source.mode_change import kept_settings
 from kingbus.source.pump import Pump, SessionOverError
@@ -153,6 +154,7 @@ class Sessions:
         self._metrics = counts
         self._named = named
         self.retry = Retry()
+        self.following = Following(relay=relay, candidates=candidates)
         self.takes_first = False
         """The first candidate was chosen by an operator."""
         self.left = ""
@@ -245,6 +247,12 @@ class Sessions:
         kept = kept_settings(self._relay.state, config, lowest_version=self._lowest_version())
         # A source that an operator has chosen replaces the group that the log knows.
         replaces_group = facts.group is not None and self._is_chosen(config, facts.address)
+        chosen = choice(
+            {} if replaces_group or known is None else known.variables,
+            facts.group,
+            first=config.addresses[0],
+            address=facts.address,
+        )
         wanted = ReceiverSession(
             channel=self._relay.state.channel,
             member_id=self._node.member_id,
@@ -257,7 +265,7 @@ class Sessions:
             start_set=plan.start_set.encode(),
             source_address=facts.address,
             variables=with_group(
-                {**facts.variables, **kept},
+                {**facts.variables, **kept, **chosen},
                 facts.group,
                 {} if replaces_group else known_group(config, known),
                 found_by=config.addresses[0],
@@ -348,6 +356,7 @@ class Sessions:
             facts=facts,
             lowest_version=self._lowest_version,
             changed=self._note,
+            follow=lambda group: self._follow(config, group),
             identity=(server_id, self._identity.server_uuid_of(config)),
             registered=connection.registered,
             reported=lambda: self._identity.reported(facts.address),
@@ -376,6 +385,13 @@ class Sessions:
             if point.gtid_mode:
                 raise
             raise lost_way(error) from error
+
+    async def _follow(self, config: SourceConfig, group: Group | None) -> None:
+        """Raises OtherMemberError; logs it if the member that is wanted cannot be pulled from."""
+        before = self.following.problem
+        await self.following.look(config, group)
+        if self.following.problem and not before:
+            _log.warning(self.following.problem, source=self.address, **self._named)
 
     def _received_time(self) -> int:
         """The Unix time, or 0 while a member does not know this field."""

@@ -5,7 +5,8 @@ source is queried every few seconds, and at once after a new file starts, as hap
 of `gtid_mode` or `binlog_checksum`. That needs a second connection, because the connection with the
 dump accepts no queries. If the source allows only one, the values are those of the session's start.
 
-It also notices that the source's binary log was reset, which the dump does not show.
+It also notices what the dump does not show: that the source's binary log was reset, and that its
+place in its replication group has changed.
 """
 
 from collections.abc import Awaitable, Callable
@@ -27,6 +28,7 @@ from kingbus.source.facts import (
     SourceSettings,
     SourceUnreachableError,
 )
+from kingbus.source.following import OtherMemberError, choice
 from kingbus.source.group import MEMBERS, OUTSIDE, Group, reason_to_leave, with_group
 from kingbus.source.history import lost_by
 from kingbus.state.by_position import passed_on
@@ -35,6 +37,8 @@ from kingbus.state.command import version_needed
 LOOK_SECONDS: Final = 1.0
 """Between checks for a new file; a check takes microseconds."""
 ASK_SECONDS: Final = 10.0
+GROUP_SECONDS: Final = 2.0
+"""Instead, for a member of a group: with semi-sync a new primary waits for the relay."""
 RETRY_SECONDS: Final = 60.0
 """After a refused connection: the user may be allowed only one."""
 INTERVALS_PER_SECOND: Final = 1000
@@ -78,13 +82,15 @@ class SourceWatch:
         facts: SourceFacts,
         lowest_version: Callable[[], int],
         changed: Callable[[SourceSettings], None],
+        follow: Callable[[Group | None], Awaitable[None]],
         identity: tuple[int, str],
         registered: tuple[str, int] | None,
         reported: Callable[[], tuple[str, int]],
     ) -> None:
         """`facts` are the source's at the start of the session. `changed` is called with each
-        answer. `identity` is the relay's server id and uuid, `registered` the address for replicas
-        that the source was told at the start of the session, `reported` the current one.
+        answer, and `follow` with its group. `identity` is the relay's server id and uuid,
+        `registered` the address for replicas that the source was told at the start of the session,
+        `reported` the current one.
         """
         self._connect = connect
         self._node = node
@@ -96,6 +102,7 @@ class SourceWatch:
         self._checks_at = 0.0
         self._lowest_version = lowest_version
         self._changed = changed
+        self._follow = follow
         self._identity = identity
         self._reported = reported
         self._registered = registered
@@ -107,7 +114,7 @@ class SourceWatch:
     async def run(self) -> None:
         """Never returns, and ignores errors of the source.
 
-        Raises LeftGroupError and LogResetError.
+        Raises LeftGroupError, LogResetError and OtherMemberError.
         """
         while True:
             await self._due()
@@ -119,7 +126,7 @@ class SourceWatch:
                 continue
             try:
                 await self._ask(connection)
-            except (LeftGroupError, LogResetError):
+            except (LeftGroupError, LogResetError, OtherMemberError):
                 raise
             except KingbusError as error:
                 _log.info("querying the source's settings again", reason=str(error))
@@ -131,7 +138,8 @@ class SourceWatch:
 
     async def _due(self) -> None:
         """Wait until the next query is due."""
-        with trio.move_on_after(ASK_SECONDS):
+        is_member = self._facts.group is not None and bool(self._facts.group.members)
+        with trio.move_on_after(min(ASK_SECONDS, GROUP_SECONDS) if is_member else ASK_SECONDS):
             while self._reported() == self._registered and not self._has_new_file():  # noqa: ASYNC110
                 await trio.sleep(LOOK_SECONDS)
 
@@ -152,6 +160,7 @@ class SourceWatch:
             self._check_group(settings.group)
             await self._check_log(connection)
             await self._tell(settings)
+            await self._follow(settings.group)
             await self._due()
 
     async def _register(self, connection: SourceConnection) -> None:
@@ -208,6 +217,9 @@ class SourceWatch:
             return
         variables = with_group(
             settings.variables, settings.group, known.variables, found_by=config.addresses[0]
+        )
+        variables |= choice(
+            known.variables, settings.group, first=config.addresses[0], address=known.source_address
         )
         variables |= passed_on(known)
         if dict(known.variables) == variables and known.gtid_mode == settings.gtid_mode:

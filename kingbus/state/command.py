@@ -16,13 +16,15 @@ from kingbus.pb.command_pb2 import Command, ReceiverSession, User
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
-COMMAND_VERSION: Final = 9
+COMMAND_VERSION: Final = 10
 """The highest version that this program understands. Version 2 added users of all listeners,
 accepted gaps, sources by position, MariaDB sources, compressed connections and the source's
-settings in a session; version 3 named channels; versions 4 to 9 what `version_needed` lists.
+settings in a session; version 3 named channels; versions 4 to 10 what `version_needed` lists.
 """
 ADVERTISED_VERSION: Final = 7
 """The first version that knows the addresses at which replicas reach members."""
+FOLLOW_VERSION: Final = 10
+"""The first version that knows which member of a replication group to pull from."""
 LENGTH_BYTES: Final = 4
 # The meta of a 16 MiB batch of the smallest events (about 30 bytes) is a little over 2 MiB of
 # packet offsets; a GTID run is at most about 80 bytes. Anything larger is damage, not a command.
@@ -96,6 +98,8 @@ def _version_of_kind(command: Command) -> int:
             return 2
         case "source_config":
             config = command.source_config
+            if config.follow:
+                return FOLLOW_VERSION
             if config.connect_timeout:
                 return 4
             is_plain = config.mode in {"", "gtid"} and config.flavor in {"", "mysql"}

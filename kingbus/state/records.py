@@ -31,7 +31,7 @@ from kingbus.state.journal import JOURNAL_VERSION
 from kingbus.state.packed_sets import row_bytes
 from kingbus.state.start_lists import ListChanges, leave_out_lists
 
-STATE_VERSION: Final = 9
+STATE_VERSION: Final = 10
 """The highest version that this program reads. A record has the lowest version that describes its
 content, so that older programs can read what they know.
 """

@@ -162,11 +162,55 @@ def test_a_member_that_comes_back_outside_of_the_group_is_not_taken(
 
 
 @pytest.mark.thorough
+def test_the_role_that_an_operator_chose_is_followed(world: World, modern: Installation) -> None:
+    """Through planned changes of the primary under load; a replica gets every transaction."""
+    members = first, second, third = group(world, modern, 3)
+    node = follow(world, members)
+    node.start_listener()
+    replica = world.server(modern, "replica", server_id=9)
+    attach(replica, node)
+
+    def elect(member: MySQLServer) -> None:
+        member.value("SELECT group_replication_set_as_primary(%s)", member.server_uuid())
+
+    def wait_at(*wanted: MySQLServer) -> None:
+        wait_for(
+            lambda: pulls_from(node) in map(address, wanted),
+            what="the member with that role",
+            explain=node.output,
+        )
+
+    with contextlib.ExitStack() as writing:
+        writers = [writing.enter_context(workload.Writer(each)) for each in members]
+        elect(second)
+        wait_at(second)
+        assert node.receiver_status()["follows"] == "primary"
+
+        writers[1].wait_for_more(20)
+        done = node.command("source", "failover", "--to", address(third), "--wait", "60s")
+        assert (done.returncode, "Promote" in done.stderr) == (0, False), done
+        wait_at(third)
+        assert node.receiver_status()["follows"] == "secondary"
+        elect(third)
+        wait_at(first, second)
+
+        for words in (["stop"], ["set", "--follow", "primary"]):
+            assert node.command("source", *words).returncode == 0
+        assert node.command("source", "start").returncode == 0
+        wait_at(third)
+        done = node.command("source", "failover", "--to", address(first), "--wait", "60s")
+        assert (done.returncode, "is not a primary" in done.stderr) == (1, True), done
+        writers[2].wait_for_more(20)
+    replica.wait_for_gtids(third.gtid_executed())
+    assert replica.checksums() == third.checksums()
+
+
+@pytest.mark.thorough
 def test_the_primary_is_killed_again_and_again_under_load(
     world: World, modern: Installation
 ) -> None:
-    """Each time the relay pulls from it. It goes on with another member, and a replica of the relay
-    gets every transaction once."""
+    """Each time the relay pulls from it. It finds the next primary by itself, and a replica of the
+    relay gets every transaction once."""
     members = group(world, modern, 3)
     node = follow(world, members)
     node.start_listener()
@@ -180,9 +224,11 @@ def test_the_primary_is_killed_again_and_again_under_load(
             primary = next(each for each in members if is_primary(each))
             writer = writers[members.index(primary)]
             writer.wait_for_more(20)
-            if pulls_from(node) != address(primary):
-                done = node.command("source", "failover", "--to", address(primary), "--wait", "60s")
-                assert done.returncode == 0, done
+            wait_for(
+                lambda primary=primary: pulls_from(node) == address(primary),
+                what="the primary to be pulled from",
+                explain=node.receiver_status,
+            )
             writer.wait_for_more(20)
             primary.kill9()
             rest = [each for each in members if each is not primary]

@@ -120,6 +120,7 @@ async def test_a_source_is_set_and_changed_in_part(rig: Rig) -> None:
     "stored",
     [
         SourceConfig(compression="zstd", mode="gtid", flavor="mysql", start_from="now"),
+        SourceConfig(follow="secondary", mode="gtid", flavor="mysql", start_from="now"),
         SourceConfig(semi_sync=True, mode="position", flavor="mysql", start_from="bin.000007"),
         SourceConfig(flavor="mariadb", mode="gtid", start_from="now", connect_timeout=90),
     ],
@@ -147,7 +148,7 @@ def test_every_setting_of_a_source_is_among_those_that_stay() -> None:
     """So that one that is new is not forgotten by a change of another."""
     assert set(SourceConfig.DESCRIPTOR.fields_by_name) == {
         *("addresses", "compression", "flavor", "mode", "password", "semi_sync", "server_id"),
-        *("connect_timeout", "server_uuid", "start_from", "tls", "user"),
+        *("connect_timeout", "follow", "server_uuid", "start_from", "tls", "user"),
         *("channel", "started"),  # that of the operations; a started one is refused
     }
 

@@ -77,3 +77,13 @@ def test_a_member_of_an_earlier_version_stores_a_whole_source(
         assert list(stored(api).addresses) == ["h:1", "h:2"]
         assert invoke([*SET, "--semi-sync"]) == 1
         assert "PATCH is not allowed" in capsys.readouterr().err
+
+
+def test_the_member_to_follow_is_stored(api: RunningApi) -> None:
+    """The default as nothing, which members of older versions accept."""
+    assert invoke([*FIRST, "--follow", "secondary"]) == 0
+    assert invoke([*SET, "--follow", "leader"]) == 1
+    assert invoke([*SET, "--user", "other"]) == 0
+    assert stored(api).follow == "secondary"
+    assert invoke([*SET, "--follow", "auto"]) == 0
+    assert stored(api).follow == ""

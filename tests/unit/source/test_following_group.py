@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from kingbus.mysql import programs
-from kingbus.source import watch
+from kingbus.source import following, watch
 from kingbus.sql import system_variables
 from kingbus.sql.source_list import SourceNode
 from tests.unit.source import test_receiver
@@ -55,6 +55,8 @@ async def pulling_from_a_group() -> AsyncIterator[tuple[Pull, ScriptedSource, Sc
 def _asks_often(monkeypatch: pytest.MonkeyPatch) -> None:
     """The servers here are kingbus's listeners, which tell only MySQL servers of their group."""
     monkeypatch.setattr(watch, "ASK_SECONDS", 0.02)
+    monkeypatch.setattr(following, "RETRY_SECONDS", 0.05)
+    monkeypatch.setattr(following, "LAG_SECONDS", 0.01)
     monkeypatch.setattr(programs, "is_server", lambda attributes: True)
     monkeypatch.setattr(test_receiver, "SHORT", replace(test_receiver.SHORT, operator_retry=3600))
 
@@ -71,10 +73,11 @@ async def test_another_member_is_pulled_from_when_the_first_is_lost() -> None:
 async def test_a_member_that_is_cut_off_is_left_though_it_answers() -> None:
     """It would look like a source on which nothing happens. It is not returned to by itself."""
     async with pulling_from_a_group() as (pull, first, other):
+        see(other, [other, first])
         see(first, [first, other], is_cut_off=True)
         await pull.until(lambda: other.requests, "a dump of the other member")
         await pull.until_status("running")
-        see(first, [first, other])
+        see(first, [other, first])
         asked = len(first.requests)
         other.end()
         await pull.until(lambda: len(other.requests) == 2, "the next dump")
@@ -130,3 +133,58 @@ async def test_a_server_outside_of_the_group_is_taken_if_an_operator_chooses_it(
             replica.end()
             await pull.until(lambda: len(replica.requests) == 2, "the next dump")
             assert not other.requests
+
+
+def elect(*members: ScriptedSource) -> None:
+    """The first becomes the primary."""
+    for each in members:
+        see(each, list(members))
+
+
+async def until_at(pull: Pull, member: ScriptedSource) -> None:
+    def is_there() -> bool:
+        status = pull.receiver.status()
+        return (status.status, status.address) == ("running", member.address)
+
+    await pull.until(is_there, f"a session with {member.address}")
+
+
+def follows(pull: Pull) -> str:
+    return following.wanted_role(pull.node.state.source_config, pull.node.state.source)
+
+
+async def test_the_primary_is_followed_if_it_was_named() -> None:
+    async with pulling_from_a_group() as (pull, first, other):
+        await pull.until(lambda: follows(pull) == "primary", "its role")
+        elect(other, first)
+        await until_at(pull, other)
+        elect(first, other)
+        await until_at(pull, first)
+
+
+async def test_a_secondary_that_is_named_is_kept_until_it_is_elected() -> None:
+    """Also if it is only stored as the first candidate, without a failover."""
+    async with pulling_from_a_group() as (pull, first, other):
+        pull.node.configure(pull.config(other.address))
+        await until_at(pull, other)
+        assert follows(pull) == "secondary"
+        elect(other, first)
+        await until_at(pull, first)
+
+
+@pytest.mark.parametrize("trouble", ["behind", "stopped"])
+async def test_a_session_does_not_end_for_a_primary_that_cannot_be_pulled_from(
+    trouble: str,
+) -> None:
+    async with pulling_from_a_group() as (pull, first, _):
+        await pull.until(lambda: follows(pull) == "primary", "its role")
+        late = source_of(one_file(), executed=f"{A_TEXT}:1")
+        async with serving(late):
+            if trouble == "stopped":
+                assert late.server is not None
+                await late.server.stop()
+            elect(late, first)
+            await pull.until_status("running", "no primary of the replication group can be pulled")
+            assert len(first.requests) == 1
+            elect(first, late)
+            await pull.until(lambda: not pull.receiver.status().error, "the warning to end")

@@ -126,6 +126,11 @@ def test_a_command_bears_the_version_that_it_needs(command: Command, version: in
     assert (version > 1) == (version_needed(command) > 1)
 
 
+def test_older_members_refuse_a_source_with_a_role_to_follow() -> None:
+    """As the leader they would ignore it."""
+    assert version_needed(Command(source_config=SourceConfig(follow="primary"))) == 10
+
+
 def test_a_session_can_be_told_in_older_words() -> None:
     """Settings that are only shown are left out. A session by position or of MariaDB cannot be
     reduced.

@@ -1,0 +1,162 @@
+"""Which member of a replication group to pull from: the primary, a secondary, or any.
+
+A session begins with any member that can be pulled from, so that nothing waits for an election.
+If that member's role is not the wanted one, another is tried on a connection of its own while the
+dump goes on. The session ends only when the other is known to be fit.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+import trio
+
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.source.candidates import CHECK_SECONDS_MAX, Candidates
+from kingbus.source.facts import POSITION, misfit
+from kingbus.source.group import PRIMARY, SECONDARY, Group
+
+CHOICE: Final = "replication_group_choice"
+"""Among the source's variables in the log: the role that the first candidate had when an operator
+named it, a space, and that candidate. The role is empty while the group has no primary."""
+
+LAG_SECONDS: Final = 1.0
+"""A member that needs longer to get what the relay has is not changed to."""
+RETRY_SECONDS: Final = 10.0
+
+
+class OtherMemberError(KingbusError):
+    """Ends a session, so that the next one is with a member of the wanted role."""
+
+
+# Plain functions --------------------------------------------------------------------------------
+
+
+def stored_follow(follow: str) -> str:
+    """How `follow` is stored: the default as "", so that older members accept it."""
+    return "" if follow == "auto" else follow
+
+
+def fixed_role(config: SourceConfig) -> str:
+    """What the settings ask for; "" if that depends on the member that an operator names.
+
+    Only the primary's clients wait for semi-sync acknowledgements.
+    """
+    return config.follow or (PRIMARY if config.semi_sync else "")
+
+
+def wanted_role(config: SourceConfig, source: ReceiverSession | None) -> str:
+    """`primary`, `secondary` or `any`; "" if the source is not known to be a group."""
+    if source is None or CHOICE not in source.variables:
+        return ""
+    return fixed_role(config) or source.variables[CHOICE].partition(" ")[0]
+
+
+def is_named_anew(config: SourceConfig, source: ReceiverSession | None) -> bool:
+    """Whether another first candidate was stored since the last session with a group."""
+    if source is None or CHOICE not in source.variables:
+        return False
+    return source.variables[CHOICE].partition(" ")[2] != config.addresses[0]
+
+
+def choice(
+    known: Mapping[str, str], group: Group | None, *, first: str, address: str
+) -> dict[str, str]:
+    """The variable for the log, given the `known` ones and the group as seen at `address`.
+
+    If the `first` candidate cannot be asked for its role, the primary is followed.
+    """
+    role, _, named = known.get(CHOICE, "").partition(" ")
+    if group is None or group.is_left:
+        return {CHOICE: known[CHOICE]} if named == first else {}
+    if not group.members:
+        return {}
+    if named != first or not role:
+        role = group.role if address == first else PRIMARY
+    return {CHOICE: f"{role} {first}"}
+
+
+def better_members(group: Group | None, role: str, config: SourceConfig) -> list[str]:
+    """The members with this role, if the one that was asked has the other; stored ones first.
+
+    Positions are only valid at one server, so without GTIDs there are none.
+    """
+    if group is None or group.role in {"", role} or config.mode == POSITION:
+        return []
+    found = {PRIMARY: group.primaries, SECONDARY: group.secondaries}.get(role, ())
+    return [each for each in dict.fromkeys([*config.addresses, *found]) if each in found]
+
+
+# Asking -----------------------------------------------------------------------------------------
+
+
+class Following:
+    """One receiver's search for a member of the wanted role."""
+
+    def __init__(self, *, relay: ChannelLog, candidates: Candidates) -> None:
+        self._relay = relay
+        self._candidates = candidates
+        self._tries_at = 0.0
+        self._next = ""
+        self.problem = ""
+        """Why the relay pulls from a member with another role."""
+
+    def take_next(self) -> str:
+        """The member for which the last session ended; only the first call returns it."""
+        found, self._next = self._next, ""
+        return found
+
+    def forget(self) -> None:
+        """Start again, as the settings have changed."""
+        self._tries_at, self._next, self.problem = 0.0, "", ""
+
+    async def look(self, config: SourceConfig, group: Group | None) -> None:
+        """Raises OtherMemberError if a better member than the present one can be pulled from."""
+        role = wanted_role(config, self._relay.state.source)
+        members = better_members(group, role, config)
+        if not members:
+            self.forget()
+            return
+        if trio.current_time() < self._tries_at:
+            return
+        reasons = []
+        try:
+            for address in members:
+                reason = await self._unfit(config, address, role)
+                if not reason:
+                    self._next, self.problem = address, ""
+                    raise OtherMemberError(f"{address} is a {role} of the replication group")
+                reasons.append(reason)
+        finally:
+            # Also after a change: if its session fails, the next one is with this member again.
+            self._tries_at = trio.current_time() + RETRY_SECONDS
+        self.problem = f"no {role} of the replication group can be pulled from: {reasons[0]}"
+
+    async def _unfit(self, config: SourceConfig, address: str, role: str) -> str:
+        """Why a member cannot be pulled from now; "" if it can."""
+        state, candidates = self._relay.state, self._candidates
+        had = state.executed.copy()
+        try:
+            with trio.fail_after(CHECK_SECONDS_MAX):
+                connection, facts = await candidates.open(
+                    config, address, candidates.password(config)
+                )
+                try:
+                    if misfit(facts, had, known=state.source) is not None:
+                        await trio.sleep(LAG_SECONDS)
+                        executed, purged, owned = await connection.gtid_sets()
+                        facts = replace(
+                            facts, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned
+                        )
+                finally:
+                    connection.close()
+        except trio.TooSlowError:
+            return f"{address}: no answer within {CHECK_SECONDS_MAX:.0f} s"
+        except KingbusError as error:
+            return str(error)
+        if facts.group is None or facts.group.role != role:
+            return f"{address} does not say that it is one"
+        error_of_sets = misfit(facts, had, known=state.source)
+        return "" if error_of_sets is None else f"{address}: {error_of_sets}"
