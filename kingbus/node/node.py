@@ -566,13 +566,22 @@ class Node:
             self._round_now()
 
     def _waits_for_tick(self, message: Message) -> bool:
-        """Whether a message is a heartbeat response without news, and no read waits for it.
+        """Whether a message needs no round of its own, because nothing follows from it.
 
-        Half of an idle leader's work was for these.
+        Such are a heartbeat response without news, for which no read waits, and the acknowledgement
+        of the last entry after a majority has sent it.
         """
+        raw, known = self._raw, self.peers.acknowledgement(message.from_)
+        if message.type is MessageType.APP_RESP:
+            return (
+                not (message.reject or raw.lead_transferee)
+                and known == (message.term, message.index - 1)
+                and (message.term, message.index) == (raw.term, raw.committed)
+                and raw.committed == raw.last_index
+            )
         if message.type is not MessageType.HEARTBEAT_RESP or message.context:
             return False
-        return self.peers.acknowledgement(message.from_) == (self._raw.term, self._raw.last_index)
+        return known == (raw.term, raw.last_index)
 
     async def wait_room(self) -> None:
         """Wait while the inbox holds too many bytes."""

@@ -256,29 +256,28 @@ class SourceConnection:
         )
 
     async def send(self, data: bytes) -> None:
-        """Sends to the source during a dump; one caller at a time.
+        """Sends to the source during a dump; one caller at a time. Waits only if it has to.
 
         Do not use the connection after a cancelled call, which may have sent only a part. Raises
         SourceUnreachableError.
         """
         assert self._socket is not None, "the dump was started"
         assert not isinstance(self._socket, CompressedSocket), "see unfit_config"
-        rest = memoryview(data)
-        with trio.move_on_after(SILENCE_SECONDS_MAX):
-            while rest:
-                try:
-                    rest = rest[self._socket.send(rest) :]
-                except (BlockingIOError, ssl.SSLWantWriteError):
+        rest, deadline = memoryview(data), trio.current_time() + SILENCE_SECONDS_MAX
+        while rest:
+            try:
+                rest = rest[self._socket.send(rest) :]
+            except (BlockingIOError, ssl.SSLWantWriteError):
+                with trio.move_on_at(deadline):
                     await trio.lowlevel.wait_writable(self._socket)
-                except OSError as error:
-                    raise SourceUnreachableError(
-                        f"{self.address}: connection lost ({error})"
-                    ) from error
-            await trio.lowlevel.checkpoint()
-            return
-        raise SourceUnreachableError(
-            f"{self.address}: accepted no data for {SILENCE_SECONDS_MAX:.0f} s"
-        )
+                    continue
+                raise SourceUnreachableError(
+                    f"{self.address}: accepted no data for {SILENCE_SECONDS_MAX:.0f} s"
+                ) from None
+            except OSError as error:
+                raise SourceUnreachableError(
+                    f"{self.address}: connection lost ({error})"
+                ) from error
 
     def close(self) -> None:
         """Sends COM_QUIT unless a dump was started, as a real replica does, and closes."""

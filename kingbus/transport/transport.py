@@ -427,7 +427,7 @@ class Transport:
                         raise FrameError("the connection ended inside a frame")
                     return
                 now = trio.current_time()
-                scope.deadline = now + silence
+                _extend(scope, now, silence)
                 peer = self._peers.get(sender)
                 if peer is not None:
                     peer.heard(now)
@@ -444,7 +444,7 @@ class Transport:
                         await self._answer_probe(connection, frame)
                 if lane is Lane.APPEND and messages:
                     await self._link.events.wait_room()
-                    scope.deadline = trio.current_time() + silence
+                    _extend(scope, trio.current_time(), silence)
 
     def _message(self, frame: Frame, sender: int) -> Message:
         message = decode_message(frame.body)
@@ -482,6 +482,12 @@ class Transport:
             if not verdict.takes_calls:
                 return
             seconds = ANSWERING_SECONDS_MAX
+
+
+def _extend(scope: trio.CancelScope, now: float, seconds: float) -> None:
+    """Leave at least so many seconds. A little more, so that not every message costs a timer."""
+    if scope.deadline < now + seconds:
+        scope.deadline = now + seconds * 1.02
 
 
 __all__ = ["CallReply", "Refusal", "Transport"]
