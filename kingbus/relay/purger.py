@@ -239,7 +239,7 @@ class Purger:
     async def _wait_beyond(self, seen: Mapping[int, VisibleEnd]) -> None:
         """Wait until something new is visible in any channel."""
         channels = self._all()
-        if any(each.number not in seen for each in channels):
+        if any(each.state.visible != seen.get(each.number) for each in channels):
             return
         async with trio.open_nursery() as nursery:
 

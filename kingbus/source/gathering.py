@@ -12,7 +12,7 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-SPACING_SECONDS: Final = 0.005
+SPACING_SECONDS: Final = 0.01
 """Between two small batches, for each one that is in flight."""
 IN_FLIGHT_MAX: Final = 8
 """With this many in flight, only full batches are proposed."""
