@@ -31,6 +31,10 @@ AT_ONCE_BYTES_MAX = 64 << 10
 """Larger buffers are never sent without waiting. Most buffers of a dump at the end of the log are
 smaller."""
 
+PIECE_BYTES = 384 << 10
+"""Read from a file and encrypted at once: a third of a batch, which stays in the processor's cache.
+"""
+
 SAMPLE_BYTES = 64 << 10
 """One byte in each piece of this size is read to see whether a part of a file is in the page cache.
 The kernel caches larger pieces; if it did not, the event loop would wait for the disk once."""
@@ -180,14 +184,23 @@ class SendingSink:
         """Send what `send_at_once` did not; waits as `send` does."""
         await self._whole(self._direct.send_rest)
 
+    @property
+    def takes_files(self) -> bool:
+        """Whether `send_file` is possible: over a socket, with or without TLS."""
+        return self._direct.sends_at_once
+
     async def send_file(self, packets: PacketFile, in_thread: InThread) -> None:
-        """Send packets from a file; only possible if there is a `connection`.
+        """Send packets from a file; only possible if it `takes_files`.
 
         Also raises the KingbusErrors of opening the file; then nothing was sent.
         """
+        assert self.takes_files
         connection = self.connection
-        assert connection is not None
-        sending = _FromFile(packets, connection)
+        sending = (
+            _ThroughMemory(packets, self._stream)
+            if connection is None
+            else _BySendfile(packets, connection)
+        )
         try:
             await self._whole(partial(sending.run, in_thread))
         except KingbusError:
@@ -218,6 +231,66 @@ class SendingSink:
 
 
 class _FromFile:
+    """Packets in a file that are being sent; `close` it."""
+
+    def __init__(self, packets: PacketFile) -> None:
+        self.has_begun = False
+        self._packets = packets
+        self._stack = ExitStack()
+        self._file = -1
+        self._offset = 0
+        self._left = packets.length
+
+    def close(self) -> None:
+        self._stack.close()
+
+    def _open(self, *, may_block: bool) -> None:
+        if self._file < 0:
+            opened = self._packets.opened(may_block=may_block)
+            self._file, self._offset = self._stack.enter_context(opened)
+
+    def _note_sent(self, count: int) -> None:
+        if not count:
+            raise StorageError("a segment ends where packets should be")
+        self.has_begun = True
+        self._offset += count
+        self._left -= count
+
+
+class _ThroughMemory(_FromFile):
+    """Sends packets from a file to a stream that has to encrypt them; they are not looked at.
+
+    What is in the page cache is read on the event loop, everything else in a thread.
+    """
+
+    def __init__(self, packets: PacketFile, stream: Stream) -> None:
+        super().__init__(packets)
+        self._stream = stream
+        self._piece = memoryview(bytearray(min(packets.length, PIECE_BYTES)))
+        self._count = 0
+
+    async def run(self, in_thread: InThread) -> None:
+        """Send all of them."""
+        while self._left:
+            if not self._read(may_block=False):
+                await in_thread(partial(self._read, may_block=True))
+            self._note_sent(self._count)
+            await self._stream.send_all(self._piece[: self._count])
+
+    def _read(self, *, may_block: bool) -> bool:
+        """Read the next piece, or its beginning; False if that would block and must not."""
+        try:
+            self._open(may_block=may_block)
+            room, flags = self._piece[: self._left], 0 if may_block else os.RWF_NOWAIT
+            self._count = os.preadv(self._file, [room], self._offset, flags)
+        except OSError as error:
+            if may_block:
+                raise StorageError(f"cannot read packets of a segment: {error}") from error
+            return False  # also on a file system without this flag
+        return may_block or self._count > 0
+
+
+class _BySendfile(_FromFile):
     """Sends packets from a file to a socket with `sendfile`, so that they are never copied here.
 
     What is in the page cache is sent from the event loop, because switching to a thread takes about
@@ -227,13 +300,8 @@ class _FromFile:
     """
 
     def __init__(self, packets: PacketFile, connection: trio.socket.SocketType) -> None:
-        self.has_begun = False
-        self._packets = packets
+        super().__init__(packets)
         self._connection = connection
-        self._stack = ExitStack()
-        self._file = -1
-        self._offset = 0
-        self._left = packets.length
 
     async def run(self, in_thread: InThread) -> None:
         """Send all of them."""
@@ -248,14 +316,10 @@ class _FromFile:
             if is_full:
                 await trio.lowlevel.wait_writable(self._connection)
 
-    def close(self) -> None:
-        self._stack.close()
-
     def _is_in_memory(self) -> bool:
         """Whether the next part is in the page cache, judging by samples."""
         try:
-            if self._file < 0:
-                self._open(may_block=False)
+            self._open(may_block=False)
             end = self._offset + min(self._left, TURN_BYTES)
             for at in (*range(self._offset, end, SAMPLE_BYTES), end - 1):
                 os.preadv(self._file, [_SAMPLE], at, os.RWF_NOWAIT)
@@ -263,14 +327,9 @@ class _FromFile:
             return False  # also on a file system without this call; the thread reports real errors
         return True
 
-    def _open(self, *, may_block: bool) -> None:
-        opened = self._packets.opened(may_block=may_block)
-        self._file, self._offset = self._stack.enter_context(opened)
-
     def _send_rest(self) -> bool:
         """Send all that the socket takes, in a thread; returns whether the socket is full."""
-        if self._file < 0:
-            self._open(may_block=True)
+        self._open(may_block=True)
         is_full = self._send(self._left)
         if not self._left:
             self._stack.close()
@@ -281,11 +340,7 @@ class _FromFile:
         try:
             while size:
                 sent = os.sendfile(self._connection.fileno(), self._file, self._offset, size)
-                if not sent:
-                    raise StorageError("a segment ends where packets should be")
-                self.has_begun = True
-                self._offset += sent
-                self._left -= sent
+                self._note_sent(sent)
                 size -= sent
         except BlockingIOError:
             return True

@@ -47,8 +47,8 @@ class FileSink(DumpSink, Protocol):
     """A sink that can also send packets directly from a file; see `streams.SendingSink`."""
 
     @property
-    def connection(self) -> object | None:
-        """None if packets have to be read into memory first."""
+    def takes_files(self) -> bool:
+        """False if this connection needs whole packets in memory."""
         ...
 
     async def send_file(self, packets: PacketFile, in_thread: InThread) -> None: ...
@@ -83,7 +83,7 @@ class Output:
         """Bytes of stored packets since the last requested acknowledgement."""
         self._sink = sink
         self._file_sink: FileSink | None = None
-        if isinstance(sink, FileSink) and sink.connection is not None and not marks:
+        if isinstance(sink, FileSink) and sink.takes_files and not marks:
             self._file_sink = sink
         self._direct_sink: SinkAtOnce | None = None
         if isinstance(sink, SinkAtOnce) and sink.sends_at_once and not marks:

@@ -3,7 +3,7 @@
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 import pytest
@@ -12,6 +12,7 @@ import trio.testing
 
 from kingbus.relay.streams import SendingSink
 from kingbus.replicas.secure_stream import accept_tls
+from kingbus.storage.errors import StorageError
 from tests.support.certificates import certificate
 
 VERSIONS = [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3]
@@ -113,6 +114,48 @@ async def test_a_client_that_leaves_ends_the_stream(
             else:
                 await client.aclose()
         assert ended == [b""]
+
+
+class InFile:
+    """Packets in the middle of a file, which may not be opened without blocking."""
+
+    def __init__(self, path: Path, packets: bytes, *, is_cached: bool) -> None:
+        self.length, self._path, self._is_cached = len(packets), path, is_cached
+        path.write_bytes(b"before" + packets + b"after")
+
+    @contextmanager
+    def opened(self, *, may_block: bool):
+        if not (may_block or self._is_cached):
+            raise BlockingIOError
+        with self._path.open("rb") as file:
+            yield file.fileno(), len(b"before")
+
+
+@pytest.mark.parametrize("is_cached", [True, False])
+async def test_packets_of_a_file_are_encrypted(
+    connected: Callable[..., object], tmp_path: Path, *, is_cached: bool
+) -> None:
+    """All of them and nothing else, in several pieces."""
+    packets = SMALL * 21
+    async with connected(ssl.TLSVersion.TLSv1_3) as (sink, client):
+        async with trio.open_nursery() as nursery:
+            file = InFile(tmp_path / "segment", packets, is_cached=is_cached)
+            nursery.start_soon(sink.send_file, file, trio.to_thread.run_sync)
+            assert await read(client, len(packets)) == packets
+        await sink.send(b"end")
+        assert await read(client, 3) == b"end"
+
+
+async def test_a_file_that_ends_early_breaks_the_sink(
+    connected: Callable[..., object], tmp_path: Path
+) -> None:
+    """No error packet may follow, because the replica may have half a packet."""
+    async with connected(ssl.TLSVersion.TLSv1_3) as (sink, _):
+        file = InFile(tmp_path / "segment", b"packets", is_cached=True)
+        file.length += 100
+        with pytest.raises(StorageError, match="ends where packets should be"):
+            await sink.send_file(file, trio.to_thread.run_sync)
+        assert sink.is_broken
 
 
 async def test_a_client_that_is_gone_breaks_the_sink(connected: Callable[..., object]) -> None:
