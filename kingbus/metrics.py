@@ -223,7 +223,7 @@ DUMP_CLIENTS = _gauge("kingbus_dump_clients", "Binlog dumps running.")
 DUMP_BYTES = _counter("kingbus_dump_bytes_total", "Bytes sent by binlog dumps.")
 DUMP_FILE_BYTES = _counter(
     "kingbus_dump_file_bytes_total",
-    "The part of kingbus_dump_bytes_total sent from the log's files without being read.",
+    "The part of kingbus_dump_bytes_total sent as it is in the log's files.",
 )
 DUMP_SEMI_SYNC_CLIENTS = _gauge(
     "kingbus_dump_semi_sync_clients",

@@ -12,6 +12,7 @@ from kingbus.texts import for_channel
 from kingbus.units import parse_time
 
 RESERVE_FULL: Final = "reserve full"
+_NO_MEMBER: Final = "of the replication group can be pulled from"
 CLOCK_SECONDS_MAX: Final = 5.0
 """Copies, because the modules of the receiver and of `/cluster/status` take long to import."""
 PURGE_SECONDS: Final = 86400
@@ -101,7 +102,17 @@ def following(facts: Facts) -> Iterator[Finding]:
         if source["status"] != "running":
             continue
         name, behind = _name(source, channel), source.get("seconds_behind_source") or 0
-        if source.get("error"):
+        if _NO_MEMBER in (source.get("error") or ""):
+            yield Finding(
+                severity=WARNING,
+                code="source-role",
+                subject=name,
+                problem=f"it is not a {source['follows']} of its replication group",
+                cause=source["error"],
+                action="let the relay reach the other members, or stay with this one: "
+                + for_channel("`kingbus source set --follow any`", channel),
+            )
+        elif source.get("error"):
             yield Finding(
                 severity=WARNING,
                 code="source-setting",

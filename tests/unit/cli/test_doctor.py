@@ -171,6 +171,7 @@ def behind(hours: float, state: str = "running", *, keeps_hours: int = 48) -> Fa
     )
 
 
+NO_PRIMARY = "no primary of the replication group can be pulled from: db2:3306: refused"
 DENIED = "10.0.0.9:3306: Access denied for user 'relay'@'10.0.0.1' (error 1045)"
 GONE = "the source has purged transactions that the relay lacks: x:1-5 (Pull from a source …)"
 REPLICA_EXPIRES = "replica db4 logged in with a certificate that expires 2027-01-01"
@@ -195,6 +196,7 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         (source(status="error", error=GONE), 2, "", ["source-purged"]),
         (source(status="error", error="gtid_mode=OFF"), 2, "", ["source-error"]),
         (source(error="log_replica_updates=OFF"), 1, "", ["source-setting"]),
+        (source(error=NO_PRIMARY, follows="primary"), 1, "", ["source-role"]),
         (source(semi_sync=True), 1, "", ["semi-sync-off"]),
         (source(clock_difference_seconds=-90), 1, "", ["clock-differs"]),
         (source(clock_difference_seconds=1), 0, "", []),
