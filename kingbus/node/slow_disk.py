@@ -10,7 +10,7 @@ from collections import deque
 from typing import Final
 
 BEHIND_ELECTIONS: Final = 3
-"""For so many election timeouts the leader's disk has to be behind."""
+"""The leader's disk has to be behind for so many election timeouts more than it keeps up."""
 PATIENCE_ELECTIONS: Final = 10
 """Added to that after the others were slow as well, and after an attempt to hand over."""
 
@@ -31,8 +31,8 @@ class SlowDisk:
             self._be_patient()
         elif written < due:
             self._ticks += 1
-        else:
-            self._ticks = min(0, self._ticks + 1)
+        elif self._ticks:
+            self._ticks += 1 if self._ticks < 0 else -1
         if self._ticks < BEHIND_ELECTIONS * self._election_ticks:
             return False
         self._be_patient()

@@ -34,8 +34,10 @@ def test_a_disk_that_stalls_is_left_and_not_again_at_once(every):
     assert second - first > PATIENCE_ELECTIONS * ELECTION
 
 
-def test_a_disk_that_is_always_late_is_left():
-    assert handovers(own=15, others=1)
+@pytest.mark.parametrize("every", [1, 16])
+def test_a_disk_that_is_always_late_is_left(every):
+    """Also if each entry comes after the one before is written, as with a semi-sync client."""
+    assert handovers(own=15, others=1, every=every)
 
 
 @pytest.mark.parametrize(("own", "every"), [(0, 1), (5, 1), (25, 40)])
