@@ -157,11 +157,13 @@ class Neighbours:
     async def _tell(self, member: int, body: bytes) -> None:
         try:
             reply = await self._transport.call(member, CALL_METHOD, body, timeout=CALL_SECONDS_MAX)
-            if reply.status == 200:
+            # What the member sends by itself comes in order; a reply might overtake it.
+            if reply.status == 200 and member not in self._heard:
                 self._heard[member] = Told.decode(reply.body)
             # Any other status comes from an earlier version without this call.
             self._sent[member] = body
         except (KingbusError, ValueError, KeyError, TypeError, AttributeError) as error:
+            self._sent.pop(member, None)  # it may have arrived, so nothing is known
             _log.debug("a member does not report its replicas", member=f"{member:x}", why=error)
 
     async def handle_call(self, caller: int, body: bytes) -> bytes:
@@ -169,7 +171,8 @@ class Neighbours:
         await trio.lowlevel.checkpoint()
         self._heard[caller] = Told.decode(body)
         own = self._own().encode()
-        self._sent[caller] = own
+        if self._sent.get(caller) != own:
+            self._sent.pop(caller, None)  # it may take this reply, or never get it
         return own
 
     # Leaving -------------------------------------------------------------------------------------

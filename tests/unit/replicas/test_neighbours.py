@@ -113,6 +113,29 @@ async def test_members_know_each_others_replicas(autojump_clock: trio.abc.Clock)
             assert second.replicas(1, 3) is None
 
 
+async def test_a_report_without_a_reply_is_corrected(autojump_clock: trio.abc.Clock) -> None:
+    """It has arrived, and the replica leaves again: all is as in the last report with a reply."""
+    members = Members(2)
+    _, second = members.running.values()
+    call = members.call
+
+    async def call_in_vain(*arguments: object, **options: object) -> Answer:
+        await call(*arguments, **options)
+        raise KingbusError("no reply in time")
+
+    async with trio.open_nursery() as nursery:
+        with members.all_running(nursery):
+            await trio.sleep(3)
+            members.call = call_in_vain
+            members.doors[1][0].replicas.append("a")
+            await trio.sleep(3)
+            assert second.replicas(1, 0) == ["a"]
+            members.doors[1][0].replicas.clear()
+            members.call = call
+            await trio.sleep(3)
+            assert second.replicas(1, 0) == ()
+
+
 async def test_a_listener_that_closes_sends_its_replicas_away(
     autojump_clock: trio.abc.Clock,
 ) -> None:
