@@ -25,6 +25,8 @@ named it, a space, and that candidate. The role is empty while the group has no 
 LAG_SECONDS: Final = 1.0
 """A member that needs longer to get what the relay has is not changed to."""
 RETRY_SECONDS: Final = 10.0
+RETRY_SECONDS_MAX: Final = 600.0
+"""The pause doubles with each change that fails, because each ends a session that worked."""
 
 
 class OtherMemberError(KingbusError):
@@ -89,6 +91,10 @@ def better_members(group: Group | None, role: str, config: SourceConfig) -> list
     return [each for each in dict.fromkeys([*config.addresses, *found]) if each in found]
 
 
+def _none_of(role: str, reason: str) -> str:
+    return f"no {role} of the replication group can be pulled from: {reason}"
+
+
 # Asking -----------------------------------------------------------------------------------------
 
 
@@ -100,6 +106,7 @@ class Following:
         self._candidates = candidates
         self._tries_at = 0.0
         self._next = ""
+        self._changes = 0  # since the member last had the wanted role
         self.problem = ""
         """Why the relay pulls from a member with another role."""
 
@@ -110,7 +117,7 @@ class Following:
 
     def forget(self) -> None:
         """Start again, as the settings have changed."""
-        self._tries_at, self._next, self.problem = 0.0, "", ""
+        self._tries_at, self._next, self._changes, self.problem = 0.0, "", 0, ""
 
     async def look(self, config: SourceConfig, group: Group | None) -> None:
         """Raises OtherMemberError if a better member than the present one can be pulled from."""
@@ -120,6 +127,8 @@ class Following:
             self.forget()
             return
         if trio.current_time() < self._tries_at:
+            if self._changes and not self.problem:
+                self.problem = _none_of(role, "the session with it failed; the log says why")
             return
         reasons = []
         try:
@@ -127,12 +136,14 @@ class Following:
                 reason = await self._unfit(config, address, role)
                 if not reason:
                     self._next, self.problem = address, ""
+                    self._changes += 1
                     raise OtherMemberError(f"{address} is a {role} of the replication group")
                 reasons.append(reason)
         finally:
             # Also after a change: if its session fails, the next one is with this member again.
-            self._tries_at = trio.current_time() + RETRY_SECONDS
-        self.problem = f"no {role} of the replication group can be pulled from: {reasons[0]}"
+            pause = RETRY_SECONDS * 2 ** min(max(0, self._changes - 1), 16)
+            self._tries_at = trio.current_time() + min(pause, RETRY_SECONDS_MAX)
+        self.problem = _none_of(role, reasons[0])
 
     async def _unfit(self, config: SourceConfig, address: str, role: str) -> str:
         """Why a member cannot be pulled from now; "" if it can."""
