@@ -202,6 +202,16 @@ class IngestStream:
         """Whether the stream was found to continue where the relay ends."""
         return bool(self._file) and not self._wants_description and self._cursor >= self._known
 
+    @property
+    def skipped(self) -> tuple[str, int, int] | None:
+        """File, start and end of what the source has left out after the last batch, if that is the
+        last thing it said. It leaves out only what the relay had when it asked for the dump.
+        """
+        is_between = not self._builder.packets and self._transactions.open is None
+        if is_between and self._large is None and self.is_going_on and self._cursor > self._stored:
+            return self._file, self._stored, self._cursor
+        return None
+
     def receive(self, data: memoryview | bytearray | bytes) -> None:
         """Adds a copy of received bytes."""
         view = memoryview(data)

@@ -1,7 +1,8 @@
 """Sends semi-sync acknowledgements: what a majority has committed and this node has applied.
 
-The position acknowledged is always the relay's visible end. Must not know how the source's bytes
-are read, or how a batch gets into the log.
+The position acknowledged is the relay's visible end, or the end of what the source has left out
+right after it because the relay has that already. Must not know how the source's bytes are read, or
+how a batch gets into the log.
 
 An acknowledgement covers everything before it. So whatever is applied while one is being sent needs
 only one more, not one per transaction or batch. The first is sent without a request.
@@ -10,19 +11,24 @@ only one more, not one per transaction or batch. The first is sent without a req
 import trio
 
 from kingbus import metrics
+from kingbus.binlog.ingest import IngestStream
 from kingbus.binlog.semi_sync import SemiSyncStream, acknowledgement
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.source.connection import SourceConnection
 
 
 class Acknowledger:
-    """Acknowledges for one session. `run` it during the dump; `stream` has the requests."""
+    """Acknowledges for one session. `run` it during the dump.
+
+    `stream` has the requests, and `plain` is the stream that it feeds.
+    """
 
     def __init__(
         self,
         connection: SourceConnection,
         relay: ChannelLog,
         stream: SemiSyncStream,
+        plain: IngestStream,
         *,
         session: int,
         counts: metrics.ReceiverMetrics,
@@ -37,6 +43,8 @@ class Acknowledger:
         self._connection = connection
         self._relay = relay
         self._stream = stream
+        self._plain = plain
+        self._skipped: tuple[str, int, int] | None = None  # as last handed on
         self._session = session
         self._metrics = counts
         self._due = trio.Event()
@@ -55,8 +63,12 @@ class Acknowledger:
 
     @property
     def wants(self) -> bool:
-        """Whether the source waits for a transaction that was read but is not in a batch yet."""
-        return self._stream.is_asked
+        """Whether the source may wait for something that was not handed on yet.
+
+        It does not ask for transactions that it leaves out, but waits for them all the same.
+        """
+        has_skipped = self.is_active and self._plain.skipped not in {None, self._skipped}
+        return self._stream.is_asked or has_skipped
 
     def handed_on(self, *, is_applied: bool) -> None:
         """Every complete transaction that was read is now in a batch that will be acknowledged.
@@ -69,7 +81,7 @@ class Acknowledger:
             self._metrics.semi_sync_asked.inc(stream.asked - self._asked_counted)
             self._asked_counted = stream.asked
         self._metrics.semi_sync_active.set(self.is_used)
-        is_wanted = stream.is_asked
+        is_wanted, self._skipped = self.wants, self._plain.skipped
         if is_applied and self.is_active and not self._has_begun:
             # A dump by set omits what the relay has, but the source may still wait for that since
             # the last leader died.
@@ -96,6 +108,9 @@ class Acknowledger:
             if state.session != self._session or not state.holds_epoch:
                 # The position would belong to another source, whose files may have the same names.
                 continue
-            await self._connection.send(acknowledgement(visible.file_name, visible.position))
-            self.file_name, self.position = visible.file_name, visible.position
+            position = visible.position
+            if self._skipped is not None and self._skipped[:2] == (visible.file_name, position):
+                position = self._skipped[2]
+            await self._connection.send(acknowledgement(visible.file_name, position))
+            self.file_name, self.position = visible.file_name, position
             self._metrics.semi_sync_acks.inc()

@@ -340,7 +340,8 @@ def misfit(
 
     `known` is the relay's source so far. With AFTER_SYNC a source does not count a transaction as
     executed before a replica has acknowledged it. So what it is committing counts as executed, but
-    only for that source: any other server may still roll it back.
+    only for that source and for a member of a group, which has agreed on it: any other server may
+    still roll it back.
     """
     if facts.flavor == MARIADB:
         return _mariadb_misfit(facts, Position.of(executed))
@@ -355,7 +356,7 @@ def misfit(
             ),
         )
     extra = executed.subtract(facts.gtid_executed)
-    if is_present(facts, known):
+    if is_present(facts, known) or (facts.group is not None and facts.group.role):
         extra = extra.subtract(facts.gtid_owned)
     if extra:
         return SourceBehindError(

@@ -90,7 +90,7 @@ class Pump:
             # Used even if the source did not agree to semi-sync: its packets show whether it did.
             self._inlet = inlet = SemiSyncStream(stream)
             self.acknowledger = self._pipeline.acknowledger = Acknowledger(
-                connection, relay, inlet, session=session, counts=counts
+                connection, relay, inlet, stream, session=session, counts=counts
             )
 
     async def run(self) -> None:
@@ -148,7 +148,7 @@ class Pump:
             self.is_behind = not is_idle
             if stream.quiet_heartbeats > heartbeats:
                 heartbeats = stream.quiet_heartbeats
-                if is_idle and not pipeline.under_way:
+                if flush and not pipeline.under_way:
                     self.quiet_at = trio.current_time()
             if count == 0:
                 raise StreamEndedError("the source closed the connection")

@@ -17,14 +17,16 @@ pytestmark = pytest.mark.mysql
 GROUP = "aaaaaaaa-aaaa-4aaa-8aaa-aaaaaaaaaaaa"
 
 
-def group(world: World, installation: Installation, count: int) -> list[MySQLServer]:
-    """Its members; the first is the primary."""
+def group(
+    world: World, installation: Installation, count: int, *, plugin: str = ""
+) -> list[MySQLServer]:
+    """Its members, which load another `plugin` too; the first is the primary."""
     ports = [processes.free_port() for _ in range(count)]
     seeds = ",".join(f"127.0.0.1:{port}" for port in ports)
     members = []
     for number, port in enumerate(ports):
         extra = [
-            "plugin_load_add=group_replication.so",
+            f"plugin_load_add=group_replication.so;{plugin}".rstrip(";"),
             f"loose-group_replication_group_name={GROUP}",
             f"loose-group_replication_local_address=127.0.0.1:{port}",
             f"loose-group_replication_group_seeds={seeds}",
@@ -203,6 +205,38 @@ def test_the_role_that_an_operator_chose_is_followed(world: World, modern: Insta
         writers[2].wait_for_more(20)
     replica.wait_for_gtids(third.gtid_executed())
     assert replica.checksums() == third.checksums()
+
+
+@pytest.mark.thorough
+def test_a_new_primary_that_waits_for_the_relay_is_taken(
+    world: World, modern: Installation
+) -> None:
+    """With semi-sync it has not executed what the relay already has from a secondary."""
+    members = first, second = group(world, modern, 2, plugin="semisync_source.so")
+    node = follow(world, members)
+    done = node.command("source", "stop")
+    assert done.returncode == 0, done
+    for words in (["set", "--semi-sync", "--follow", "any"], ["start"]):
+        assert node.command("source", *words).returncode == 0
+    first.value("SELECT group_replication_set_as_primary(%s)", second.server_uuid())
+    second.execute("SET GLOBAL rpl_semi_sync_source_timeout = 600000")
+    second.execute("SET GLOBAL rpl_semi_sync_source_enabled = ON")
+    wait_for(lambda: pulls_from(node) == address(first), what="the former primary")
+    had = node.status()["executed_gtid_set"]
+
+    with contextlib.ExitStack() as writing:
+        writers = [writing.enter_context(workload.Writer(second, number=n)) for n in range(3)]
+        wait_for(lambda: node.status()["executed_gtid_set"] != had, what="a waiting transaction")
+        assert not any(writer.committed for writer in writers)
+        for words in (["stop"], ["set", "--follow", "auto"], ["start"]):
+            assert node.command("source", *words).returncode == 0
+        try:
+            for writer in writers:
+                writer.wait_for_more(20, seconds=30)
+            assert pulls_from(node) == address(second)
+            assert second.execute("SHOW STATUS LIKE 'Rpl_semi_sync_source_no_tx'")[0][1] == "0"
+        finally:
+            second.execute("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
 
 
 @pytest.mark.thorough

@@ -1358,6 +1358,24 @@ async def test_what_the_relay_has_is_acknowledged_though_it_is_not_sent_again():
         )
 
 
+async def test_what_the_source_leaves_out_is_acknowledged():
+    """It may wait for these transactions, which the relay got elsewhere; but what came before them
+    has to be applied first."""
+    file = one_file()
+    source = semi_sync_source(file, executed=f"{A_TEXT}:1-3")
+    source.asks = lambda event: False
+    async with pulling(source, semi_sync=True) as pull:
+        await pull.until_whole(file)
+        held, pull.node.is_holding = file.position, True
+        file.transaction(A, 3, DDL)
+        source.send(*[e.event for e in file.events[-2:]], file.heartbeat(file.position + 500))
+        await pull.until(lambda: pull.node.under_way, "a proposal")
+        await trio.testing.wait_all_tasks_blocked(0.1)
+        assert acknowledged(source)[1] <= held
+        pull.node.commit()
+        await pull.until(lambda: acknowledged(source) == (file.name, file.position + 500))
+
+
 async def test_a_lost_proposal_is_not_acknowledged():
     """Only the session that stored it tells of it, when the source has sent it again."""
     file = one_file()

@@ -43,6 +43,7 @@ from kingbus.source.facts import (
     warnings_of,
 )
 from kingbus.source.fitness import unfit_source
+from kingbus.source.group import Group
 from kingbus.source.mode_change import kept_settings
 from kingbus.state.relay_state import RelayState
 from tests.support.events import BinlogFile, packets_of
@@ -454,6 +455,8 @@ def test_what_a_source_waits_for_is_no_surplus_of_the_relay():
     assert f"source lacks: {UUID}:11 " in f"{beyond} "
     for known in (other, None):
         assert f"source lacks: {UUID}:10" in str(misfit(waits, gtids(f"{UUID}:1-10"), known=known))
+    member = facts(gtid_owned=gtids(f"{UUID}:10"), group=Group(members=("a:1",), role="primary"))
+    assert misfit(member, gtids(f"{UUID}:1-10"), known=other) is None, "the group has agreed on it"
 
 
 @pytest.mark.parametrize(
