@@ -10,7 +10,6 @@ from pathlib import Path
 import pymysql
 
 from scripts.benchmark import catalogue
-from scripts.benchmark.figures import Series
 from scripts.benchmark.revisions import Product
 from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
 from scripts.benchmark.throughput import watched
@@ -29,6 +28,8 @@ SEMI_SYNC = (
 _ROW_BYTES = 16_000_000
 _COMMITS = 9
 """Of which the median counts."""
+_SECONDS_MAX = 10
+"""Then the source stops waiting, and that commit is the value: later ones would look fast."""
 _MODES = {catalogue.LARGE_ROW_PLAIN: "disabled", catalogue.LARGE_ROW_TLS: "required"}
 
 
@@ -42,34 +43,38 @@ def measure(products: Sequence[Product], turns: int, directory: Path) -> Measure
         source.execute("CREATE TABLE bench.large (id INT AUTO_INCREMENT PRIMARY KEY, v LONGBLOB)")
         for turn in range(turns):
             for product in in_turn(products, turn):
-                _turn(source, directory / "three", product, measured.series[product.name], turn)
+                for name in in_turn(list(_MODES), turn):
+                    _measure(source, directory / "three", product, measured, name)
             measured.tell(turn)
     return measured
 
 
-def _turn(
-    source: MySQLServer, directory: Path, product: Product, series: Series, turn: int
+def _measure(
+    source: MySQLServer, directory: Path, product: Product, measured: Measured, name: str
 ) -> None:
     stop_waiting(source)
     purge_logs(source)
     with KingbusCluster(
         directory, count=3, settings=product.configured(SETTINGS), program=product.program
     ) as cluster:
-        for name, mode in in_turn(list(_MODES.items()), turn):
-            source.execute("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
-            cluster.start_receiver(source, semi_sync=True, tls={"mode": mode})
-            wait_for_relay(source, cluster)
-            insert(source, _ROW_BYTES)  # not counted: memory is new then
-            # Three logs; the binary log, redo log and table of the source.
-            prepare_to_write(6 * _COMMITS * _ROW_BYTES)
-            seconds = []
-            with watched(cluster) as watch:
-                for _ in range(_COMMITS):
-                    began = time.perf_counter()
-                    insert(source, _ROW_BYTES)
-                    seconds.append(time.perf_counter() - began)
-            series.add(name, statistics.median(seconds) * 1000, watch.usage)
+        cluster.start_receiver(source, semi_sync=True, tls={"mode": _MODES[name]})
+        wait_for_relay(source, cluster)
+        source.execute("SET GLOBAL rpl_semi_sync_source_timeout = %s", _SECONDS_MAX * 1000)
+        seconds = [_commit_seconds(source)]  # usually not counted: memory is new then
+        # Three logs; the binary log, redo log and table of the source.
+        prepare_to_write(6 * _COMMITS * _ROW_BYTES)
+        with watched(cluster) as watch:
+            while len(seconds) <= _COMMITS and seconds[-1] < _SECONDS_MAX:
+                seconds.append(_commit_seconds(source))
+        value = statistics.median(seconds[1:]) if seconds[-1] < _SECONDS_MAX else seconds[-1]
+        measured.series[product.name].add(name, value * 1000, watch.usage)
     shutil.rmtree(directory)
+
+
+def _commit_seconds(source: MySQLServer) -> float:
+    began = time.perf_counter()
+    insert(source, _ROW_BYTES)
+    return time.perf_counter() - began
 
 
 def wait_for_relay(source: MySQLServer, cluster: KingbusCluster) -> None:
