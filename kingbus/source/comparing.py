@@ -25,6 +25,7 @@ from kingbus.source.facts import (
     SourceBehindError,
     SourceFacts,
     SourceUnreachableError,
+    committing,
     misfit,
     warnings_of,
 )
@@ -97,15 +98,26 @@ def never_received(facts: SourceFacts, executed: GtidSet) -> GtidSet:
     return found
 
 
-def judge(facts: SourceFacts, state: RelayState, *, refusal: str, is_replica: bool) -> Compared:
-    """The result for a candidate that answered. `refusal`: why the receiver would not use it."""
+def judge(
+    facts: SourceFacts,
+    state: RelayState,
+    *,
+    refusal: str,
+    is_replica: bool,
+    had: GtidSet | None = None,
+) -> Compared:
+    """The result for a candidate that answered. `refusal`: why the receiver would not use it.
+
+    `had` is what the relay had before it asked. What came since, even its source may seem to lack.
+    """
+    had = state.executed if had is None else had
     found = Compared(
         address=facts.address,
         verdict="ready",
         version=facts.version,
         server_uuid=facts.server_uuid,
         is_replica=is_replica,
-        missing=lacking(facts, state.executed),
+        missing=lacking(facts, had).subtract(committing(facts, state.source)),
         extra=never_received(facts, state.executed),
     )
     if refusal:
@@ -115,16 +127,18 @@ def judge(facts: SourceFacts, state: RelayState, *, refusal: str, is_replica: bo
     if differs is not None:
         error = HistoryDiffersError(differs)
     elif not state.is_empty:
-        error = misfit(facts, state.executed, known=state.source)
+        error = misfit(facts, had, known=state.source)
         if isinstance(error, SourceBehindError):
-            lost = proof_of_loss(facts, state.executed, state.source)
+            lost = proof_of_loss(facts, had, state.source)
             error = error if lost is None else HistoryDiffersError(lost)
     if error is None:
         return replace(found, reason="; ".join(warnings_of(facts)), seconds_behind=0)
     if not isinstance(error, SourceBehindError):
         return replace(found, verdict="unfit", reason=str(error), hint=error.hint)
     if is_replica:
-        return replace(found, verdict="behind", reason="it is catching up from the relay")
+        return replace(found, verdict="behind", reason="it replicates from the relay")
+    if facts.group is not None and facts.group.role:
+        return replace(found, verdict="behind", reason="it lags behind its replication group")
     return replace(
         found,
         verdict="behind",
@@ -162,9 +176,10 @@ class Comparison:
     ) -> list[Compared]:
         """Each server once, best first; `present` is the address that the relay pulls from."""
         found: dict[str, Compared] = {}
+        had = self._relay.state.executed.copy()
 
         async def look(address: str) -> None:
-            found[address] = await self._look(config, address, Secret(password))
+            found[address] = await self._look(config, address, Secret(password), had)
 
         wanted = list(dict.fromkeys(addresses))
         with trio.move_on_after(ASK_SECONDS_MAX):
@@ -188,7 +203,9 @@ class Comparison:
                     once[name] = replace(each, seconds_behind=await self._behind(each.missing))
         return best_first(once.values())
 
-    async def _look(self, config: SourceConfig, address: str, password: Secret) -> Compared:
+    async def _look(
+        self, config: SourceConfig, address: str, password: Secret, had: GtidSet
+    ) -> Compared:
         try:
             connection = await self._candidates.connect(config, address, password)
             try:
@@ -215,7 +232,7 @@ class Comparison:
             flavor=config.flavor,
         )
         is_replica = facts.server_uuid.lower() in {uuid.lower() for uuid in self._attached()}
-        return judge(facts, self._relay.state, refusal=refusal, is_replica=is_replica)
+        return judge(facts, self._relay.state, refusal=refusal, is_replica=is_replica, had=had)
 
     async def _behind(self, missing: GtidSet) -> int | None:
         """Seconds from the first missing transaction to the last event of the relay."""

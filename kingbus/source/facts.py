@@ -17,7 +17,7 @@ from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, key_of
 from kingbus.errors import KingbusError
 from kingbus.mysql.compression import Algorithm
 from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig
-from kingbus.source.group import Group
+from kingbus.source.group import PRIMARY, Group
 from kingbus.state.relay_state import RelayState
 
 ANSWER_SECONDS: Final = 60
@@ -78,6 +78,7 @@ class SourceSettings:
     """The replication group that it is in, if the user may see that."""
     keeps_seconds: int = 0
     """How long it keeps closed binary log files; see `expiry.keeps_seconds`."""
+    has_semi_sync: bool = False
     semi_sync: bool = True
     """Whether semi-sync is on, where the source has it."""
 
@@ -108,8 +109,9 @@ class SourceFacts:
     unlogged: str = ""
     group: Group | None = None
     keeps_seconds: int = 0
+    has_semi_sync: bool = False
     semi_sync: bool = True
-    """As in SourceSettings, like `variables`, `unlogged`, `group` and `keeps_seconds`."""
+    """As in SourceSettings, like the fields from `variables` to here."""
     is_galera: bool = False
     """A MariaDB Galera node; all nodes of such a cluster write under one server id."""
 
@@ -168,6 +170,8 @@ def unfit_config(config: SourceConfig) -> str:
         # Both restart the packet numbers, and no real source and replica were observed to combine
         # them.
         return "semi-sync over a compressed connection is not available yet"
+    if config.semi_sync and config.follow not in {"", PRIMARY}:
+        return f"semi-sync needs the primary of a group, and follow is {config.follow}"
     if config.mode not in {"", GTID, POSITION}:
         return f"mode {config.mode!r} is neither {GTID} nor {POSITION}"
     if config.compression not in {"", *(each.value for each in Algorithm)}:
@@ -333,15 +337,23 @@ def purged_gap(facts: SourceFacts, executed: GtidSet) -> GtidSet:
     return GtidSet.parse(str(ends)).subtract(executed)
 
 
+def committing(facts: SourceFacts, known: ReceiverSession | None) -> GtidSet:
+    """What a server is committing and will not roll back; `known` is the relay's source so far.
+
+    With AFTER_SYNC a source does not count a transaction as executed before a replica has
+    acknowledged it. Only for that source and for a member of a group, which has agreed on it, is it
+    certain all the same.
+    """
+    is_member = facts.group is not None and bool(facts.group.role)
+    return facts.gtid_owned if is_present(facts, known) or is_member else GtidSet()
+
+
 def misfit(
     facts: SourceFacts, executed: GtidSet, *, known: ReceiverSession | None
 ) -> SourceMissesError | None:
     """An error that names the transactions that only the source or only the relay has.
 
-    `known` is the relay's source so far. With AFTER_SYNC a source does not count a transaction as
-    executed before a replica has acknowledged it. So what it is committing counts as executed, but
-    only for that source and for a member of a group, which has agreed on it: any other server may
-    still roll it back.
+    `known` is the relay's source so far.
     """
     if facts.flavor == MARIADB:
         return _mariadb_misfit(facts, Position.of(executed))
@@ -355,9 +367,7 @@ def misfit(
                 f"replica that lacks them: kingbus source accept-gap {missing}"
             ),
         )
-    extra = executed.subtract(facts.gtid_executed)
-    if is_present(facts, known) or (facts.group is not None and facts.group.role):
-        extra = extra.subtract(facts.gtid_owned)
+    extra = executed.subtract(facts.gtid_executed).subtract(committing(facts, known))
     if extra:
         return SourceBehindError(
             f"the relay has transactions that the source lacks: {extra}",

@@ -110,6 +110,7 @@ class Questions:
             unlogged=settings.unlogged,
             group=settings.group,
             keeps_seconds=settings.keeps_seconds,
+            has_semi_sync=settings.has_semi_sync,
             semi_sync=settings.semi_sync,
         )
 
@@ -135,6 +136,7 @@ class Questions:
             unlogged=next(iter(logs)) if is_off and self._applies() else "",
             group=self._group() if self._flavor != MARIADB else None,
             keeps_seconds=expiry.keeps_seconds(self._parts.server_version, of_expiry, hours),
+            has_semi_sync=bool(semi_sync),
             semi_sync="OFF" not in semi_sync,
         )
 
@@ -224,6 +226,7 @@ class Questions:
             variables=settings.variables,
             unlogged=settings.unlogged,
             keeps_seconds=settings.keeps_seconds,
+            has_semi_sync=settings.has_semi_sync,
             semi_sync=settings.semi_sync,
         )
 

@@ -16,6 +16,7 @@ After a session:
   knows it, and nothing is pulled from that server until an operator decides.
 * Another member of the source's group has the role that is followed: the next session is with it,
   at once.
+* Semi-sync was installed at the source: the next session, at once, asks for it.
 * The reserve is full: a purge usually frees space at once, so for some seconds only reading stops.
   Then the status is `error`, with a check every second.
 
@@ -60,7 +61,7 @@ from kingbus.source.group import members_of, with_members
 from kingbus.source.history import HistoryDiffersError
 from kingbus.source.pump import RESERVE_FULL, ReserveFullError
 from kingbus.source.sessions import Retry, Sessions
-from kingbus.source.watch import LeftGroupError
+from kingbus.source.watch import LeftGroupError, SemiSyncInstalledError
 from kingbus.state.command import COMMAND_VERSION
 from kingbus.texts import for_channel
 
@@ -364,6 +365,9 @@ class Receiver:
                 await self._one_round(config, attempts)
             except OtherMemberError as error:
                 _log.info("changing to another member", reason=str(error), **self._named)
+                continue
+            except SemiSyncInstalledError as error:
+                _log.info("connecting again", reason=str(error), **self._named)
                 continue
             except ReserveFullError:
                 self._show("error", RESERVE_FULL)

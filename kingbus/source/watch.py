@@ -69,6 +69,10 @@ class LogResetError(SourceUnreachableError):
     """
 
 
+class SemiSyncInstalledError(KingbusError):
+    """Ends a session that began before the source had semi-sync, which only a new dump can use."""
+
+
 class SourceWatch:
     """For one session; `run` it during the dump."""
 
@@ -126,7 +130,7 @@ class SourceWatch:
                 continue
             try:
                 await self._ask(connection)
-            except (LeftGroupError, LogResetError, OtherMemberError):
+            except (SemiSyncInstalledError, LeftGroupError, LogResetError, OtherMemberError):
                 raise
             except KingbusError as error:
                 _log.info("querying the source's settings again", reason=str(error))
@@ -157,6 +161,7 @@ class SourceWatch:
             await self._register(connection)
             settings = await connection.settings()
             self._changed(settings)
+            self._check_semi_sync(settings)
             self._check_group(settings.group)
             await self._check_log(connection)
             await self._tell(settings)
@@ -176,6 +181,13 @@ class SourceWatch:
         await connection.introduce(replica_uuid=server_uuid)
         await connection.register(server_id=server_id, host=now[0], port=now[1])
         self._registered, self._tells = now, True
+
+    def _check_semi_sync(self, settings: SourceSettings) -> None:
+        """Raises SemiSyncInstalledError; otherwise the source's commits would wait for nobody."""
+        config = self._relay.state.source_config
+        is_new = settings.has_semi_sync and not self._facts.has_semi_sync
+        if is_new and config is not None and config.semi_sync:
+            raise SemiSyncInstalledError(f"{self._facts.address} has semi-sync now")
 
     def _check_group(self, group: Group | None) -> None:
         """Raises LeftGroupError if other members go on without this one."""

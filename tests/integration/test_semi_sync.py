@@ -447,7 +447,8 @@ def test_semi_sync_from_a_compressed_source_is_refused(world: World, modern: Ins
 def test_a_source_without_the_plugin_is_pulled_from_all_the_same(
     world: World, installation: Installation
 ) -> None:
-    """It does not know the variable; the receiver says so once, and takes a plain stream."""
+    """It does not know the variable; the receiver says so once, and takes a plain stream. When the
+    plugin is installed, commits do not wait for an operator."""
     source = world.server(installation, "source", server_id=1)
     workload.make_tables(source)
     cluster = world.cluster(count=1)
@@ -456,3 +457,11 @@ def test_a_source_without_the_plugin_is_pulled_from_all_the_same(
     cluster.wait_for_gtids(source.gtid_executed(), source)
     assert not cluster.nodes[0].receiver_status()["semi_sync_active"]
     assert "does not support semi-sync" in processes.tail(cluster.nodes[0].log, lines=200)
+
+    if installation.version >= (8, 0, 26):
+        source.execute("INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
+        source.execute("FLUSH BINARY LOGS")  # so that the relay asks at once
+        new_names().switch_on(source)
+        with workload.Writer(source) as writer:
+            writer.wait_for_more(20)
+        assert new_names().of_source(source, "no_tx") == "0"

@@ -216,7 +216,7 @@ def test_a_new_primary_that_waits_for_the_relay_is_taken(
     node = follow(world, members)
     done = node.command("source", "stop")
     assert done.returncode == 0, done
-    for words in (["set", "--semi-sync", "--follow", "any"], ["start"]):
+    for words in (["set", "--follow", "any"], ["start"]):
         assert node.command("source", *words).returncode == 0
     first.value("SELECT group_replication_set_as_primary(%s)", second.server_uuid())
     second.execute("SET GLOBAL rpl_semi_sync_source_timeout = 600000")
@@ -228,7 +228,10 @@ def test_a_new_primary_that_waits_for_the_relay_is_taken(
         writers = [writing.enter_context(workload.Writer(second, number=n)) for n in range(3)]
         wait_for(lambda: node.status()["executed_gtid_set"] != had, what="a waiting transaction")
         assert not any(writer.committed for writer in writers)
-        for words in (["stop"], ["set", "--follow", "auto"], ["start"]):
+        assert node.command("source", "stop").returncode == 0
+        refused = node.command("source", "set", "--semi-sync")
+        assert (refused.returncode, "needs the primary" in refused.stderr) == (1, True), refused
+        for words in (["set", "--semi-sync", "--follow", "auto"], ["start"]):
             assert node.command("source", *words).returncode == 0
         try:
             for writer in writers:

@@ -46,8 +46,8 @@ def lost(facts: Facts) -> Iterator[Finding]:
                 code="replica-cut-off",
                 subject=f"replica {names.of(replica)}",
                 problem="it is cut off: the file that it was reading is purged",
-                cause=f"it was last attached at {replica['last_seen']}, and the reserve does not "
-                "reach back that far",
+                cause=f"it was last attached at {replica['last_seen']}, and the relay's files no "
+                "longer reach back that far",
                 action="on the replica: `START REPLICA`. If that fails with error 1236, it lacks "
                 "purged transactions: rebuild it from a backup or another replica. "
                 + _if_gone(replica),

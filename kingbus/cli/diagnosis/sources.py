@@ -109,8 +109,9 @@ def following(facts: Facts) -> Iterator[Finding]:
                 subject=name,
                 problem=f"it is not a {source['follows']} of its replication group",
                 cause=source["error"],
-                action="let the relay reach the other members, or stay with this one: "
-                + for_channel("`kingbus source set --follow any`", channel),
+                action="let the relay reach that member. If it lacks transactions, look there at "
+                "what its applier waits for: `SHOW PROCESSLIST`; with semi-sync it needs "
+                "rpl_semi_sync_source_wait_no_replica=OFF",
             )
         elif source.get("error"):
             yield Finding(
@@ -136,10 +137,12 @@ def following(facts: Facts) -> Iterator[Finding]:
                 code="semi-sync-off",
                 subject=name,
                 problem="it commits without waiting for the relay, though semi-sync is configured",
-                cause="semi-sync is off there, as after a restart that forgot the setting",
-                action="at the source: `SET PERSIST rpl_semi_sync_source_enabled = ON` (before "
-                "8.0.26 and on MariaDB: `SET GLOBAL rpl_semi_sync_master_enabled = ON`, and the "
-                "same in its configuration file)",
+                cause="semi-sync is not installed there, or off, as after a restart that forgot "
+                "the setting",
+                action="at the source: `INSTALL PLUGIN rpl_semi_sync_source SONAME "
+                "'semisync_source.so'` if it lacks that, and `SET PERSIST "
+                "rpl_semi_sync_source_enabled = ON` (before 8.0.26 and on MariaDB: `SET GLOBAL "
+                "rpl_semi_sync_master_enabled = ON`, and the same in its configuration file)",
             )
 
 

@@ -21,7 +21,7 @@ def behind(seconds: int) -> Compared:
     return Compared(
         address="h:2",
         verdict="behind",
-        reason="it is catching up from the relay",
+        reason="it replicates from the relay",
         version="9.7.4",
         missing=GtidSet.parse(f"{A}:1-{seconds * 100}"),
         seconds_behind=seconds,
@@ -51,7 +51,7 @@ def test_candidates_are_shown_with_what_they_lack(api: RunningApi, capsys: Captu
     assert shown[0].split() == ["address", "verdict", "behind", "missing", "extra", "version"]
     assert shown[2].split() == ["h:2", "behind", "60", "s", "6000", "0", "9.7.4"]
     assert f"h:2: lacks {A}:1-6000" in shown
-    assert "h:2: it is catching up from the relay" in shown
+    assert "h:2: it replicates from the relay" in shown
 
 
 @pytest.mark.parametrize("named", [["--to", "h:2"], []])

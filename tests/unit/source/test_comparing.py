@@ -7,6 +7,7 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.source.comparing import best_first, judge, lacking
+from kingbus.source.group import Group
 from kingbus.state.relay_state import RelayState
 from tests.unit.source.test_source_facts import OTHER, UUID, facts
 
@@ -51,6 +52,22 @@ def test_how_a_candidate_gets_the_rest() -> None:
     behind, state = candidate(f"{UUID}:1-4"), relay(f"{UUID}:1-9")
     assert judge(behind, state, refusal="", is_replica=True).hint == ""
     assert "replica sql" in judge(behind, state, refusal="", is_replica=False).hint
+
+
+def test_a_member_of_a_group_is_not_told_to_attach() -> None:
+    member = candidate(f"{UUID}:1-4", group=Group(members=("a:1",), role="secondary"))
+    found = judge(member, relay(f"{UUID}:1-9"), refusal="", is_replica=False)
+    assert (found.verdict, found.hint) == ("behind", "")
+
+
+def test_a_busy_source_has_lost_nothing() -> None:
+    """It waits for the acknowledgement of one transaction, and another came after its answer."""
+    source = facts(
+        gtid_executed=GtidSet.parse(f"{UUID}:1-7"), gtid_owned=GtidSet.parse(f"{UUID}:8")
+    )
+    had = GtidSet.parse(f"{UUID}:1-8")
+    found = judge(source, relay(f"{UUID}:1-9"), refusal="", is_replica=False, had=had)
+    assert (found.verdict, str(found.missing), str(found.extra)) == ("ready", "", "")
 
 
 def test_what_the_receiver_refuses_is_unfit() -> None:

@@ -65,7 +65,7 @@ def test_the_role_is_the_one_that_the_first_candidate_had_when_it_was_named(
         (SourceConfig(), "secondary"),
         (SourceConfig(semi_sync=True), "primary"),
         (SourceConfig(follow="primary"), "primary"),
-        (SourceConfig(semi_sync=True, follow="any"), "any"),
+        (SourceConfig(follow="any"), "any"),
     ],
 )
 def test_the_settings_come_before_that_role(config: SourceConfig, role: str) -> None:

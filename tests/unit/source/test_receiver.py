@@ -1421,6 +1421,23 @@ async def test_a_source_whose_semi_sync_is_off_does_not_wait(monkeypatch):
         assert not pull.receiver.status().semi_sync_active
 
 
+async def test_semi_sync_that_is_installed_later_is_used(monkeypatch):
+    """A dump that began without it is no replica for which the source could wait."""
+    monkeypatch.setattr(source_watch, "ASK_SECONDS", 0.05)
+    file = one_file()
+    source = source_of(file, executed=f"{A_TEXT}:1-2")
+    with monkeypatch.context() as without:
+        for name in ("rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"):
+            without.delitem(TABLE, name)
+        async with pulling(source, semi_sync=True) as pull:
+            await pull.until_whole(file)
+            assert not source.requests[0].semi_sync
+            without.undo()
+            source.facts.semi_sync, source.asks = True, asks_for_transactions
+            await pull.until(lambda: acknowledged(source) == (file.name, file.position))
+            assert len(source.requests) == 2
+
+
 async def test_semi_sync_is_asked_for_only_where_it_is_configured():
     """Though the source has it."""
     file = one_file()
