@@ -10,6 +10,7 @@ from pathlib import Path
 import pymysql
 
 from scripts.benchmark import catalogue
+from scripts.benchmark.figures import Series
 from scripts.benchmark.revisions import Product
 from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
 from scripts.benchmark.throughput import watched
