@@ -156,6 +156,10 @@ class StartSearch:
         told = await self._identity.receiver()
         if told is None:
             return False
+        if told.state == "stopped":
+            # Also for a moment after an election, and while it changes to another source.
+            config = self._relay.state.source_config
+            return config is not None and config.started
         if told.state != "running":
             return told.state == "connecting"
         if told.seconds_behind:

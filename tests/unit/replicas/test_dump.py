@@ -784,6 +784,21 @@ async def test_a_replica_ahead_of_a_relay_that_still_receives_comes_back(
         assert replica.refusal.code == (1105 if comes_back else 1236)
 
 
+async def test_a_replica_ahead_of_a_receiver_that_has_yet_to_start_comes_back(
+    autojump_clock: object,
+) -> None:
+    """Right after an election, the new leader's receiver is still stopped."""
+    node, _, _ = behind()
+    node.relay.state.source_config = SourceConfig(started=True, addresses=["db:3306"])
+    replica = await node.dump(
+        by_gtid("a:1-3"),
+        identity=Receiving("stopped", None),
+        catch_up=Cluster(node),
+        catch_up_seconds_max=7.0,
+    )
+    assert replica.refusal is not None and replica.refusal.code == 1105
+
+
 async def test_a_replica_ahead_of_a_restored_log_comes_back(autojump_clock: object) -> None:
     """Until a source has continued that log, it may get whatever a replica has."""
     node, file, _ = behind()
