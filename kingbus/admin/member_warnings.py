@@ -1,15 +1,17 @@
-"""Warnings about the members taken together. Pure."""
+"""Warnings about the members. Pure."""
 
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus.admin.urgent import NO_REDUNDANCY
+from kingbus.admin.urgent import DISK_STALLS, NO_REDUNDANCY
 from kingbus.membership.cluster import Cluster
 from kingbus.pb.command_pb2 import MemberAttributes
 from kingbus.state.retention import reserve_warning
 
 VOTERS_WANTED: Final = 3
 """The fewest that survive the loss of one."""
+
+STALL_SECONDS: Final = 5.0
 
 
 def small_reserve(
@@ -29,3 +31,10 @@ def lost_redundancy(cluster: Cluster) -> str:
         return ""
     left = "it has only one voter" if voters == 1 else f"it has only {voters} voters"
     return f"{NO_REDUNDANCY}: {left}"
+
+
+def stalled_disk(writing_seconds: float) -> str:
+    """A warning if the log's present write has been going on for too long; otherwise ""."""
+    if writing_seconds < STALL_SECONDS:
+        return ""
+    return f"{DISK_STALLS}: a write to the log has not ended within {STALL_SECONDS:g} s"

@@ -75,8 +75,8 @@ class Operations:
     """All operations. Times are in seconds.
 
     `warnings` returns what an operator should know although nothing failed, `at_rest` the form in
-    which the log is stored, `certificates` those in use, `authority` the cluster's. `disk_full`
-    returns why this node accepts nothing new, if its disk is full. `seen_replicas` returns those of
+    which the log is stored, `certificates` those in use, `authority` the cluster's. `disk_fault`
+    returns why this node accepts nothing new, if that is its disk. `seen_replicas` returns those of
     all members, `measures` the measurements of this node's machine, `attempts` those of replicas to
     attach here.
     """
@@ -94,7 +94,7 @@ class Operations:
         channels: Callable[[], Mapping[str, Channel]],
         warnings: Callable[[], Iterable[str]] = tuple,
         at_rest: Callable[[], AtRestStatus | None] = lambda: None,
-        disk_full: Callable[[], str] = str,
+        disk_fault: Callable[[], str] = str,
         storage: StorageQuestions | None = None,
         digest: Callable[[], str] | None = None,
         archive_checks: "ArchiveChecks | None" = None,
@@ -117,7 +117,7 @@ class Operations:
         self._relays = relays
         self._warnings = warnings
         self._at_rest = at_rest
-        self._disk_full = disk_full
+        self._disk_fault = disk_fault
         self._storage = storage
         self._certificates = certificates
         self._authority = authority
@@ -465,7 +465,7 @@ class Operations:
             return UnavailableError("this node does not know the cluster's members yet")
         if _is_installing(status):
             return UnavailableError("this node is installing a snapshot")
-        if reason := self._disk_full():
+        if reason := self._disk_fault():
             return UnavailableError(f"{reason}; what is here is served")
         # A node without a listener in the log may serve other purposes. Whoever names a channel
         # asks for its listener.

@@ -18,6 +18,7 @@ ARCHIVE_SECONDS: Final = 600
 NOT_ARCHIVED: Final = "the archive is not written"
 """So begins the warning of the member that archives."""
 DISK_FULL: Final = "the disk is full"
+DISK_STALLS: Final = "the disk stalls"
 NO_LOGIN: Final = "replicas cannot log in"
 NO_REDUNDANCY: Final = "the cluster has had no redundancy since its recovery"
 """So begin other warnings of members."""

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from kingbus.admin.urgent import (
     DISK_FULL,
+    DISK_STALLS,
     NO_LOGIN,
     REFUSED,
     Facts,
@@ -84,8 +85,9 @@ def _faults_of_members(told: Facts) -> Iterator[str]:
             if any(each.startswith(beginning) for each in member["warnings"])
         )
 
-    if names := warning_of(DISK_FULL):
-        yield f"{DISK_FULL} on {names}"
+    for fault in (DISK_FULL, DISK_STALLS):
+        if names := warning_of(fault):
+            yield f"{fault} on {names}"
     if lacks_listener(told):
         yield "no member listens for replicas"
     # While all known replicas are attached, a refused stranger is only a warning.

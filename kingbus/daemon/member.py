@@ -49,7 +49,7 @@ from kingbus.admin.join_tokens import Reception
 from kingbus.admin.journal.keeping import Journal
 from kingbus.admin.journal.webhook import Webhook
 from kingbus.admin.leader import LeaderOperations
-from kingbus.admin.member_warnings import lost_redundancy, small_reserve
+from kingbus.admin.member_warnings import lost_redundancy, small_reserve, stalled_disk
 from kingbus.admin.members import MemberOperations
 from kingbus.admin.operations import Operations
 from kingbus.admin.replies import AuthorityData
@@ -404,7 +404,7 @@ class Member:
             election_timeout=config.election_timeout,
             warnings=self._warnings,
             at_rest=self._store.at_rest_status,
-            disk_full=lambda: self._room.reason,
+            disk_fault=self._disk_fault,
             storage=StorageQuestions(
                 log=self._store,
                 applied=lambda: relays.applied_index,
@@ -537,6 +537,9 @@ class Member:
         pending = self._node.uncommitted_bytes
         return self._disk.is_full(pending, only_open_left=lambda: self._purger.has_purged_all)
 
+    def _disk_fault(self) -> str:
+        return self._room.reason or stalled_disk(self._node.writing_seconds)
+
     def _lowest_version(self) -> int:
         return self._relays.state.lowest_version(member.id for member in self._node.cluster)
 
@@ -589,8 +592,8 @@ class Member:
         yield from self._rotation.warnings()
         if self._webhook is not None:
             yield from self._webhook.warnings()
-        if self._room.reason:
-            yield self._room.reason
+        if fault := self._disk_fault():
+            yield fault
         channels = self._channels.all().values()
         receivers = [each.receiver for each in channels]
         is_full = any(each.status().error == RESERVE_FULL for each in receivers)

@@ -12,8 +12,9 @@ that write is late or fails (decisions/0044-the-short-way.md).
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
@@ -77,6 +78,13 @@ class AppendTask:
         self._left: _Taken | None = None  # by `flush`, for the task
         self._idle_at = math.inf
         self._last_seconds = math.inf
+        self._writing_since: float | None = None  # set by the thread that writes
+
+    @property
+    def writing_seconds(self) -> float:
+        """For how long the present write has been going on; 0 without one."""
+        since = self._writing_since
+        return 0.0 if since is None else time.perf_counter() - since
 
     def put(self, message: Message) -> None:
         """Queue a message to be written; `flush` has to follow."""
@@ -210,11 +218,23 @@ class AppendTask:
                 await self._room.for_log(error)
 
     def _timed_write(self, write: LogWrite) -> float:
-        began = time.perf_counter()
-        self._log.write(write)
-        return time.perf_counter() - began
+        with self._writing():
+            self._log.write(write)
+            return self.writing_seconds
+
+    def _note_idle(self) -> None:
+        with self._writing():
+            self._log.note_idle()
+
+    @contextmanager
+    def _writing(self) -> Iterator[None]:
+        self._writing_since = time.perf_counter()
+        try:
+            yield
+        finally:
+            self._writing_since = None
 
     async def _write_idle(self) -> None:
         if self._latest != self._saved:
             await self._write(LogWrite(hard_state=self._latest))
-        await self._runner(self._log.note_idle)
+        await self._runner(self._note_idle)

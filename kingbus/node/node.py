@@ -703,6 +703,11 @@ class Node:
         """Bytes that were proposed here and are not committed yet."""
         return self._raw.uncommitted_size
 
+    @property
+    def writing_seconds(self) -> float:
+        """For how long the log has been waiting for the disk; 0 if it is not."""
+        return self._append.writing_seconds
+
     async def wait_applied(self, index: int) -> None:
         """Wait until this index is applied here."""
         while self._applied < index:

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from kingbus.admin.urgent import DISK_FULL, NO_LOGIN, NO_REDUNDANCY, NOT_ARCHIVED
+from kingbus.admin.urgent import DISK_FULL, DISK_STALLS, NO_LOGIN, NO_REDUNDANCY, NOT_ARCHIVED
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding, measures_of
 from kingbus.cli.glance import members_warnings
 from kingbus.units import format_size
@@ -42,6 +42,15 @@ _KNOWN: Final = (
         "it has",
         "free some space there: the member then continues by itself. reserve-data-size must fit "
         "the disk",
+    ),
+    _Known(
+        DISK_STALLS,
+        BROKEN,
+        "disk-stalls",
+        "the member stores nothing new and cannot vote, so its replicas wait, and the loss of "
+        "another member may stop the cluster",
+        "look at that machine's disk: `iostat -x 1`, `dmesg`. The member continues by itself when "
+        "the disk does; if it does not, replace the member",
     ),
     _Known(
         _RESERVE_FULL,

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kingbus.admin import status
+from kingbus.admin.member_warnings import STALL_SECONDS, stalled_disk
 from kingbus.admin.replies import MeasuresData
 from kingbus.admin.urgent import NO_LOGIN, NO_REDUNDANCY
 from kingbus.admin.verdict import verdict_of
@@ -427,6 +428,7 @@ def test_replicas_of_one_host_are_told_apart(healthy: Facts) -> None:
         (f"{NO_LOGIN} from 10.0.0.4", True, "DEGRADED replicas cannot log in to n1"),
         (f"{NO_LOGIN} from 10.0.0.4", False, "OK "),
         ("the disk is full: it has no room", False, "DEGRADED the disk is full on n1"),
+        (stalled_disk(STALL_SECONDS), False, "DEGRADED the disk stalls on n1"),
         (NO_REDUNDANCY, False, "OK "),
     ],
 )

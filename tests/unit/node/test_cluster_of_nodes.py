@@ -196,9 +196,11 @@ async def test_a_leader_whose_disk_stalls_hands_over():
             await stalled.node.propose(b"one")
             leader = await cluster.wait_leader(other_than="a")
             await propose(leader, b"two")
+            assert stalled.node.writing_seconds > 0
         finally:
             release.set()
         await cluster.wait_equal("a", "b", "c")
+        await cluster.until(lambda: not stalled.node.writing_seconds)
 
         assert stalled.machine.data == [b"one", b"two"]
 
