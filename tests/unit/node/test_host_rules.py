@@ -356,15 +356,15 @@ async def test_rule_08_writes_keep_their_order_and_answers_wait_for_them(nursery
 
 
 async def test_rule_08_entries_are_applied_in_order(autojump_clock):
-    """Also when several runs of them wait."""
+    """Also when several runs of them wait for the task; the first one takes the short way."""
     bench = Bench(entries=[Entry(1, index, data=b"%d" % index) for index in range(1, 5)])
     node = bench.node
-    for commit in (2, 4):
+    for commit in (2, 3, 4):
         bench.hear(MessageType.HEARTBEAT, commit=commit)
         node._take_inputs()
         while node._raw.has_ready():
             node._handle(node._raw.ready())
-    assert len(node._applying._queue) == 2
+    assert len(node._applying._queue) == 3
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(node.run)
