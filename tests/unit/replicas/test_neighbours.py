@@ -125,7 +125,7 @@ async def test_a_report_without_a_reply_is_corrected(autojump_clock: trio.abc.Cl
 
     async with trio.open_nursery() as nursery:
         with members.all_running(nursery):
-            await trio.sleep(3)
+            await trio.sleep(3.5)  # so that nothing changes at the moment of a report
             members.call = call_in_vain
             members.doors[1][0].replicas.append("a")
             await trio.sleep(3)
