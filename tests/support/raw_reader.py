@@ -485,6 +485,7 @@ def read_to_the_end(
             sock.settimeout(quiet_seconds)
         total += count
         last = (last + bytes(view[max(0, count - 9) : count]))[-9:]
-        # Nothing comes behind the EOF packet, which has 5 bytes behind its header.
-        if not is_endless and last[-5:-4] == b"\xfe" and last[-9:-6] == b"\x05\0\0":
+        # Nothing comes after the EOF packet. All of it is compared but its number: the header of
+        # an XID event at a position of about 90 MB may look like its beginning.
+        if not is_endless and (last[:3], last[4:]) == (b"\x05\0\0", b"\xfe\0\0\x02\0"):
             return total, ended
