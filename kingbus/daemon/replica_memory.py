@@ -24,6 +24,8 @@ _log = log.get_logger("daemon")
 FILE: Final = "replicas-seen"
 PRECISION_SECONDS: Final = 60
 """The file is not written more often only because replicas are still attached."""
+REPLICAS_PER_PAUSE: Final = 100
+"""A larger table is looked at less often, so that a thousand replicas cost no more than these."""
 AWAY_SECONDS_MIN: Final = 2 * IDLE_ASK_SECONDS + 1
 """However quick the restart was, no replica of the file may count as attached."""
 
@@ -66,7 +68,7 @@ class ReplicaMemory:
     async def run(self, table: Callable[[], Sequence[Need]]) -> None:
         """Write the table whenever it has changed, until cancelled."""
         while True:
-            await trio.sleep(REPLICAS_SECONDS)
+            await trio.sleep(REPLICAS_SECONDS * (1 + len(self._written) // REPLICAS_PER_PAUSE))
             await self.keep(table())
 
     async def keep(self, needs: Sequence[Need]) -> None:
