@@ -95,10 +95,6 @@ class Log(Storage, Protocol):
         """The membership as applied, and the index of the change that made it."""
         ...
 
-    def release(self, index: int) -> None:
-        """The entries up to `index` are applied, and no member is going to be sent them."""
-        ...
-
     def set_snapshot_source(self, source: Callable[[], Snapshot]) -> None:
         """Set the source of snapshots for followers that need entries before the log's start."""
         ...

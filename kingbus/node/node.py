@@ -64,7 +64,6 @@ from kingbus.node.sent_snapshots import SentSnapshots
 from kingbus.node.slow_disk import SlowDisk
 from kingbus.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
 from kingbus.node.succession import Succession
-from kingbus.node.writes import SMALL_BYTES
 from kingbus.pb import record_pb2
 from kingbus.raft.errors import ProposalDroppedError, RaftError
 from kingbus.raft.raw_node import RawNode
@@ -408,7 +407,6 @@ class Node:
             # tick.
             self._raw.campaign()
         self._export()
-        self._release()
         if self.leadership.is_ready and self._ticks % self.settings.election_ticks == 0:
             self.membership.promote_who_caught_up()
 
@@ -539,21 +537,11 @@ class Node:
             self._go_by_cluster()
         self._proposals.settle(entries, errors=errors)
         self._compaction.note_applied(self._applied)
-        if len(entries[-1].data) > SMALL_BYTES:
-            self._release()  # under load the next tick is many megabytes away
         raw = self._raw
         self._observe()
         if raw.role is Role.LEADER and entries[-1].term == raw.term:
             self.leadership.set(raw.term)
         self._progressed.notify()
-
-    def _release(self) -> None:
-        """Tell the log which entries it need not keep in memory."""
-        index = self._applied
-        if self._raw.role is Role.LEADER:
-            others = (each.id for each in self._cluster if each.id != self.member_id)
-            index = min([index, *(self.peers.acknowledgement(each)[1] for each in others)])
-        self._log.release(index)
 
     def _go_by_cluster(self) -> None:
         cluster = self._cluster

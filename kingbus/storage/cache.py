@@ -36,12 +36,6 @@ class EntryCache:
             self._forget(self._first)
             self._first += 1
 
-    def release(self, index: int, bytes_kept: int) -> None:
-        """Remove entries up to `index`, oldest first, while more than so many bytes are held."""
-        while self.bytes > bytes_kept and self._first <= index:
-            self._forget(self._first)
-            self._first += 1
-
     def get(self, lo: int, hi: int, max_size: int) -> list[Entry] | None:
         """Entries lo to hi-1, cut as in `raft.storage.Storage.entries`; None if any is missing."""
         held = self._entries

@@ -41,9 +41,6 @@ __all__ = ["LogStore", "LogWrite", "Recovery"]
 CACHE_BYTES = 64 << 20
 """Enough for uncommitted entries (48 MiB) and those being sent to a follower (16 MiB). With less, a
 leader under load reads from disk what it still has to send and apply."""
-RELEASED_BYTES = 16 << 20
-"""The size of the cache while no member needs more of it. Memory that is used again soon is cheaper
-than new memory, and dumps keep as much of the same bytes."""
 MARGIN_BYTES_MAX = 64 << 20
 """Kept free for the core's own small entries when the log is full, and for unused space at the end
 of a segment."""
@@ -386,10 +383,6 @@ class LogStore(StoredEntries):
         """
         if index >= self._conf[0]:
             self._conf = (index, conf_state)
-
-    def release(self, index: int) -> None:
-        """The entries up to `index` need not stay in memory."""
-        self._cache.release(index, RELEASED_BYTES)
 
     def set_snapshot_source(self, source: Callable[[], Snapshot]) -> None:
         """Set the source of snapshots for followers that need entries before the log's start."""

@@ -48,7 +48,6 @@ class MemoryLog(MemoryStorage):
         self.append(list(disk.entries))
         self.set_hard_state(disk.hard_state)
         self.writes = 0
-        self.released = 0
         self.before_write: Callable[[], None] = lambda: None
         self.conf: tuple[int, ConfState] = (0, ConfState())
         self._one_at_a_time = Lock()
@@ -75,9 +74,6 @@ class MemoryLog(MemoryStorage):
 
     def note_idle(self) -> bool:
         return False
-
-    def release(self, index: int) -> None:
-        self.released = index
 
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
         self.conf = (index, conf_state)

@@ -205,22 +205,6 @@ async def test_a_leader_whose_disk_stalls_hands_over():
         assert stalled.machine.data == [b"one", b"two"]
 
 
-async def test_a_leader_keeps_in_memory_what_a_member_lacks():
-    """A follower keeps only what it has not applied."""
-    async with loopback_cluster("a", "b", "c") as cluster:
-        leader, follower = await cluster.elect("a"), cluster.members["b"]
-        await cluster.until(lambda: leader.log.released == leader.node.applied)
-        had = leader.log.released
-        await cluster.members["c"].stop()
-        await propose(leader, b"one")
-        await cluster.until(lambda: follower.log.released == had + 1)
-        await cluster.ticks("a", 0.1)
-        assert leader.log.released == had
-
-        await cluster.restart("c")
-        await cluster.until(lambda: leader.log.released == had + 1)
-
-
 async def test_writes_that_wait_become_one():
     """What is proposed during a slow write goes to the disk in a single next one."""
     async with loopback_cluster("a") as cluster:

@@ -136,8 +136,6 @@ class CutLog(MemoryStorage):
 
     def set_conf_state(self, index, conf_state): ...
 
-    def release(self, index): ...
-
     def set_snapshot_source(self, source):
         self.source = source
 

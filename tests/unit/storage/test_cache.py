@@ -39,18 +39,3 @@ def test_it_gives_the_newest_entries_or_nothing(bytes_max, steps, asked):
         assert len(model[last].data) + ENTRY_BYTES > bytes_max
     cache.clear()
     assert held == 0 or cache.bytes == 0
-
-
-def test_released_entries_go_only_beyond_the_bytes_that_are_kept():
-    """And nothing after the index goes, however much is held."""
-    size = 100 + ENTRY_BYTES
-    cache = EntryCache(100 * size)
-    cache.add([entry(index, bytes(100)) for index in range(1, 11)])
-
-    def held():
-        return [index for index in range(1, 11) if cache.get(index, index + 1, size)]
-
-    cache.release(3, 2 * size)
-    assert held() == list(range(4, 11))
-    cache.release(10, 2 * size)
-    assert held() == [9, 10]
