@@ -8,7 +8,7 @@ from scripts.benchmark import catalogue
 from scripts.benchmark.figures import Series
 from scripts.benchmark.revisions import Product
 from scripts.benchmark.runs import Measured, in_turn, say
-from scripts.benchmark.throughput import SETTINGS, drain_node, ingest, watched
+from scripts.benchmark.throughput import SETTINGS, drain_node, ingest, wait_quiet, watched
 from scripts.benchmark.workloads import fill_with_orders, make_source, make_tables
 from tests.support.cluster import KingbusCluster
 from tests.support.servers import MySQLServer
@@ -63,6 +63,7 @@ def _one_form(
     ) as cluster:
         node = ingest(source, cluster, catalogue.at_rest_name("ingest", form), series)
         node.start_listener()
+        wait_quiet(cluster)
         with watched(cluster) as watch:
             drained = drain_node(node)
         series.add(catalogue.at_rest_name("dump", form), drained.seconds, watch.usage)

@@ -18,7 +18,13 @@ from scripts.benchmark import catalogue
 from scripts.benchmark.figures import Load, Series
 from scripts.benchmark.revisions import Product
 from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
-from scripts.benchmark.throughput import INGEST_SECONDS_MAX, QUIET_SECONDS, SETTINGS, watched
+from scripts.benchmark.throughput import (
+    INGEST_SECONDS_MAX,
+    QUIET_SECONDS,
+    SETTINGS,
+    wait_quiet,
+    watched,
+)
 from scripts.benchmark.workloads import (
     SMALL,
     SMALL_ROW,
@@ -101,6 +107,7 @@ def _turn(
     ) as cluster:
         node = cluster.leader()
         node.start_listener()
+        wait_quiet(cluster)
         prepare_to_write(binlog_bytes(source))
         with contextlib.closing(_prompt(node)) as prompt, watched(cluster) as watch:
             ordered = time.perf_counter()

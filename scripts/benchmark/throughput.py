@@ -12,7 +12,7 @@ from scripts.benchmark.many_readers import drain_by_many
 from scripts.benchmark.readers import login_of
 from scripts.benchmark.revisions import Product
 from scripts.benchmark.runs import Measured, in_turn, prepare_to_write, say
-from scripts.benchmark.watching import Watch
+from scripts.benchmark.watching import Watch, cpu_seconds
 from scripts.benchmark.workloads import Workload, binlog_bytes, fill, make_source, make_tables
 from tests.support import servers
 from tests.support.certificates import certificate
@@ -25,6 +25,8 @@ SETTINGS = {"segment-size": "256MB", "reserve-data-size": "20GB"}
 INGEST_SECONDS_MAX = 300.0
 QUIET_SECONDS = 0.1
 """A dump that has sent about as much as it should is over after this silence."""
+_QUIET_PERIOD, _QUIET_SHARE = 0.3, 0.08
+"""A node is idle if it uses less than this share of a core in so many seconds."""
 _KNOWS_PEER_TLS = "kingbus/transport/tls.py"
 _ARTIFICIAL_BYTES = 1000
 """Artificial events of two servers, at the start and at each file, may differ by this much."""
@@ -95,6 +97,7 @@ def ingest(
     """How long a new cluster takes until its leader shows every transaction of the source."""
     wanted = source.gtid_executed()
     leader = cluster.leader()
+    wait_quiet(cluster)
     prepare_to_write(binlog_bytes(source), copies=len(cluster.nodes))
     with watched(cluster) as watch:
         began = time.perf_counter()
@@ -108,6 +111,18 @@ def ingest(
         seconds = time.perf_counter() - began
     series.add(name, seconds, watch.usage)
     return leader
+
+
+def wait_quiet(cluster: KingbusCluster) -> None:
+    """Wait for the end of what nodes do only once, such as making the keys of a new cluster."""
+    pids, used = [node.pid for node in cluster.running], -1.0
+
+    def is_quiet() -> bool:
+        nonlocal used
+        before, used = used, cpu_seconds(pids)
+        return used - before < _QUIET_SHARE * _QUIET_PERIOD * len(pids)
+
+    wait_for(is_quiet, what="the nodes to be idle", every=_QUIET_PERIOD)
 
 
 def watched(cluster: KingbusCluster) -> Watch:
@@ -145,6 +160,7 @@ def _one_node_over_tls(
     ) as cluster:
         node = ingest(source, cluster, catalogue.INGEST_ONE_TLS, series, tls=True)
         node.start_listener()
+        wait_quiet(cluster)
         with watched(cluster) as watch:
             drained = drain_node(node, tls=True)
         series.add(catalogue.DUMP_TLS, drained.seconds, watch.usage)
@@ -165,6 +181,7 @@ def _one_node(
     ) as cluster:
         node = ingest(source, cluster, catalogue.INGEST_ONE, series)
         node.start_listener()
+        wait_quiet(cluster)
         with watched(cluster) as watch:
             drained = drain_node(node)
         series.add(catalogue.DUMP, drained.seconds, watch.usage)
