@@ -419,6 +419,7 @@ def drain(
     is_endless = at_least is not None
     connection = _log_in(host, port, user, password, tls=tls)
     try:
+        connection.autocommit(True)  # its flag tells the EOF packet from an XID
         with connection.cursor() as cursor:
             if is_endless:
                 period = _HEARTBEAT_SECONDS * 10**9
