@@ -162,21 +162,24 @@ class Pump:
                 with trio.move_on_after(pause.seconds):
                     await pipeline.moved.wait()
 
-    def _receive(self, bytes_max: int) -> tuple[int, int | None]:
-        """Read what is there, up to this much.
+    def _receive(self, read_bytes: int) -> tuple[int, int | None]:
+        """Read what is there, until so much came. Returns how much did, and the last `read_now`.
 
-        Returns how many bytes came, and the result of the last `read_now`. TLS gives one record
-        at a time, but the stream gets them together, because it has a fixed cost for each piece.
+        The stream has a fixed cost for each piece. So it gets the records of TLS together, and at
+        full speed the last read takes all that the socket has.
         """
         came = 0
         while True:
-            room, filled, count = self._inlet.free()[: bytes_max - came], 0, None
-            while filled < len(room) and (count := self._connection.read_now(room[filled:])):
+            room, filled, count = self._inlet.free(), 0, None
+            wanted = min(len(room), read_bytes - came)
+            if read_bytes < READ_BYTES:
+                room = room[:wanted]
+            while filled < wanted and (count := self._connection.read_now(room[filled:])):
                 filled += count
             if filled:
                 self._inlet.wrote(filled)
             came += filled
-            if not count or came == bytes_max:
+            if not count or came >= read_bytes:
                 return came, count
 
     async def _wait_for_room(self) -> None:
