@@ -14,7 +14,7 @@ import trio
 from kingbus import log
 from kingbus.daemon.threads import Threads
 from kingbus.relay.purger import IDLE_ASK_SECONDS, REPLICAS_SECONDS
-from kingbus.relay.replica_needs import decode_needs, encode_needs
+from kingbus.relay.replica_needs import decode_needs, encode_needs, is_marked
 from kingbus.state.retention import Need
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
@@ -91,5 +91,5 @@ class ReplicaMemory:
 
 def _older(need: Need, seconds: float) -> Need:
     age = need.seen_seconds_ago + seconds
-    is_marked = need.is_forgotten or need.refusal  # a mark has to stay newer than what it replaced
-    return replace(need, seen_seconds_ago=age if is_marked else max(age, AWAY_SECONDS_MIN))
+    # A mark has to stay newer than what it replaced.
+    return replace(need, seen_seconds_ago=age if is_marked(need) else max(age, AWAY_SECONDS_MIN))

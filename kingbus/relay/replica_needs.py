@@ -77,7 +77,7 @@ class ReplicaNeeds:
             known = self._sights.get(key)
             seen_at = now - max(0.0, need.seen_seconds_ago)
             # An earlier version returns the entry without its mark.
-            may_be_echo = known is not None and _is_marked(known) and not _is_marked(need)
+            may_be_echo = known is not None and is_marked(known) and not is_marked(need)
             if known is None or seen_at - ECHO_SECONDS * may_be_echo > known.seen_at:
                 sight = _Sight(need.index, seen_at, need.host, need.is_forgotten, need.refusal)
                 self._note(key, sight)
@@ -147,7 +147,8 @@ def _shown(host: str) -> str:
     return host[:HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
 
 
-def _is_marked(entry: Need | _Sight) -> bool:
+def is_marked(entry: Need | _Sight) -> bool:
+    """Whether the replica is forgotten or was refused."""
     return entry.is_forgotten or bool(entry.refusal)
 
 

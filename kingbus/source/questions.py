@@ -145,8 +145,8 @@ class Questions:
         try:
             return expiry.rds_hours(self._query(expiry.RDS_QUESTION))
         except pymysql.err.MySQLError as error:
-            if error.args[:1] and CR.CR_ERROR_FIRST <= error.args[0] <= CR.CR_ERROR_LAST:
-                raise  # the connection is lost
+            if _is_lost(error):
+                raise
             return None
 
     def _group(self) -> Group | None:
@@ -310,8 +310,8 @@ class Questions:
             try:
                 events = self._query(f"SHOW BINLOG EVENTS {where}LIMIT {_HEAD_EVENTS}")
             except pymysql.err.MySQLError as error:
-                if error.args[:1] and CR.CR_ERROR_FIRST <= error.args[0] <= CR.CR_ERROR_LAST:
-                    raise  # the connection is lost
+                if _is_lost(error):
+                    raise
                 return number > 0 and error.args[:1] == (_NO_SUCH_FILE,)
             kinds = [str(row[2]) for row in events if str(row[2]) not in _WITHOUT_TRANSACTION]
             if not events:
@@ -345,3 +345,8 @@ def _reaches(end_file: str, end: int, file: str, position: int) -> bool:
     """
     (base, _, last), (other, _, number) = end_file.rpartition("."), file.rpartition(".")
     return base != other or (int(last), end) >= (int(number), position)
+
+
+def _is_lost(error: pymysql.err.MySQLError) -> bool:
+    """Whether the error is the client's own, not an answer: the connection is lost."""
+    return bool(error.args) and CR.CR_ERROR_FIRST <= error.args[0] <= CR.CR_ERROR_LAST

@@ -118,7 +118,7 @@ class SourceWatch:
     async def run(self) -> None:
         """Never returns, and ignores errors of the source.
 
-        Raises LeftGroupError, LogResetError and OtherMemberError.
+        Raises LeftGroupError, LogResetError, OtherMemberError and SemiSyncInstalledError.
         """
         while True:
             await self._due()
