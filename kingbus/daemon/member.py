@@ -108,7 +108,7 @@ from kingbus.replicas.binlog_server import Dumper
 from kingbus.replicas.neighbours import CALL_METHOD as REPLICAS_METHOD
 from kingbus.replicas.neighbours import DRAIN_METHOD, Neighbours
 from kingbus.replicas.served_facts import ServedFacts
-from kingbus.source.pump import RESERVE_FULL
+from kingbus.source.faults import RESERVE_FULL
 from kingbus.state.command import ADVERTISED_VERSION, COMMAND_VERSION
 from kingbus.state.retention import Policy
 from kingbus.storage.installing import keep_start

@@ -3,6 +3,7 @@
 | module | contains |
 |---|---|
 | `receiver` | when to connect, to which candidate, retries, the status |
+| `faults` | what `kingbus doctor` recognises in that status |
 | `sessions` | the steps of a session |
 | `pump`, `gathering`, `dated_stream` | the dump's way from the socket into the log |
 | `acknowledging` | semi-sync acknowledgements to the source |

@@ -13,10 +13,9 @@ from kingbus.addresses import Address
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.source import expiry
 from kingbus.source.facts import GTID, POSITION, SourceFacts, warnings_of
+from kingbus.source.faults import CLOCK_SECONDS_MAX
 from kingbus.source.group import OUTSIDE
 
-CLOCK_SECONDS_MAX: Final = 5.0
-"""Tolerated difference of clocks. The source reports its own in whole seconds."""
 RETENTION_SECONDS_MIN: Final = 86400.0
 """An interruption of a night must not become a gap."""
 

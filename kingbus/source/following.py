@@ -16,6 +16,7 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.source.candidates import CHECK_SECONDS_MAX, Candidates
 from kingbus.source.facts import POSITION, misfit
+from kingbus.source.faults import NO_GROUP_MEMBER
 from kingbus.source.group import PRIMARY, SECONDARY, Group
 
 CHOICE: Final = "replication_group_choice"
@@ -92,7 +93,7 @@ def better_members(group: Group | None, role: str, config: SourceConfig) -> list
 
 
 def _none_of(role: str, reason: str) -> str:
-    return f"no {role} of the replication group can be pulled from: {reason}"
+    return f"no {role} {NO_GROUP_MEMBER}: {reason}"
 
 
 # Asking -----------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposing import Node, Proposal
 from kingbus.source.acknowledging import Acknowledger
 from kingbus.source.connection import SourceConnection
+from kingbus.source.faults import RESERVE_FULL
 from kingbus.source.gathering import Gathering
 from kingbus.state.command import encode
 
@@ -38,8 +39,6 @@ LARGE_BYTES: Final = 4 << 20
 
 ROOM_SECONDS: Final = 0.02
 """Between checks for free space. A purge takes a little longer; a source waits for a minute."""
-
-RESERVE_FULL: Final = "reserve full"
 
 
 class ReserveFullError(KingbusError):

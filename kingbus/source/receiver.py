@@ -56,10 +56,11 @@ from kingbus.source.facts import (
     unfit_config,
     unfit_flavor,
 )
+from kingbus.source.faults import RESERVE_FULL
 from kingbus.source.following import OtherMemberError, is_named_anew
 from kingbus.source.group import members_of, with_members
 from kingbus.source.history import HistoryDiffersError
-from kingbus.source.pump import RESERVE_FULL, ReserveFullError
+from kingbus.source.pump import ReserveFullError
 from kingbus.source.sessions import Retry, Sessions
 from kingbus.source.watch import LeftGroupError, SemiSyncInstalledError
 from kingbus.state.command import COMMAND_VERSION

@@ -8,13 +8,10 @@ from kingbus.admin.urgent import LAG_SECONDS, duration
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding
 from kingbus.cli.diagnosis.warnings import NO_ROOM, SYNCHRONIZE
 from kingbus.cli.glance import members_warnings, sources_of
+from kingbus.source.faults import CLOCK_SECONDS_MAX, NO_GROUP_MEMBER, RESERVE_FULL
 from kingbus.texts import for_channel
 from kingbus.units import parse_time
 
-RESERVE_FULL: Final = "reserve full"
-_NO_MEMBER: Final = "of the replication group can be pulled from"
-CLOCK_SECONDS_MAX: Final = 5.0
-"""Copies, because the modules of the receiver and of `/cluster/status` take long to import."""
 PURGE_SECONDS: Final = 86400
 """An operator needs time to react, also on a Sunday."""
 KEEP_SECONDS: Final = 30 * 86400
@@ -102,7 +99,7 @@ def following(facts: Facts) -> Iterator[Finding]:
         if source["status"] != "running":
             continue
         name, behind = _name(source, channel), source.get("seconds_behind_source") or 0
-        if _NO_MEMBER in (source.get("error") or ""):
+        if NO_GROUP_MEMBER in (source.get("error") or ""):
             yield Finding(
                 severity=WARNING,
                 code="source-role",

@@ -13,7 +13,6 @@ from kingbus.admin.member_warnings import STALL_SECONDS, stalled_disk
 from kingbus.admin.replies import MeasuresData
 from kingbus.admin.urgent import NO_LOGIN, NO_REDUNDANCY
 from kingbus.admin.verdict import verdict_of
-from kingbus.cli.diagnosis import sources
 from kingbus.cli.diagnosis.applying import applying, of_relay
 from kingbus.cli.diagnosis.examination import examined
 from kingbus.cli.diagnosis.finding import EXIT_CODES, worst_of
@@ -21,7 +20,7 @@ from kingbus.cli.main import invoke
 from kingbus.cli.status import facts_of
 from kingbus.daemon.measures import WRITES_MIN, write_seconds
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
-from kingbus.source import pump
+from kingbus.source.faults import RESERVE_FULL
 from kingbus.state.retention import reserve_warning
 from tests.unit.admin.fakes import FakeArchive, FakeReceiverStatus, Pair
 from tests.unit.cli.conftest import RunningApi
@@ -158,7 +157,7 @@ def mixed(facts: Facts) -> None:
 
 def reserve_full(facts: Facts) -> None:
     """As a node says it: at the receiver and among the warnings."""
-    source(status="error", error=pump.RESERVE_FULL)(facts)
+    source(status="error", error=RESERVE_FULL)(facts)
     warns("reserve-data-size is used up: the receiver is paused")(facts)
 
 
@@ -297,12 +296,6 @@ def test_commands_for_a_named_channel(healthy: Facts) -> None:
     (found,) = examined(facts, NOW)
     assert found.subject == "source 10.0.0.9:3306 of channel two"
     assert found.action.startswith("`kingbus source password --channel two --password-file FILE`,")
-
-
-def test_what_others_define_too() -> None:
-    """The command starts sooner without their modules."""
-    assert sources.RESERVE_FULL == pump.RESERVE_FULL
-    assert sources.CLOCK_SECONDS_MAX == status.CLOCK_SECONDS_MAX
 
 
 def test_what_people_and_programs_read(api: RunningApi, capsys: Captured) -> None:

@@ -16,7 +16,7 @@ import yaml
 from kingbus.admin import status
 from kingbus.admin.page import live
 from kingbus.cli.main import invoke
-from kingbus.source import pump
+from kingbus.source.faults import RESERVE_FULL
 from tests.support.browser import opened_page
 from tests.support.faults import rows
 from tests.unit.cli.test_doctor import (
@@ -54,7 +54,7 @@ def none_attached(facts: Facts) -> None:
 
 
 REFUSED = "10.0.0.9:3306: Connection refused"
-FULL = source(status="error", error=pump.RESERVE_FULL)
+FULL = source(status="error", error=RESERVE_FULL)
 NO_ROOM = warns("the disk is full: it has no room for another segment")
 USED_UP = warns("reserve-data-size is used up: the receiver is paused")
 AHEAD = member("n2", warnings=["its clock is 90 s ahead of that of the node asked"])
