@@ -100,11 +100,7 @@ def test_a_replica_is_still_away_after_all_members_were_killed(
     world: World, modern: Installation
 ) -> None:
     """A purge names it as before."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern)
     replica = world.server(modern, "replica", server_id=2)
     uuid = replica.server_uuid()
     attach(replica, cluster.nodes[0])

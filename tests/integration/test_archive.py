@@ -138,11 +138,7 @@ def test_a_directory_and_a_store_that_is_away(world: World, modern: Installation
     a purge by hand leaves what is not archived."""
     place = world.directory / "archive"
     place.mkdir()
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1, archive={"to": str(place)})
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern, count=1, archive={"to": str(place)})
     write_files(source, 3)
     cluster.wait_for_gtids(source.gtid_executed(), source)
     names = source.binlog_files()

@@ -232,11 +232,7 @@ def test_garbage_on_the_peer_port(world: World, modern: Installation) -> None:
 
 def test_garbage_on_the_replica_port(world: World, modern: Installation) -> None:
     """Noise, half packets and wrong passwords on the replica port end only their own connection."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1)
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern, count=1)
     node = cluster.nodes[0]
     login = {"port": node.listen_port, "user": LISTENER_USER, "password": LISTENER_PASSWORD}
     with RawReader(**login, heartbeat_seconds=0.3) as attached:
@@ -277,11 +273,7 @@ def test_garbage_on_the_replica_port(world: World, modern: Installation) -> None
 
 def test_statements_and_dumps_that_cannot_be_answered(world: World, modern: Installation) -> None:
     """An unknown statement leaves the connection open; an impossible dump gets error 1236."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1, server={"wait-for-catch-up": "1s"})
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern, count=1, server={"wait-for-catch-up": "1s"})
     assert_works(cluster, source)
     node = cluster.nodes[0]
     login = {"port": node.listen_port, "user": LISTENER_USER, "password": LISTENER_PASSWORD}
@@ -340,11 +332,7 @@ def test_configuration_with_mistakes(world: World) -> None:
 
 def test_passwords_are_nowhere(world: World, modern: Installation) -> None:
     """Neither password appears in a data directory, a log, a status or the list of processes."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(log_level="debug")
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern, log_level="debug")
     with pytest.raises(pymysql.err.OperationalError):
         pymysql.connect(
             host="127.0.0.1",

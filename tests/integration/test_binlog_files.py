@@ -15,11 +15,7 @@ pytestmark = pytest.mark.mysql
 def test_files_are_identical_on_every_node(world: World, installation: Installation) -> None:
     """Files closed while the relay was down, while its leader died, by the source's restart and by
     its crash are all identical on all nodes, one that joined afterwards included."""
-    source = world.server(installation, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(installation)
 
     # Closed while all is well, with an event of more than one packet.
     workload.small_transactions(source, 200)
@@ -80,11 +76,7 @@ def test_restart_of_the_source_while_the_relay_is_away(
     world: World, installation: Installation
 ) -> None:
     """The source's clean restart writes a Stop event that only a dump by position ever sends."""
-    source = world.server(installation, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1)
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(installation, count=1)
     workload.small_transactions(source, 20)
     wait_for_end(cluster, source)
     cluster.stop()

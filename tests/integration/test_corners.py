@@ -207,11 +207,7 @@ def test_readers_that_stall_or_vanish(
     world: World, modern: Installation, vanish: Callable[[socket.socket], None]
 ) -> None:
     """One that takes nothing holds up nobody and costs no memory; gone, it is forgotten at once."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1)
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern, count=1)
     (node,) = cluster.nodes
     login = of_node(node)
     with contextlib.ExitStack() as stack:

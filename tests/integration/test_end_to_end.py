@@ -25,11 +25,7 @@ def begin(
     world: World, installation: Installation, **settings: object
 ) -> tuple[MySQLServer, KingbusCluster]:
     """A source with tables, and a cluster that pulls from it and listens on every node."""
-    source = world.server(installation, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(**settings)
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(installation, **settings)
     return source, cluster
 
 

@@ -20,11 +20,7 @@ def test_export_of_a_running_and_of_a_stopped_node(
     world: World, installation: Installation
 ) -> None:
     """Closed files, an event of several packets among them, and the open one up to its end."""
-    source = world.server(installation, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1)
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(installation, count=1)
     workload.small_transactions(source, 300)
     source.execute("FLUSH BINARY LOGS")
     workload.giant_row(source)

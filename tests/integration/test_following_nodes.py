@@ -26,11 +26,7 @@ def test_replicas_follow_the_nodes_untouched(
     world: World, modern: Installation, count: int
 ) -> None:
     """Under load, a rolling restart, a node that is removed and one that is killed."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern)
     replicas = [
         world.server(modern, f"replica{number}", server_id=10 + number, extra=SMALL)
         for number in range(count)
@@ -70,11 +66,7 @@ def test_replicas_follow_the_nodes_untouched(
 
 def test_replicas_get_what_is_stored_without_a_majority(world: World, modern: Installation) -> None:
     """The last node of three sends a replica on at first, and then serves it."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern)
     replica = world.server(modern, "replica", server_id=10, extra=SMALL)
     attach([replica], cluster, channel="relay")
     replica.wait_for_gtids(source.gtid_executed())

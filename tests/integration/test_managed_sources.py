@@ -46,11 +46,7 @@ def test_a_replica_follows_nodes_that_die_join_and_leave(
     world: World, modern: Installation
 ) -> None:
     """It was told one node, by the statements that the command prints."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern)
     replica = world.server(modern, "replica", server_id=2)
     told = run_kingbus(
         *("replica", "sql", "--user", LISTENER_USER, "--admin", cluster.leader().admin_url),

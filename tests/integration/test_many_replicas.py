@@ -92,11 +92,7 @@ class Readers:
 
 def test_many_replicas_get_what_the_source_sends(world: World, modern: Installation) -> None:
     """Quick ones, some that stop reading for a while, some that vanish in the middle of a send."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1)
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern, count=1)
     (node,) = cluster.nodes
     held = source.gtid_executed()
     cluster.wait_for_gtids(held, source)

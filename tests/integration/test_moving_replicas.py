@@ -39,11 +39,7 @@ def away(node: KingbusNode) -> list[str]:
 
 def test_to_the_relay_and_back(world: World, modern: Installation) -> None:
     """Nothing is lost or applied twice. It works again, and the replica waits for its source."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1)
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern, count=1)
     (node,) = cluster
     told = run_kingbus(
         *("replica", "sql", "--user", LISTENER_USER),

@@ -81,11 +81,7 @@ def test_odd_clients_harm_nobody(world: World, modern: Installation, visits: int
     """
     seed = int(os.environ.get("ODD_CLIENTS_SEED") or int.from_bytes(os.urandom(4), "little"))
     sys.stdout.write(f"ODD_CLIENTS_SEED={seed}\n")
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster(count=1)
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern, count=1)
     node = cluster.nodes[0]
     clients = OddClients(ports_of(node), seed=seed)
     reader = RawReader(

@@ -15,11 +15,7 @@ pytestmark = pytest.mark.mysql
 
 def test_what_goes_wrong_is_seen(world: World, modern: Installation, tmp_path) -> None:
     """A replica that stops, a leader that dies, a source that is gone; no reload in between."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern)
     seen, serving = cluster.followers()
     replica = world.server(modern, "replica", server_id=2)
     replica.change_source(

@@ -50,11 +50,7 @@ def test_a_server_gets_all_before_the_mistake_and_nothing_after(
     world: World, modern: Installation
 ) -> None:
     """The leader is killed under it, the source goes on, and every node starts again."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern)
     workload.small_transactions(source, 800)
     workload.large_transactions(source, 3)
     source.execute("FLUSH BINARY LOGS")

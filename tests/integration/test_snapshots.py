@@ -66,11 +66,7 @@ def test_members_behind_the_start_of_the_log(world: World, modern: Installation)
     """While a member was away the others purged what it has, and more: it installs a snapshot,
     catches up under load and serves a replica. So does one that joins, of which no log is left
     that reaches back to its beginning."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern)
     away, other = cluster.followers()
     replica = world.server(modern, "replica", server_id=2)
     replica.change_source(host="127.0.0.1", port=other.listen_port, **LOGIN)

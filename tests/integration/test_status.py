@@ -22,11 +22,7 @@ def told(node: KingbusNode) -> dict[str, Any]:
 
 def test_a_replica_that_is_cut_off_by_hand(world: World, modern: Installation) -> None:
     """Seen on another node while attached and afterwards, named before the purge and after it."""
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = world.cluster()
-    cluster.start_receiver(source)
-    cluster.start_listeners()
+    source, cluster = world.relayed(modern)
     asked, (serving, dying) = cluster.leader(), cluster.followers()
     replica = world.server(modern, "replica", server_id=2)
     replica.change_source(

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.support import processes
+from tests.support import processes, workload
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.installations import MARIADB, Installation
 from tests.support.mariadb import MariaDBServer
@@ -42,6 +42,17 @@ class World:
         self.started.append(cluster)
         cluster.start()
         return cluster
+
+    def relayed(
+        self, installation: Installation, **settings: Any
+    ) -> tuple[MySQLServer, KingbusCluster]:
+        """A source with the workloads' tables, and a cluster that pulls from it and listens."""
+        source = self.server(installation, "source", server_id=1)
+        workload.make_tables(source)
+        cluster = self.cluster(**settings)
+        cluster.start_receiver(source)
+        cluster.start_listeners()
+        return source, cluster
 
     def node(self, name: str, **settings: Any) -> KingbusNode:
         """A node by itself, not started."""
