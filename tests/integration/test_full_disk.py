@@ -82,7 +82,7 @@ def fill_and_empty(
     disk.fill()
     with workload.Writer(source, pause_seconds=0) as writer:
         wait_for(lambda: is_told(full), what="the full disk to be told", explain=cluster.logs)
-        page.see(f"{full.name}: the disk is full")
+        page.see_fault(f"{full.name}: the disk is full")
         wait_for(lambda: not full.is_leader(), what="another leader", explain=cluster.logs)
         writer.wait_for_more(200)
         # Health is about the process, which does what it can.

@@ -27,7 +27,7 @@ def test_what_goes_wrong_is_seen(world: World, modern: Installation, tmp_path) -
         page.open(seen.admin_url)
         page.see("OK 3 of 3 members up", "running", f"at {serving.name}", "up to date")
         replica.stop_replica()
-        page.see("away since")
+        page.see_fault("away since")
         purge_what_it_needs(page, source, seen)
 
         old = cluster.leader()
@@ -39,7 +39,7 @@ def test_what_goes_wrong_is_seen(world: World, modern: Installation, tmp_path) -
         assert old.is_running
 
         serving.kill9()
-        page.see("DEGRADED 2 of 3 members up", f"{serving.name} is down")
+        page.see_fault("DEGRADED 2 of 3 members up", f"{serving.name} is down")
         source.kill9()
         page.see("Connection refused")
         seen.kill9()

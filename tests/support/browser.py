@@ -7,6 +7,8 @@ import json
 import os
 import shutil
 import subprocess
+import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -106,6 +108,12 @@ class Page:
             seconds=seconds,
             explain=self.text,
         )
+
+    def see_fault(self, *words: str) -> None:
+        """Like `see`, right after a fault; prints how long it took, which `pytest -rP` shows."""
+        began = time.monotonic()
+        self.see(*words)
+        sys.stdout.write(f"on the page after {time.monotonic() - began:.1f} s: {words[-1]}\n")
 
     def click(self, label: str, *, within: str = "body") -> None:
         """Click the visible button with this label."""
