@@ -242,6 +242,11 @@ def wrong_value(name: str, value: str) -> MySQLError:
     )
 
 
+def illegal_user_variable(name: str) -> MySQLError:
+    """3061: the name of a user variable is too long."""
+    return MySQLError(3061, "42000", f"User variable name '{name[:100]}' is illegal")
+
+
 def read_only_variable(name: str) -> MySQLError:
     """1238: a read-only variable."""
     return MySQLError(1238, "HY000", f"Variable '{name[:64]}' is a read only variable")

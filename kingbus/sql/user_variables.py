@@ -7,7 +7,7 @@ variables. Newer replicas set the old and the new name of each, older ones only 
 from typing import Literal
 
 from kingbus.mysql.commands import GTID_SERVERS_MAX
-from kingbus.mysql.errors import TooManyServersError
+from kingbus.mysql.errors import TooManyServersError, illegal_user_variable
 from kingbus.mysql.memory import Share, text_size
 from kingbus.mysql.resultset import Value
 
@@ -20,6 +20,9 @@ _CANONICAL = {
 
 VARIABLES_MAX = 256
 """Clients set about five; connection pools some dozens."""
+
+NAME_CHARS_MAX = 64
+"""MySQL's limit. The tokenizer cannot check it, because an account's host is the same token."""
 
 VALUE_BYTES_MAX = 1 << 20
 """The longest value of real clients is a MariaDB GTID position."""
@@ -41,32 +44,40 @@ class TooManyVariablesError(ValueError):
 class UserVariables:
     """User variables by name, ignoring case. As in MySQL, an unset variable is NULL."""
 
-    __slots__ = ("_share", "_values")
+    __slots__ = ("_name_bytes", "_share", "_values")
 
     def __init__(self) -> None:
         self._values: dict[str, Value] = {}
+        self._name_bytes = 0
         self._share = Share()
 
     def get(self, name: str) -> Value:
         """The value, or None for a variable that was never set."""
+        if len(name) > NAME_CHARS_MAX:  # folding its case for each row would be uncounted work
+            return None
         return self._values.get(_key(name))
 
     def set(self, name: str, value: Value) -> None:
-        """Set one variable. Raises TooManyVariablesError and MemoryExceededError."""
+        """Set one variable. Raises error 3061, TooManyVariablesError and MemoryExceededError."""
+        if len(name) > NAME_CHARS_MAX:
+            raise illegal_user_variable(name)
         key = _key(name)
         if _size(value) > VALUE_BYTES_MAX:
-            raise TooManyVariablesError(f"the value of @{name[:64]} is too long")
+            raise TooManyVariablesError(f"the value of @{name} is too long")
         if key not in self._values and len(self._values) >= VARIABLES_MAX:
             raise TooManyVariablesError(f"more than {VARIABLES_MAX} user variables")
-        size = self._share.held - _size(self._values.get(key)) + _size(value)
+        size = self._share.held - self._name_bytes - _size(self._values.get(key)) + _size(value)
         if size > ALL_BYTES_MAX:
             raise TooManyVariablesError(f"more than {ALL_BYTES_MAX} bytes in user variables")
-        self._share.hold(size)
+        name_bytes = self._name_bytes + (0 if key in self._values else text_size(key))
+        self._share.hold(size + name_bytes)
+        self._name_bytes = name_bytes
         self._values[key] = value
 
     def clear(self) -> None:
         """Forget all variables."""
         self._values.clear()
+        self._name_bytes = 0
         self._share.hold(0)
 
     @property

@@ -1,0 +1,50 @@
+"""The limits of user variables."""
+
+import pytest
+
+from kingbus.mysql import memory
+from kingbus.mysql.errors import MemoryExceededError
+from kingbus.sql.user_variables import (
+    ALL_BYTES_MAX,
+    VALUE_BYTES_MAX,
+    TooManyVariablesError,
+    UserVariables,
+)
+from tests.unit.sql.test_queries import ask, error, session
+
+
+@pytest.mark.parametrize("quote", ["", "`", "'"])
+async def test_a_name_has_at_most_64_characters(quote: str) -> None:
+    """As in MySQL, a longer one cannot be set and reads as NULL."""
+    on = session()
+    longest, longer = (f"@{quote}{'é' * length}{quote}" for length in (64, 65))
+
+    await ask(f"SET {longest} = 1", on)
+    assert await error(f"SET {longer} = 2", on) == 3061
+    assert await ask(f"SELECT {longest}, {longer}", on) == [[1, None]]
+
+
+def test_names_count_towards_the_memory_of_all_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Once each, and until the connection is reset."""
+    shared = memory.ClientMemory(100)
+    monkeypatch.setattr("kingbus.sql.user_variables.Share", lambda: memory.Share(shared))
+    variables = UserVariables()
+
+    variables.set("a" * 64, "xyz")
+    variables.set("A" * 64, 1)
+    with pytest.raises(MemoryExceededError):
+        variables.set("b" * 64, 1)
+    variables.set("c", "x")
+    assert shared.held == 66
+    variables.clear()
+    variables.set("d", "x")
+    assert shared.held == 2
+
+
+def test_names_take_nothing_from_the_room_for_values() -> None:
+    """Values alone may have all 4 MiB."""
+    variables = UserVariables()
+    for number in range(ALL_BYTES_MAX // VALUE_BYTES_MAX):
+        variables.set(f"v{number}", "x" * VALUE_BYTES_MAX)
+    with pytest.raises(TooManyVariablesError):
+        variables.set("more", "x")
