@@ -183,7 +183,8 @@ def generated_table(
 ) -> GeneratedTable:
     """The table with this name.
 
-    Raises error 1235 for a table that could have data, and 1109 if MySQL has no such table.
+    Raises error 1235 for any other, because versions and plugins differ in the tables they have;
+    1109 only for those that MySQL 8 has moved.
     """
     schema, table = (database or session.database).lower(), name.lower()
     if schema == INFORMATION_SCHEMA and table in _MOVED and _has_old_tables(session):
@@ -194,7 +195,7 @@ def generated_table(
     if description is None:
         if (schema, table) == (INFORMATION_SCHEMA, "files"):  # for programs that copy tables
             raise holds_no_tables(f"SELECT from {schema}.{table}")
-        if schema == INFORMATION_SCHEMA and not table.startswith("innodb_"):
+        if schema == INFORMATION_SCHEMA and table in _MOVED:
             raise MySQLError(1109, "42S02", f"Unknown table '{name[:64]}' in information_schema")
         if schema in DATABASES:
             raise not_supported(f"SELECT from {schema}.{table}")
