@@ -7,7 +7,7 @@ out by staying silent. Must not know the protocol of a port.
 
 import errno
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Self
 
@@ -71,12 +71,26 @@ Handler = Callable[[trio.SocketStream, Visitor], Awaitable[None]]
 Refuse = Callable[[trio.SocketStream], Awaitable[None]]
 
 
-class Door:
-    """The connections of one port, or of several that share their limits; `what` is its name."""
+@dataclass(slots=True, eq=False)
+class Room:
+    """Limits for the connections of several doors together."""
 
-    def __init__(self, what: str, limits: Limits) -> None:
+    limits: Limits
+    doors: list["Door"] = field(default_factory=list)
+
+
+class Door:
+    """The connections of one port, or of several that share their limits; `what` is its name.
+
+    The limits of `room` apply in addition to its own.
+    """
+
+    def __init__(self, what: str, limits: Limits, room: Room | None = None) -> None:
         self.what = what
         self.limits = limits
+        self._room = room
+        if room is not None:
+            room.doors.append(self)
         self.strangers = 0
         self._visitors: set[Visitor] = set()
         self._counts: dict[str, int] = {}
@@ -88,6 +102,15 @@ class Door:
     def __len__(self) -> int:
         return len(self._visitors)
 
+    def count_from(self, place: str) -> int:
+        """The number of connections from this address; see `place_of`."""
+        return self._counts.get(place, 0)
+
+    @property
+    def owing(self) -> Mapping[str, Mapping[Visitor, None]]:
+        """The connections that wait for their client, by address, oldest first."""
+        return self._owing
+
     def warnings(self) -> Iterator[str]:
         """What an operator should know."""
         if trio.current_time() < self._refused_at + REFUSED_SECONDS:
@@ -97,14 +120,10 @@ class Door:
 
     def enter(self, host: str) -> Visitor | None:
         """Admit a connection, closing another one if necessary; None if there is no room."""
-        place, limits = place_of(host), self.limits
-        if self._counts.get(place, 0) >= limits.each_address:
-            fits = self._push_out(self._owing.get(place))
-        elif len(self._visitors) >= limits.total or self.strangers >= limits.strangers:
-            fits = self._push_out(max(self._owing.values(), key=len, default=None))
-        else:
-            fits = True
-        if not fits:
+        place, room = place_of(host), self._room
+        if not self._make_room(place, self.limits, [self]):
+            return None
+        if room is not None and not self._make_room(place, room.limits, room.doors):
             return None
         visitor = Visitor(self, place)
         self._visitors.add(visitor)
@@ -144,12 +163,25 @@ class Door:
             self.strangers -= 1
         visitor.is_known = True
 
-    def _push_out(self, owing: dict[Visitor, None] | None) -> bool:
+    def _make_room(self, place: str, limits: Limits, doors: Sequence["Door"]) -> bool:
+        """Whether one more fits within the limits of these doors, after closing one if needed."""
+        if sum(door.count_from(place) for door in doors) >= limits.each_address:
+            waiting = [door.owing.get(place, {}) for door in doors]
+        elif (
+            sum(map(len, doors)) >= limits.total
+            or sum(door.strangers for door in doors) >= limits.strangers
+        ):
+            waiting = [owing for door in doors for owing in door.owing.values()]
+        else:
+            return True
+        return self._push_out(max(waiting, key=len, default=None))
+
+    def _push_out(self, owing: Mapping[Visitor, None] | None) -> bool:
         """Close the connection that has waited longest for its client; False if there is none."""
         if not owing:
             return False
         oldest = next(iter(owing))
-        self.leave(oldest)
+        oldest.door.leave(oldest)
         oldest.scope.cancel()
         return True
 

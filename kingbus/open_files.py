@@ -28,6 +28,9 @@ class PortLimits:
     """The limits of each port."""
 
     replicas: Limits
+    """For the default channel, and again for all named channels together."""
+    all_replicas: Limits
+    """For the sum of both."""
     peers: Limits
     admin: Limits
     metrics: Limits
@@ -36,9 +39,11 @@ class PortLimits:
     def within(cls, open_files: int) -> Self:
         """The limits for a process that may have this many files open."""
         free = max(open_files - OWN, open_files // 4)
+        # One for the connection, one for the segment that is being sent.
+        replicas = max(4, free * 3 // 4 // 2)
         return cls(
-            # One for the connection, one for the segment that is being sent.
-            replicas=Limits.of(max(4, min(REPLICAS_MAX, free * 3 // 4 // 2))),
+            replicas=Limits.of(min(REPLICAS_MAX, replicas)),
+            all_replicas=Limits.of(replicas),
             peers=Limits.of(max(4, min(PEERS_MAX, free // 10))),
             admin=_of_http(max(4, min(ADMIN_MAX, free // 10))),
             metrics=_of_http(max(2, min(METRICS_MAX, free // 20))),

@@ -6,7 +6,7 @@ from the start. It differs in this:
 * Only it has an archive (`Extras`). Names of archived files do not contain a channel.
 * Its port gives access to the other channels (`others`): they can be monitored and administered
   there, and users who are bound to one of them are passed on to it.
-* Its port has its own limits of connections; all other channels share theirs.
+* Its port has its own limits of connections; all other channels share theirs (`Doors`).
 * If it cannot listen, the node does not start, as with the node's other addresses.
 * `/ready` is about it, unless the request names another channel, because load balancers do not.
 * Its metrics have no label for the channel, so queries from before there were channels still work.
@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from kingbus import log
-from kingbus.accepting import Door
 from kingbus.admin.cluster_key import KeyDistribution
 from kingbus.admin.listener import ListenerControl
 from kingbus.admin.operations import Operations
@@ -57,7 +56,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.file_content import FileChunk, read_chunk
 from kingbus.relay.purger import Purger
 from kingbus.relay.relays import Relays
-from kingbus.replicas.binlog_server import BinlogServer, Dumper
+from kingbus.replicas.binlog_server import BinlogServer, Doors, Dumper
 from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_output import DumpSink
 from kingbus.replicas.dump_request import DumpProgress, DumpRequest
@@ -118,8 +117,7 @@ class Shared:
     users_applied: Callable[[], None]
     extras: Extras
     """Only for the default channel."""
-    door: Door = field(default_factory=lambda: Door("replicas", PortLimits.now().replicas))
-    """The listeners of all named channels share their limits."""
+    doors: Doors = field(default_factory=lambda: Doors(PortLimits.now()))
 
 
 class Channel:
@@ -192,7 +190,7 @@ class Channel:
             asking_context=shared.tls.asking_context,
             fingerprint=shared.tls.fingerprint,
             require_tls=shared.tls.is_required,
-            door=shared.door if name else None,
+            door=shared.doors.of(name),
             channel=self.number,
         )
         self.server.revoke(shared.tls.refused)

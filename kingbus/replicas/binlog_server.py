@@ -18,7 +18,7 @@ from typing import Protocol
 import trio
 
 from kingbus import metrics
-from kingbus.accepting import Door, Visitor, part
+from kingbus.accepting import Door, Room, Visitor, part
 from kingbus.addresses import Address
 from kingbus.listening import ListenError, open_listeners
 from kingbus.log import get_logger
@@ -61,6 +61,23 @@ def first_thread_id(channel: int) -> int:
     """
     ranges = 1 << (32 - THREAD_ID_BITS)
     return (1 + (channel - 1) % (ranges - 1) if channel else 0) << THREAD_ID_BITS
+
+
+class Doors:
+    """The limits of connections for all channels of a node.
+
+    The default channel has one door and the named channels share another, so that neither can take
+    all places while there are enough open files. With fewer files, the first to come gets a place.
+    """
+
+    def __init__(self, limits: PortLimits) -> None:
+        room = Room(limits.all_replicas)
+        self._default = Door("replicas", limits.replicas, room)
+        self._named = Door("replicas", limits.replicas, room)
+
+    def of(self, channel_name: str) -> Door:
+        """The door of a channel; the name of the default channel is empty."""
+        return self._named if channel_name else self._default
 
 
 class Dumper(Protocol):

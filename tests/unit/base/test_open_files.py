@@ -14,9 +14,9 @@ def test_the_log_keeps_its_files(open_files: int) -> None:
     """Whatever clients do: a replica has its connection and the segment that it is sent."""
     limits = PortLimits.within(open_files)
     others = (limits.peers, limits.admin, limits.metrics)
-    taken = 2 * limits.replicas.total + sum(each.total for each in others)
+    taken = 2 * limits.all_replicas.total + sum(each.total for each in others)
     assert taken + min(OWN, open_files * 2 // 3) <= open_files
-    for each in (limits.replicas, *others):
+    for each in (limits.replicas, limits.all_replicas, *others):
         assert 1 <= each.each_address <= each.total
         assert 1 <= each.strangers <= each.total
 
