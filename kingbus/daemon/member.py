@@ -296,6 +296,7 @@ class Member:
             member_id=self._identity.member_id,
             listeners=lambda: {each.number: each.server for each in self._channels.all().values()},
             connected=lambda: self._node.status().up - {self._identity.member_id},
+            has_fault=lambda: bool(self._disk_fault()) or self._node.status().is_installing,
         )
         self._transport.register(REPLICAS_METHOD, self._neighbours.handle_call)
         self._transport.register(DRAIN_METHOD, self._neighbours.handle_drain_call)

@@ -71,6 +71,11 @@ class NodeStatus:
     catch_up: CatchUpProgress | None = None
 
     @property
+    def is_installing(self) -> bool:
+        """Whether it is installing a snapshot."""
+        return self.catch_up is not None and self.catch_up.installing
+
+    @property
     def up(self) -> set[int]:
         """This member, and those that it is connected to."""
         facts = {member_id: peer.facts for member_id, peer in self.peers.items()}

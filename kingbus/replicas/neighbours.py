@@ -5,7 +5,8 @@ to all of them, and receives theirs in the replies. A member's information is dr
 disconnected. In memory only.
 
 A listener that is being closed sends its replicas away first: the node announces that it is
-leaving, and waits until they are gone. A member that will be removed is asked to do the same.
+leaving, and waits until they are gone. A member that will be removed is asked to do the same. A
+node that cannot store new transactions announces that it is stuck.
 """
 
 import json
@@ -31,6 +32,9 @@ LEAVE_SECONDS_MAX: Final = 6.0
 LEAVE_LOOK_SECONDS: Final = 0.05
 REMOVAL_SECONDS_MAX: Final = 10.0
 """If the removal of a member fails, it accepts replicas again after this time."""
+STUCK_SECONDS: Final = 30.0
+"""A node stays stuck this long after its fault, so that a disk that stalls again and again does not
+send replicas back and forth."""
 
 
 class Listener(Protocol):
@@ -53,16 +57,18 @@ class Listener(Protocol):
 class Told:
     """One member's information: its replicas, and the channels whose listeners are closing.
 
-    Both by the channel's number.
+    Both by the channel's number. One that `is_stuck` stores nothing new.
     """
 
     replicas: Mapping[int, Sequence[str]] = field(default_factory=dict)
     leaving: Collection[int] = ()
+    is_stuck: bool = False
 
     def encode(self) -> bytes:
         """The body of a call."""
         replicas = {str(channel): list(each) for channel, each in self.replicas.items() if each}
-        return json.dumps({"replicas": replicas, "leaving": sorted(self.leaving)}).encode()
+        told = {"replicas": replicas, "leaving": sorted(self.leaving), "stuck": self.is_stuck}
+        return json.dumps(told).encode()
 
     @classmethod
     def decode(cls, body: bytes) -> "Told":
@@ -77,6 +83,7 @@ class Told:
                 for channel, each in told["replicas"].items()
             },
             {int(channel) for channel in told["leaving"]},
+            bool(told.get("stuck")),
         )
 
 
@@ -84,7 +91,7 @@ class Neighbours:
     """Run `run` in the member's nursery, and answer CALL_METHOD with `handle_call`.
 
     `listeners` returns this node's listeners by channel number, `connected` the ids of the
-    connected members.
+    connected members, `has_fault` whether this node cannot store new transactions.
     """
 
     def __init__(
@@ -94,11 +101,14 @@ class Neighbours:
         member_id: int,
         listeners: Callable[[], Mapping[int, Listener]],
         connected: Callable[[], Collection[int]],
+        has_fault: Callable[[], bool] = bool,
     ) -> None:
         self._transport = transport
         self._member_id = member_id
         self._listeners = listeners
         self._connected = connected
+        self._has_fault = has_fault
+        self._stuck_until = float("-inf")
         self._leaving: set[int] = set()
         self._drained_until = float("-inf")
         self._heard: dict[int, Told] = {}
@@ -122,9 +132,16 @@ class Neighbours:
         told = self._heard.get(member)
         return told is not None and channel in told.leaving
 
+    def is_stuck(self, member: int) -> bool:
+        """Whether the member cannot store new transactions, or could not a moment ago."""
+        if member == self._member_id:
+            return trio.current_time() < self._stuck_until
+        told = self._heard.get(member)
+        return told is not None and told.is_stuck
+
     def _own(self) -> Told:
         replicas = {channel: each.attached() for channel, each in self._listeners().items()}
-        return Told(replicas, self._own_leaving())
+        return Told(replicas, self._own_leaving(), self.is_stuck(self._member_id))
 
     def _own_leaving(self) -> Collection[int]:
         is_drained = trio.current_time() < self._drained_until
@@ -143,6 +160,8 @@ class Neighbours:
         async with trio.open_nursery() as nursery:
             while True:
                 self._changed = trio.Event()
+                if self._has_fault():
+                    self._stuck_until = trio.current_time() + STUCK_SECONDS
                 body, connected = self._own().encode(), set(self._connected())
                 for known in (self._heard, self._sent):
                     for member in known.keys() - connected:

@@ -1,6 +1,7 @@
 """The addresses at which the members serve a channel's replicas, from log and membership."""
 
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final
 
 from kingbus.addresses import Address
@@ -77,13 +78,16 @@ def source_nodes(
     neighbours: Neighbours,
     isolation: Isolation,
 ) -> list[SourceNode]:
-    """The nodes at which `listening` finds a listener, with what this node knows about each."""
+    """The nodes at which `listening` finds a listener, with what this node knows about each.
+
+    Replicas leave a stuck node if there is a sound one; otherwise they get what is stored.
+    """
     up = status.up
     voters = set(cluster.voters)
     has_majority = 2 * len(voters & up) > len(voters)
     serves = isolation.serves(has_majority=has_majority)
-    return [
-        SourceNode(
+    nodes = {
+        member.id: SourceNode(
             name=member.name,
             host=address.host,
             port=address.port,
@@ -94,4 +98,8 @@ def source_nodes(
             replicas=neighbours.replicas(member.id, state.channel),
         )
         for member, address in listening(state, cluster, attributes)
-    ]
+    }
+    stuck = set(filter(neighbours.is_stuck, nodes))
+    if any(nodes[member].takes_replicas for member in nodes.keys() - stuck):
+        nodes |= {member: replace(nodes[member], is_leaving=True) for member in stuck}
+    return list(nodes.values())

@@ -41,7 +41,7 @@ class SourceNode:
     leads: bool
     is_asked: bool
     is_leaving: bool = False
-    """Whether it is about to close its listener, so that its replicas should move."""
+    """Whether its replicas should move: it is about to close its listener, or stores nothing."""
     replicas: Sequence[str] | None = None
     """The attached replicas, by `Session.replica`; None if unknown."""
 

@@ -35,12 +35,15 @@ def test_replicas_follow_the_nodes_untouched(
     with Writer(source, pause_seconds=0.05) as writer:
         wait_spread(count, cluster)
         logs = {replica: replica.log.stat().st_size for replica in replicas}
-        in_time = True
+        in_time, drained = True, False
         for node in cluster:
+            had_replicas = bool(node.listener_status()["slaves"])
             assert node.stop() == 0
-            in_time = in_time and TOO_LATE not in node.output()
+            has_waited = TOO_LATE not in node.output()
+            in_time, drained = in_time and has_waited, drained or (had_replicas and has_waited)
             node.start()
             cluster.leader()
+        assert drained  # on a busy machine, not every node does in time
         for replica, begin in logs.items():
             said = replica.log.read_text(errors="replace")[begin:]
             assert not in_time or not LOST.search(said), said

@@ -14,6 +14,7 @@ from tests.support.cluster import (
     run_kingbus,
 )
 from tests.support.doctor import found
+from tests.support.following import SMALL, attach
 from tests.support.installations import Installation
 from tests.support.raw_reader import RawReader
 from tests.support.servers import MySQLServer
@@ -39,6 +40,10 @@ def is_told(node: KingbusNode) -> bool:
     )
 
 
+def avoided(asked: KingbusNode) -> list[str]:
+    return [node["name"] for node in asked.get("/binlog/server/nodes")["nodes"] if node["leaving"]]
+
+
 def served(node: KingbusNode) -> set[str]:
     """The transactions that a fresh replica of this node gets."""
     with RawReader(port=node.listen_port, **LOGIN, non_blocking=True) as reader:
@@ -52,17 +57,18 @@ def test_a_leader_whose_disk_is_full(world: World, modern: Installation) -> None
     serves too. With room it catches up by itself, and not a byte is wrong."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
+    replica = world.server(modern, "replica", server_id=2, extra=SMALL)
     cluster = KingbusCluster(world.directory / "cluster", settings=SETTINGS)
     world.started.append(cluster)
     with (
         small_disk(cluster.nodes[0].data_dir, megabytes=96) as disk,
         opened_page(world.directory / "profile") as page,
     ):
-        fill_and_empty(source, cluster, disk, page)
+        fill_and_empty(source, replica, cluster, disk, page)
 
 
 def fill_and_empty(
-    source: MySQLServer, cluster: KingbusCluster, disk: SmallDisk, page: Page
+    source: MySQLServer, replica: MySQLServer, cluster: KingbusCluster, disk: SmallDisk, page: Page
 ) -> None:
     """All of it."""
     full, *others = cluster.nodes
@@ -74,6 +80,7 @@ def fill_and_empty(
     cluster.start_listeners()
     workload.small_transactions(source, 50)
     cluster.wait_for_gtids(source.gtid_executed(), source)
+    attach([replica], cluster)
     before = served(full)
     assert full.request("GET", "/ready").status == 200
 
@@ -81,8 +88,9 @@ def fill_and_empty(
     page.see("OK 3 of 3 members up")
     disk.fill()
     with workload.Writer(source, pause_seconds=0) as writer:
-        wait_for(lambda: is_told(full), what="the full disk to be told", explain=cluster.logs)
+        wait_for(lambda: full.metric("kingbus_storage_disk_full"), what="a write to fail")
         page.see_fault(f"{full.name}: the disk is full")
+        wait_for(lambda: is_told(full), what="the full disk to be told", explain=cluster.logs)
         wait_for(lambda: not full.is_leader(), what="another leader", explain=cluster.logs)
         writer.wait_for_more(200)
         # Health is about the process, which does what it can.
@@ -94,6 +102,10 @@ def fill_and_empty(
             what=f"{node.name} to go on",
             explain=cluster.logs,
         )
+
+    # Without a fault, the former leader would get its share of the replicas.
+    wait_for(lambda: avoided(others[0]) == [full.name], what="replicas to be kept away")
+    replica.wait_for_gtids(source.gtid_executed())
 
     full.kill9()
     full.start()

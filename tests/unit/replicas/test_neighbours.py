@@ -201,4 +201,4 @@ async def test_what_is_not_understood_changes_nothing(body: bytes) -> None:
         await member.handle_call(2, body)
     assert member.replicas(2, 0) is None
     told = Told({0: ["a"], 3: []}, {3})
-    assert json.loads(told.encode()) == {"replicas": {"0": ["a"]}, "leaving": [3]}
+    assert json.loads(told.encode()) == {"replicas": {"0": ["a"]}, "leaving": [3], "stuck": False}

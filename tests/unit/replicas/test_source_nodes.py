@@ -5,7 +5,7 @@ import trio
 from kingbus.membership.cluster import Cluster
 from kingbus.node.status import NodeStatus, PeerStatus
 from kingbus.pb.command_pb2 import Advertised, MemberAttributes, ServerConfig
-from kingbus.replicas.neighbours import Neighbours, Told
+from kingbus.replicas.neighbours import STUCK_SECONDS, Neighbours, Told
 from kingbus.replicas.source_nodes import (
     ALONE_SECONDS,
     LOOK_AGAIN_SECONDS,
@@ -27,6 +27,40 @@ def state_with(**addresses: str) -> RelayState:
         member = CLUSTER.find(name)
         state.servers[member.id] = ServerConfig(member_id=member.id, started=True, address=address)
     return state
+
+
+def seen_by_n1(
+    state: RelayState, connected: set[int], neighbours: Neighbours, isolation: Isolation
+) -> dict[str, SourceNode]:
+    peers = {
+        member: PeerStatus(
+            progress=None,
+            facts=PeerFacts(connected=member in connected),
+            heard_seconds_ago=None,
+        )
+        for member in (N2, N3)
+    }
+    status = NodeStatus(
+        member_id=N1,
+        role="follower",
+        term=1,
+        leader_id=N3,
+        committed=1,
+        applied=1,
+        first_index=1,
+        last_index=1,
+        uncommitted_bytes=0,
+        peers=peers,
+    )
+    found = source_nodes(
+        state, CLUSTER, status, attributes={}, neighbours=neighbours, isolation=isolation
+    )
+    return {node.name: node for node in found}
+
+
+class NoCalls:
+    async def call(self, *_: object, **__: object) -> None:
+        raise AssertionError
 
 
 def test_an_advertised_address_counts() -> None:
@@ -55,34 +89,7 @@ async def test_a_node_says_of_itself_whether_it_reaches_a_majority() -> None:
     connected: set[int] = set()
 
     def nodes() -> dict[str, SourceNode]:
-        peers = {
-            member: PeerStatus(
-                progress=None,
-                facts=PeerFacts(connected=member in connected),
-                heard_seconds_ago=None,
-            )
-            for member in (N2, N3)
-        }
-        status = NodeStatus(
-            member_id=N1,
-            role="follower",
-            term=1,
-            leader_id=N3,
-            committed=1,
-            applied=1,
-            first_index=1,
-            last_index=1,
-            uncommitted_bytes=0,
-            peers=peers,
-        )
-        found = source_nodes(
-            state, CLUSTER, status, attributes={}, neighbours=neighbours, isolation=isolation
-        )
-        return {node.name: node for node in found}
-
-    class NoCalls:
-        async def call(self, *_: object, **__: object) -> None:
-            raise AssertionError
+        return seen_by_n1(state, connected, neighbours, isolation)
 
     neighbours = Neighbours(
         transport=NoCalls(), member_id=N1, listeners=dict, connected=lambda: connected
@@ -105,4 +112,36 @@ async def test_a_node_says_of_itself_whether_it_reaches_a_majority() -> None:
     connected.add(N2)
     assert nodes()["n2"].replicas == ["a"]
     assert not nodes()["n2"].takes_replicas
-    await trio.lowlevel.checkpoint()
+
+
+async def test_replicas_leave_a_stuck_node_only_for_a_sound_one(
+    autojump_clock: trio.abc.Clock,
+) -> None:
+    """And they do not come back at once."""
+    state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:1")
+    faults = ["the disk is full"]
+    neighbours = Neighbours(
+        transport=NoCalls(),
+        member_id=N1,
+        listeners=dict,
+        connected=set,
+        has_fault=lambda: bool(faults),
+    )
+
+    async def taking(*, is_other_stuck: bool) -> list[str]:
+        own = Told.decode(await neighbours.handle_call(N2, Told(is_stuck=is_other_stuck).encode()))
+        assert own.is_stuck == neighbours.is_stuck(N1)
+        nodes = seen_by_n1(state, {N2, N3}, neighbours, Isolation(float))
+        return [name for name, node in nodes.items() if node.takes_replicas]
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(neighbours.run)
+        await trio.sleep(1.5)
+        assert await taking(is_other_stuck=False) == ["n2"]
+        assert await taking(is_other_stuck=True) == ["n1", "n2"]
+        faults.clear()
+        await trio.sleep(STUCK_SECONDS - 2)
+        assert await taking(is_other_stuck=False) == ["n2"]
+        await trio.sleep(3)
+        assert await taking(is_other_stuck=True) == ["n1"]
+        nursery.cancel_scope.cancel()
