@@ -46,7 +46,6 @@ from kingbus.errors import KingbusError
 from kingbus.kept_files import CertificateState
 from kingbus.mysql.errors import MySQLError
 from kingbus.node.node import Node
-from kingbus.node.status import NodeStatus
 from kingbus.pb.command_pb2 import ClusterKey, MemberAttributes, ServerConfig
 from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.attempts import Attempt
@@ -326,6 +325,7 @@ class Operations:
             group_name=facts.group_name,
             flavor=facts.flavor,
             version=facts.version,
+            by_position=facts.gtid_mode != "ON",
             nodes=[
                 replies.SourceNodeData(
                     name=node.name,
@@ -463,7 +463,7 @@ class Operations:
             return no_leader()
         if self._node.cluster.get(status.member_id) is None:
             return UnavailableError("this node does not know the cluster's members yet")
-        if _is_installing(status):
+        if status.is_installing:
             return UnavailableError("this node is installing a snapshot")
         if reason := self._disk_fault():
             return UnavailableError(f"{reason}; what is here is served")
@@ -553,7 +553,3 @@ class Operations:
     async def store_attributes(self, attributes: MemberAttributes) -> None:
         """Replicate this member's attributes, and wait until they are applied here."""
         await self.forward("PUT", SET_ATTRIBUTES, packed(attributes))
-
-
-def _is_installing(status: NodeStatus) -> bool:
-    return status.catch_up is not None and status.catch_up.installing

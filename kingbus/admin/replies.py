@@ -328,7 +328,8 @@ class ClusterStatusData(Data):
 class SourceNodeData(Data):
     """A node for replicas.
 
-    `up` is as seen by the node that answers; one that is `leaving` is about to close its listener.
+    `up` is as seen by the node that answers; one that is `leaving` is about to close its listener,
+    or cannot store new transactions.
     """
 
     name: str
@@ -345,6 +346,8 @@ class ReplicaSourcesData(Data):
     group_name: str
     flavor: str
     version: str
+    by_position: bool
+    """Whether replicas can only attach by file and position."""
     nodes: list[SourceNodeData]
 
 

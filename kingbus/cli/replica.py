@@ -124,6 +124,11 @@ def _statements(
     from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
     from kingbus.recovery.plan_statements import PASSWORD, Dialect, quoted
 
+    if found.get("by_position"):
+        raise UsageError(
+            "the relay works without GTIDs, so replicas cannot use auto-positioning",
+            hint="attach the replica to one node by file and position, as its backup names them",
+        )
     password = os.environ.get("KINGBUS_SERVER_PASSWORD") or PASSWORD
     if replica_version.isdecimal():
         replica_version += ".0"

@@ -42,3 +42,8 @@ def test_a_version_is_not_guessed() -> None:
     assert _statements(FOUND, NODES, "repl", "5", "", tls=False)[-1] == "START SLAVE"
     with pytest.raises(UsageError, match="is no version"):
         _statements(FOUND, NODES, "repl", "newest", "", tls=False)
+
+
+def test_a_relay_without_gtids_gets_no_statements_that_would_fail() -> None:
+    with pytest.raises(UsageError, match="without GTIDs"):
+        _statements(FOUND | {"by_position": True}, NODES, "repl", "", "", tls=False)
