@@ -137,15 +137,20 @@ class UserVariables:
 
         Raises error 1236 for a position in too many domains.
         """
-        value = self.get("slave_connect_state")
-        if str(value).count(",") >= GTID_SERVERS_MAX:
-            raise TooManyServersError(GTID_SERVERS_MAX)
-        return None if value is None else str(value)
+        return self._position("slave_connect_state")
 
     @property
     def mariadb_until(self) -> str | None:
-        """The GTID position at which a MariaDB replica wants to stop; None for no end."""
-        value = self.get("slave_until_gtid")
+        """The GTID position at which a MariaDB replica wants to stop; None for no end.
+
+        Raises error 1236 for a position in too many domains.
+        """
+        return self._position("slave_until_gtid")
+
+    def _position(self, name: str) -> str | None:
+        value = self.get(name)
+        if str(value).count(",") >= GTID_SERVERS_MAX:
+            raise TooManyServersError(GTID_SERVERS_MAX)
         return None if value is None else str(value)
 
 

@@ -3,7 +3,8 @@
 import pytest
 
 from kingbus.mysql import memory
-from kingbus.mysql.errors import MemoryExceededError
+from kingbus.mysql.commands import GTID_SERVERS_MAX
+from kingbus.mysql.errors import MemoryExceededError, TooManyServersError
 from kingbus.sql.user_variables import (
     ALL_BYTES_MAX,
     VALUE_BYTES_MAX,
@@ -48,3 +49,20 @@ def test_names_take_nothing_from_the_room_for_values() -> None:
         variables.set(f"v{number}", "x" * VALUE_BYTES_MAX)
     with pytest.raises(TooManyVariablesError):
         variables.set("more", "x")
+
+
+@pytest.mark.parametrize(
+    ("name", "attribute"),
+    [("slave_connect_state", "mariadb_position"), ("slave_until_gtid", "mariadb_until")],
+)
+def test_a_position_has_a_limit_of_domains(name: str, attribute: str) -> None:
+    """It is parsed on the event loop."""
+    variables = UserVariables()
+    most = ",".join(f"{domain}-1-1" for domain in range(GTID_SERVERS_MAX))
+    assert getattr(variables, attribute) is None
+
+    variables.set(name, most)
+    assert getattr(variables, attribute) == most
+    variables.set(name, f"{most},{GTID_SERVERS_MAX}-1-1")
+    with pytest.raises(TooManyServersError):
+        getattr(variables, attribute)
