@@ -82,6 +82,14 @@ def failover(
             help="Let the candidate catch up from the relay first, at most this long (120s, 10m).",
         ),
     ] = "",
+    attach: Annotated[
+        str,
+        typer.Option(
+            "--attach",
+            help="With --wait: a shell command to run here once if the candidate is behind and "
+            "does not replicate from the relay. It gets NEW_SOURCE_HOST and NEW_SOURCE_PORT.",
+        ),
+    ] = "",
     hook: Annotated[
         str,
         typer.Option(
@@ -97,12 +105,15 @@ def failover(
 ) -> None:
     """Pull from another source once it has everything in the relay.
 
-    Exit code 3: it was not ready within --wait, and nothing has changed. 4: only --hook failed.
+    Exit code 3: it was not ready within --wait; the source is the same. 4: only --hook failed.
     """
     seconds = seconds_of("--wait", wait) if wait else 0.0
+    if attach and not seconds:
+        raise UsageError("--attach needs --wait")
     if seconds:
         with ExitStack() as stack:
-            facts = _Waiting(AnyMember(stack, admin, token_file), channel, to, seconds).fail_over()
+            member = AnyMember(stack, admin, token_file)
+            facts = _Waiting(member, channel, to, seconds, attach).fail_over()
     else:
         with client(admin, token_file, asks_others=True) as api:
             facts = _fail_over(api, channel, to)
@@ -112,12 +123,14 @@ def failover(
         say(f"pulling from {facts['mysql_addr']}")
         for note in facts["notes"]:
             complain(f"kingbus: note: {note}")
-    if hook:
-        _run_hook(hook, facts["mysql_addr"])
+    address = facts["mysql_addr"]
+    if hook and (status := _run_hook(hook, address)):
+        complain(f"kingbus: the relay pulls from {address}, but the hook ended with {status}")
+        raise typer.Exit(HOOK_FAILED)
 
 
-def _run_hook(command: str, address: str) -> None:
-    """Its output goes to standard error, so that `--json` stays readable."""
+def _run_hook(command: str, address: str) -> int:
+    """Its exit code. Its output goes to standard error, so that `--json` stays readable."""
     import subprocess
 
     from kingbus.addresses import Address
@@ -125,10 +138,7 @@ def _run_hook(command: str, address: str) -> None:
     new = Address.parse(address)
     environment = {**os.environ, "NEW_SOURCE_HOST": new.host, "NEW_SOURCE_PORT": str(new.port)}
     sys.stdout.flush()
-    status = subprocess.call(command, shell=True, env=environment, stdout=2)  # noqa: S602
-    if status:
-        complain(f"kingbus: the relay pulls from {address}, but the hook ended with {status}")
-        raise typer.Exit(HOOK_FAILED)
+    return subprocess.call(command, shell=True, env=environment, stdout=2)  # noqa: S602
 
 
 def _fail_over(api: "AdminClient", channel: str, to: str) -> dict[str, Any]:
@@ -154,8 +164,12 @@ def _row(candidate: dict[str, Any]) -> dict[str, Any]:
 class _Waiting:
     """Checks one candidate until it is ready, and changes to it."""
 
-    def __init__(self, member: AnyMember, channel: str, to: str, seconds: float) -> None:
+    def __init__(
+        self, member: AnyMember, channel: str, to: str, seconds: float, attach: str
+    ) -> None:
         self._member = member
+        self._attach = attach
+        self._has_attached = False
         self._channel = channel
         self._give_up_at = time.monotonic() + seconds
         self._tell_at = 0.0
@@ -185,6 +199,8 @@ class _Waiting:
                 if (facts := self._change()) is not None:
                     return facts
                 found = self._look()
+            if self._attach and not self._has_attached and _is_detached(found):
+                self._run_attach()
             is_over = time.monotonic() >= self._give_up_at
             if is_over or time.monotonic() >= self._tell_at:
                 complain(f"kingbus: {self._described(found)}")
@@ -192,6 +208,13 @@ class _Waiting:
             if is_over:
                 self._give_up()
             time.sleep(LOOK_SECONDS)
+
+    def _run_attach(self) -> None:
+        complain(f"kingbus: attaching {self._to} to the relay")
+        if status := _run_hook(self._attach, self._to):
+            complain(f"kingbus: --attach ended with {status}; the relay keeps its source")
+            raise typer.Exit(1)
+        self._has_attached = True
 
     def _give_up(self) -> NoReturn:
         from kingbus.admin.client import AdminApiError
@@ -201,7 +224,8 @@ class _Waiting:
                 f"the time is over, and it is unknown whether the relay pulls from {self._to}",
                 hint="run the command again",
             )
-        complain("kingbus: it was not ready in time; nothing has changed")
+        changed = "only --attach has run" if self._has_attached else "nothing has changed"
+        complain(f"kingbus: it was not ready in time; {changed}")
         raise typer.Exit(NOT_READY)
 
     def _change(self) -> dict[str, Any] | None:
@@ -256,7 +280,13 @@ class _Waiting:
         missing = f"{self._to} lacks {found['missing_transactions']:,} transactions"
         behind = found["seconds_behind"]
         late = f", {behind} s behind the relay" if behind is not None else ""
-        return f"{missing}{late}; {found['reason']}"
+        hint = f" ({found['hint']})" if found["hint"] and not self._has_attached else ""
+        return f"{missing}{late}; {found['reason']}{hint}"
+
+
+def _is_detached(found: dict[str, Any] | None) -> bool:
+    """Whether it lacks transactions and does not get them from the relay."""
+    return found is not None and found["verdict"] == "behind" and not found["is_replica"]
 
 
 def _missing(found: dict[str, Any] | None) -> str:

@@ -1,6 +1,9 @@
 """The next source: whether a server is fit, who could take over, and waiting for a late one."""
 
 import json
+import shlex
+import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -10,7 +13,8 @@ from kingbus.cli.main import invoke
 from tests.integration.test_source_failover import address, attach, promote, relayed, wait_pulling
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
-from tests.support.installations import Installation
+from tests.support.installations import Installation, tool
+from tests.support.manual import login
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -37,6 +41,12 @@ def check(
     return code, {each["name"]: each for each in told["checks"]}
 
 
+def grant(server: MySQLServer, unknown: dict[str, str]) -> None:
+    """Follows the hint of a check that the user may not make."""
+    statement = unknown["hint"][unknown["hint"].index("GRANT") :]
+    server.execute(statement.replace("this user", REPLICATION_USER))
+
+
 def test_a_mysql_server_is_checked_before_it_is_stored(
     world: World, modern: Installation, capsys: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -48,6 +58,11 @@ def test_a_mysql_server_is_checked_before_it_is_stored(
     assert found["tls"]["value"].startswith("TLSv1")
     assert found["retention"]["value"] == "30 days"
     assert found["sync_binlog"]["hint"] == "SET PERSIST sync_binlog = 1"
+    assert found["binlog_filters"]["verdict"] == "unknown"
+    grant(server, found["binlog_filters"])
+    _, found = check(capsys, server, "--server-id", "12")
+    assert "binlog_filters" not in found
+    assert found["server_id"]["verdict"] == "ok"
 
     server.execute("SET GLOBAL binlog_row_image = MINIMAL")
     code, found = check(capsys, server, "--server-id", "11")
@@ -94,7 +109,17 @@ def test_a_mariadb_server_is_checked_before_it_is_stored(
     assert found["privileges"]["verdict"] == found["gtid_strict_mode"]["verdict"] == "ok"
     assert "--flavor mariadb" in found["version"]["hint"]
     assert invoke(["source", "check", f"mariadb://{REPLICATION_USER}@{address(server)}"]) == 0
-    assert capsys.readouterr().out.startswith(f"{address(server)} is fit as the source, but")
+    warnings = sum(each["verdict"] == "warning" for each in found.values())
+    first = f"{address(server)} is fit as the source, but look at {warnings}\n"
+    assert capsys.readouterr().out.startswith(first)
+
+    code, found = check(capsys, server, "--server-id", "12")
+    unknown = {name: each for name, each in found.items() if each["verdict"] == "unknown"}
+    assert (code, list(unknown)) == (0, ["server_id", "binlog_filters"])
+    for each in unknown.values():
+        grant(server, each)
+    _, found = check(capsys, server, "--server-id", "12")
+    assert "unknown" not in {each["verdict"] for each in found.values()}
 
 
 def candidates(node: KingbusNode) -> dict[str, dict[str, Any]]:
@@ -143,6 +168,44 @@ def test_a_replica_that_is_behind_becomes_the_source(
     wait_pulling(cluster, late)
     workload.small_transactions(late, 5)
     cluster.wait_for_gtids(late.gtid_executed(), late)
+
+
+def test_a_direct_replica_a_minute_behind_becomes_the_source(
+    world: World, modern: Installation
+) -> None:
+    """Only the relay has what it lacks. One command attaches it, waits and changes the source."""
+    old, cluster = relayed(world, modern)
+    node = cluster.leader()
+    direct = world.server(modern, "direct", server_id=2)
+    direct.change_source(host=old.host, port=old.port)
+    direct.start_replica()
+    direct.wait_for_gtids(old.gtid_executed())
+    direct.execute("STOP REPLICA IO_THREAD")
+    with old.connect() as connection, connection.cursor() as cursor:
+        now = int(time.time())
+        for second in range(61):
+            cursor.execute(f"SET timestamp = {now + second}")
+            cursor.execute("INSERT INTO shop.orders (amount) VALUES (%s)", (second,))
+    cluster.wait_for_gtids(old.gtid_executed(), old)
+    sums = old.checksums()
+    old.kill9()
+
+    words = ["source", "failover", "--to", address(direct), "--wait"]
+    early = node.command(*words, "1ms")
+    assert early.returncode == 3, early
+    assert "lacks 61 transactions, 60 s behind" in early.stderr
+    assert "kingbus replica sql" in early.stderr
+    script = (
+        f"KINGBUS_SERVER_PASSWORD={LISTENER_PASSWORD} {sys.executable} -m kingbus replica sql"
+        f" --user {LISTENER_USER} --for-channel catch_up"
+        f" | {shlex.join(tool('mysql'))} {login(direct)}"
+    )
+    done = node.command(*words, "60s", "--attach", script)
+    assert (done.returncode, done.stdout) == (0, f"pulling from {address(direct)}\n"), done
+    promote(direct)
+    assert direct.checksums() == sums
+    workload.small_transactions(direct, 5)
+    cluster.wait_for_gtids(direct.gtid_executed(), direct)
 
 
 @pytest.mark.thorough

@@ -348,8 +348,14 @@ def test_sources(world: World, modern: Installation) -> None:
         promote = f'mysql {login(candidate)} -e "STOP REPLICA; RESET REPLICA ALL"'
         to = {"promote 10.0.0.13": promote, "10.0.0.13:3306": address(candidate)}
         assert address(candidate) in reader.typed("source-failover.md", to)
-        lose_transactions(reader, machines, candidate)
-        run(candidate, semi_sync)
+        workload.small_transactions(candidate, 3)
+        wait_for_gtids(machines, candidate)
+        back = {"10.0.0.14:3306": address(source), "mysql -h": f"mysql {login(source)} -h"}
+        assert address(source) in reader.typed("source-failover.md", back)
+        run(source, ["STOP REPLICA", "RESET REPLICA ALL"])
+        assert source.checksums() == candidate.checksums()
+        lose_transactions(reader, machines, source)
+        run(source, semi_sync)
         reader.assert_whole()
 
 
@@ -364,12 +370,15 @@ def lose_transactions(reader: Reader, machines: Machines, source: MySQLServer) -
     workload.small_transactions(source, 3)
     machines.typed("kingbus source start", codes=(1,))
     reader.typed("source-failover.md", {"3e11fa47-…:1001-1200": gap})
+    wait_for_gtids(machines, source)
 
-    def has_the_rest() -> bool:
+
+def wait_for_gtids(machines: Machines, source: MySQLServer) -> None:
+    def has_all() -> bool:
         told = json.loads(machines.typed("kingbus status --json"))["node"]["executed_gtid_set"]
         return bool(source.value("SELECT GTID_SUBSET(@@global.gtid_executed, %s)", told))
 
-    wait_for(has_the_rest, what="what comes after the gap")
+    wait_for(has_all, what="the relay to have all of the source")
 
 
 @pytest.mark.thorough

@@ -1,5 +1,6 @@
 """`kingbus source candidates`, and `failover --wait` with its progress and exit codes."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -88,6 +89,22 @@ def test_the_hook_runs_only_after_the_change(
     hook = f"echo promote $NEW_SOURCE_HOST $NEW_SOURCE_PORT; exit {status}"
     assert invoke(["source", "failover", "--wait", "10ms", "--hook", hook]) == code
     assert ("promote h 2\n" in capfd.readouterr().err) == (code != 3)
+
+
+@pytest.mark.parametrize(
+    ("is_replica", "status", "runs", "code"), [(False, 0, 1, 0), (True, 0, 0, 0), (False, 7, 1, 1)]
+)
+def test_a_detached_candidate_is_attached_once(
+    api: RunningApi, capfd: Captured, is_replica: bool, status: int, runs: int, code: int
+) -> None:
+    late = replace(behind(60), is_replica=is_replica)
+    comparison = api.pair.n1.receiver.comparison
+    comparison.known, comparison.later = [late], [[late], [late], [READY]]
+    attach = ["--attach", f"echo attach $NEW_SOURCE_HOST $NEW_SOURCE_PORT; exit {status}"]
+    assert invoke(["source", "failover", *attach]) == 2
+    assert invoke(["source", "failover", "--to", "h:2", "--wait", "1m", *attach]) == code
+    assert capfd.readouterr().err.count("attach h 2\n") == runs
+    assert first(api) == ("h:1" if code else "h:2")
 
 
 def test_waiting_for_the_present_source_succeeds(api: RunningApi, capsys: Captured) -> None:
