@@ -1,0 +1,47 @@
+"""The HTTP ports of a node, as the daemon puts them together."""
+
+from pathlib import Path
+
+import httpx
+import pytest
+import trio
+
+from kingbus import config, metrics
+from kingbus.addresses import Address
+from kingbus.daemon.endpoints import Endpoints
+from kingbus.daemon.options import options_of
+from kingbus.daemon.sockets import Sockets
+from kingbus.listening import bound_address, listen
+from tests.unit.admin.fakes import Pair
+
+LOOPBACK = Address(host="127.0.0.1", port=0)
+
+
+@pytest.mark.parametrize("port", ["admin", "metrics"])
+async def test_every_scrape_has_fresh_values(tmp_path: Path, port: str) -> None:
+    """Also if nobody ever asks the other port."""
+    settings = {
+        "name": "n1",
+        "data-dir": str(tmp_path),
+        "peer-url": "http://127.0.0.1:5001",
+        "auth": {"insecure": True},
+    }
+    options = options_of(config.parse(settings), standalone=True)
+    values = iter([4711, 4712])
+
+    def refresh() -> None:
+        metrics.STORAGE_RESERVE_BYTES.set(next(values))
+
+    with listen(LOOPBACK, what="admin-url") as admin, listen(LOOPBACK, what="metrics-addr") as own:
+        sockets = Sockets(peer=None, admin=admin, metrics=own)
+        url = f"http://{bound_address(getattr(sockets, port))}/metrics"
+        endpoints = Endpoints(options, sockets, None)
+        with trio.fail_after(20):
+            async with trio.open_nursery() as nursery:
+                await nursery.start(endpoints.run, Pair().n1.operations, refresh)
+                async with httpx.AsyncClient(trust_env=False) as client:
+                    first, second = [(await client.get(url)).text for _ in range(2)]
+                await endpoints.stop()
+
+    assert "kingbus_storage_reserve_bytes 4711.0" in first
+    assert "kingbus_storage_reserve_bytes 4712.0" in second

@@ -1,0 +1,31 @@
+"""The cost of LIKE."""
+
+import sys
+from types import FrameType
+from typing import Any
+
+from kingbus.sql.conditions import Like
+
+
+def steps_of(pattern: str, text: str) -> int:
+    """The lines of Python that a match executes; unlike time, the same on a busy machine."""
+    like, steps = Like(pattern), 0
+
+    def note(_frame: FrameType, _event: str, _argument: object) -> Any:
+        nonlocal steps
+        steps += 1
+        return note
+
+    before = sys.gettrace()
+    sys.settrace(note)
+    try:
+        like.follow(text)
+    finally:
+        sys.settrace(before)
+    return steps
+
+
+def test_a_long_pattern_takes_no_more_steps_than_a_short_one() -> None:
+    """Even if a match could begin at every character."""
+    text = "a" * 2040
+    assert steps_of(f"%{'a' * 510}b", text) < 2 * steps_of("%ab", text) < 20 * len(text)
