@@ -67,6 +67,8 @@ SIZE_SECONDS_MAX: Final = 3.0
 MISFIT_TRIES: Final = 3
 MISFIT_PAUSE_SECONDS: Final = 0.3
 """A source sends a transaction a moment before its gtid_executed shows it: ask again."""
+WITNESS_TRIES: Final = 2
+"""A dump that is killed, or whose server shuts down, may end like one that has nothing to send."""
 
 
 class SourceCheckError(KingbusError):
@@ -357,17 +359,26 @@ class Candidates:
     async def _theirs(
         self, config: SourceConfig, facts: SourceFacts, stored: Witness, password: Secret
     ) -> Witness | None:
-        """The source's GTID event of a transaction, read on a separate connection."""
+        """The source's GTID event of a transaction, read on a separate connection.
+
+        None if the source has none to show. Raises as `open` does if it could not be asked.
+        """
         executed, server_id = self._relay.state.executed, self._identity.server_id_of(config)
         had, command, body = ask_for(stored, facts, executed, server_id=server_id)
-        connection, _ = await self.open(config, facts.address, password)
-        try:
-            if had is not None:
-                await connection.go_on_from(had)
-            await connection.start_dump(command, body)
-            return await ask_source(connection, stored)
-        finally:
-            connection.close()
+        for _ in range(WITNESS_TRIES):
+            connection, now = await self.open(config, facts.address, password)
+            try:
+                if now.server_uuid != facts.server_uuid:
+                    raise SourceUnreachableError(f"{facts.address} became another server")
+                if had is not None:
+                    await connection.go_on_from(had)
+                await connection.start_dump(command, body)
+                theirs = await ask_source(connection, stored)
+            finally:
+                connection.close()
+            if theirs is not None:
+                return theirs
+        return None
 
     async def check_back(
         self, differs: HistoryDiffers, config: SourceConfig, facts: SourceFacts, password: Secret

@@ -7,21 +7,33 @@ from bisect import bisect_left
 from typing import Final, TypeAlias
 
 from kingbus.binlog.checksum import CRC_BYTES
-from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.errors import (
+    OPERATOR_CODES,
+    PASSING_CODES,
+    MalformedEventError,
+    ReplacedAtSourceError,
+    error_packet,
+)
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import HEADER_BYTES
+from kingbus.log import get_logger
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.served_batch import PACKET_HEADER
 from kingbus.relay.served_rows import PurgedWhileReadingError, Row, gtids_of
 from kingbus.source.connection import SourceConnection
+from kingbus.source.facts import SourceRefusedError, SourceUnreachableError
 from kingbus.source.history import GTID_EVENTS, Witness
 
 READ_BYTES: Final = 256 << 10
 ROWS_AT_ONCE: Final = 512
+_REQUEST_CODES: Final = frozenset((1236, 1773))
+"""Errors about what a dump asks for. The session's dump asks for something else."""
+
+_log = get_logger("receiver")
 
 
 Stored: TypeAlias = tuple[Witness, FileRow]
@@ -89,7 +101,9 @@ async def _in_row(
 async def ask_source(connection: SourceConnection, wanted: Witness) -> Witness | None:
     """The source's GTID event of this transaction, from a dump that starts with it.
 
-    None, which proves nothing, if another transaction comes first, or none, or the source refuses.
+    None, which proves nothing, if another transaction comes first, or none, or the source cannot
+    serve this dump. Raises SourceUnreachableError if the dump breaks off, and SourceRefusedError if
+    the user may not have any.
     """
     data, room = bytearray(), memoryview(bytearray(READ_BYTES))
     crc_bytes, is_inside = 0, False
@@ -99,7 +113,9 @@ async def ask_source(connection: SourceConnection, wanted: Witness) -> Witness |
             await connection.wait_readable()
             continue
         if count == 0:
-            return None
+            raise SourceUnreachableError(
+                f"{connection.address}: connection lost while {wanted} was compared"
+            )
         data += room[:count]
         at = 0
         while len(data) - at >= PACKET_HEADER:
@@ -111,6 +127,8 @@ async def ask_source(connection: SourceConnection, wanted: Witness) -> Witness |
             is_first, is_inside = not is_inside, length == PACKET_PAYLOAD_MAX
             if not is_first:
                 continue
+            if payload[:1] == b"\xff":
+                _check_refusal(payload, connection.address, wanted)
             if payload[:1] != b"\0":
                 return None
             event = payload[1:]
@@ -122,3 +140,16 @@ async def ask_source(connection: SourceConnection, wanted: Witness) -> Witness |
                 found = Witness.of(event, crc_bytes=crc_bytes)
                 return found if found.gtid == wanted.gtid else None
         del data[:at]
+
+
+def _check_refusal(packet: bytes, address: str, wanted: Witness) -> None:
+    """Raise for an ERR packet, unless the source may answer this one dump so for ever."""
+    code = int.from_bytes(packet[1:3], "little")
+    text = packet[9 if packet[3:4] == b"#" else 3 :].decode("utf-8", "replace")
+    reason = f"{address}: {wanted} could not be compared: {text} (error {code})"
+    error = error_packet(code, "HY000", text)
+    if code in PASSING_CODES or isinstance(error, ReplacedAtSourceError):
+        raise SourceUnreachableError(reason, hint=error.hint)
+    if code in OPERATOR_CODES - _REQUEST_CODES:
+        raise SourceRefusedError(reason)
+    _log.warning("the source refuses a comparison", reason=reason)

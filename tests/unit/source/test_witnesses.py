@@ -1,0 +1,137 @@
+"""A comparison that breaks off does not count as one that found the same history."""
+
+from collections.abc import Callable
+
+import pytest
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.packet import encode_payload
+from kingbus.replicas.dump_request import DumpRefusedError
+from kingbus.source.candidates import SourceCheckError
+from kingbus.source.facts import SourceRefusedError, SourceUnreachableError
+from kingbus.source.witnesses import ask_source
+from tests.unit.source.test_history import witness
+from tests.unit.source.test_receiver import PASSWORD, SOURCE_UUID, ScriptedSource, pulling
+from tests.unit.source.test_source_put_back import ALL, OTHER, file_of, now_has, source_with
+
+KILLED = DumpRefusedError(1317, "70100", "Query execution was interrupted")
+SAME_UUID = "A replica with the same server_uuid/server_id as this replica has connected"
+PURGED = "Cannot replicate because the source purged required binary logs"
+
+
+class Sent:
+    """A connection that has these bytes, and then is closed."""
+
+    address = "db:3306"
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+
+    def read_now(self, room: memoryview) -> int:
+        data, self.data = self.data, b""
+        room[: len(data)] = data
+        return len(data)
+
+
+def refusal(code: int, text: str = "no") -> bytes:
+    return encode_payload(b"\xff" + code.to_bytes(2, "little") + b"#HY000" + text.encode(), 1)[0]
+
+
+@pytest.mark.parametrize(
+    ("data", "error"),
+    [
+        (b"", SourceUnreachableError),
+        (refusal(1236)[:6], SourceUnreachableError),
+        (refusal(1053), SourceUnreachableError),
+        (refusal(1927), SourceUnreachableError),
+        (refusal(4052), SourceUnreachableError),
+        (refusal(1236, SAME_UUID), SourceUnreachableError),
+        (refusal(1227), SourceRefusedError),
+    ],
+)
+async def test_a_dump_that_breaks_off_is_no_answer(data: bytes, error: type[Exception]) -> None:
+    with pytest.raises(error, match=f"db:3306: .*{SOURCE_UUID}:3"):
+        await ask_source(Sent(data), witness())
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        encode_payload(b"\xfe\0\0\2\0", 1)[0],
+        encode_payload(b"\0" + witness(number=4).event, 1)[0],
+        refusal(1236, PURGED),
+        refusal(1235),
+    ],
+)
+async def test_a_source_may_have_nothing_to_compare(data: bytes) -> None:
+    assert await ask_source(Sent(data), witness()) is None
+
+
+class Disturbed(ScriptedSource):
+    """`instead` is called for each comparison, and returns whether its dump ends at once."""
+
+    instead: Callable[[], bool] = staticmethod(lambda: False)
+
+    async def __call__(self, request, *, sink, progress) -> None:
+        if not (request.non_blocking and self.instead()):
+            await super().__call__(request, sink=sink, progress=progress)
+
+
+def disturbed(file) -> Disturbed:
+    plain = source_with(file, "1-5")
+    return Disturbed(facts=plain.facts, scripts=plain.scripts)
+
+
+def put_back(source: ScriptedSource) -> None:
+    other = file_of(range(3, 21), created=1_800_000_000, before=f"{SOURCE_UUID}:1-2")
+    now_has(source, other, "1-20", purged="1-2")
+    source.end()
+
+
+@pytest.mark.parametrize("ends", [[KILLED] * 3, [None]], ids=["error", "eof"])
+async def test_a_source_that_was_put_back_is_found_out_after_a_killed_comparison(ends) -> None:
+    """Once one more transaction is stored, that one would be compared, and is the same."""
+    file, left = file_of(ALL), list(ends)
+
+    def instead() -> bool:
+        if not left:
+            return False
+        if (error := left.pop()) is not None:
+            raise error
+        return True
+
+    source = disturbed(file)
+    async with pulling(source, lowest_version=4) as pull:
+        await pull.until_whole(file)
+        source.instead = instead
+        put_back(source)
+        await pull.until(lambda: pull.node.state.differing or pull.node.state.epoch == 2)
+        assert pull.node.state.differing.against(SOURCE_UUID)
+        assert pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-5")
+
+
+async def test_a_source_that_always_refuses_the_comparison_is_pulled_from() -> None:
+    def instead() -> bool:
+        raise DumpRefusedError(1236, "HY000", PURGED)
+
+    file = file_of(ALL)
+    source = disturbed(file)
+    async with pulling(source, lowest_version=4) as pull:
+        await pull.until_whole(file)
+        source.instead = instead
+        put_back(source)
+        await pull.until(lambda: pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-20"))
+
+
+async def test_another_server_at_the_address_does_not_answer_for_the_source() -> None:
+    def instead() -> bool:
+        source.facts.server_uuid = OTHER
+        return True
+
+    file = file_of(ALL)
+    source = disturbed(file)
+    async with pulling(source, lowest_version=4) as pull:
+        await pull.until_whole(file)
+        source.instead = instead
+        with pytest.raises(SourceCheckError, match="became another server"):
+            await pull.receiver.check_source(pull.config(source.address), PASSWORD)
