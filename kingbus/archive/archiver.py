@@ -5,6 +5,7 @@ unavailable, and the status. Parts of an interrupted upload are reused. Must not
 store, or how the leader is determined.
 """
 
+import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
@@ -13,7 +14,7 @@ from typing import Final
 import trio
 
 from kingbus import metrics
-from kingbus.archive.archived_file import ENTRY_BYTES_MAX, ArchivedFile
+from kingbus.archive.archived_file import ENTRY_BYTES_MAX, ArchivedFile, entry_key
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError, ConflictError, StoreError
 from kingbus.archive.file_upload import FileUpload
@@ -92,6 +93,9 @@ class Archiver:
         self._readings_begun = self._readings_ended = 0
         self._not_read: StoreError | None = None
         """Why the last reading of the catalogue failed."""
+        self._last_step: tuple[int, int] | None = None
+        """The ordinal that the last step archived, and how many readings had ended before."""
+        self._measured_at = -math.inf
         self.also: dict[str, Callable[[], Awaitable[object]]] = {}
         """Further tasks in the archive, repeated and shown in the status like the archiving."""
         self._quiet_at = quiet_at
@@ -187,6 +191,7 @@ class Archiver:
     async def _repeat(self, what: str, step: Callable[[], Awaitable[object]]) -> None:
         patience = RETRY_SECONDS_MIN
         while True:
+            is_there_more: object = False
             try:
                 is_there_more = await step()
             except Exception as error:  # noqa: BLE001 - nothing of an archive ends the node
@@ -197,17 +202,25 @@ class Archiver:
                 self._failures.pop(what, None)
                 patience = RETRY_SECONDS_MIN
                 await trio.sleep(0 if is_there_more else LOOK_SECONDS)
-            metrics.ARCHIVE_FILES_BEHIND.set(len(self.behind()))
-            self._note_end()
+            # Both walk all files, which is too much for each file of a backlog.
+            if not is_there_more or trio.current_time() - self._measured_at >= LOOK_SECONDS:
+                metrics.ARCHIVE_FILES_BEHIND.set(len(self.behind()))
+                self._note_end()
+                self._measured_at = trio.current_time()
 
     async def step(self) -> bool:
         """Read changes of the catalogue if that is due, and archive one file.
 
         Returns whether there was one. Raises ArchiveErrors.
         """
+        last, self._last_step = self._last_step, None
         at = self._catalogue.read_at
         if at is None or trio.current_time() - at >= REFRESH_SECONDS:
             await self.refresh()
+        following = await self._following(*last) if last is not None and self._leads() else None
+        if following is not None:
+            await self._archive(following)
+            return True
         behind = self.behind() if self._leads() else []
         if not behind:
             return self._leads() and await self._join_pieces()
@@ -217,6 +230,27 @@ class Archiver:
         if behind:
             await self._archive(behind[0])
         return bool(behind)
+
+    async def _following(self, ordinal: int, readings: int) -> FileRow | None:
+        """The next file of a backlog, found without listing the catalogue or walking all files.
+
+        None if there is none, or if the catalogue has to be read or searched first: it was read
+        since, the last entry is gone (an unmounted disk), or another leader has written the next.
+        """
+        done = self._catalogue.entry(ordinal)
+        row = self._log.state.file(ordinal + 1)
+        while row is not None and (row.cut_position or self.has(row)):
+            row = self._log.state.file(row.ordinal + 1)
+        if done is None or row is None or not row.closed:
+            return None
+        if await self._runner(self._store.size, done.entry_key) is None:
+            return None
+        if await self._runner(self._store.size, entry_key(row)) is not None:
+            return None
+        row = self._log.state.file(row.ordinal)  # it may have been purged or cut meanwhile
+        if row is None or row.cut_position or readings != self._readings_ended:
+            return None
+        return row
 
     async def _join_pieces(self) -> bool:
         """Archive a file as a whole that exists only in pieces; returns whether there was one."""
@@ -269,6 +303,7 @@ class Archiver:
             )
 
     async def _archive(self, row: FileRow) -> None:
+        readings = self._readings_ended
         held = FileRow()
         held.CopyFrom(self._log.state.whole_row(row))
         following = self._log.state.file(row.ordinal + 1)
@@ -286,6 +321,7 @@ class Archiver:
         except PurgedWhileReadingError:
             if self._catalogue.file(held.ordinal) is None:
                 _log.error("a file was purged before it was archived", file=held.served_name)
+        self._last_step = held.ordinal, readings
 
     async def _upload(
         self, row: FileRow, size: int, after: GtidSet, read: Callable[[int], Awaitable[bytes]]

@@ -1,0 +1,58 @@
+"""A backlog is archived without going through all files for each of them."""
+
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from kingbus.archive.errors import StoreError
+from tests.support.archived_node import ArchivedNode
+from tests.unit.archive.test_archiver import archived
+
+
+async def test_a_backlog_is_not_walked_for_each_file(autojump_clock: object) -> None:
+    node, _ = archived(count=61)
+    node.archiver.behind = behind = Mock(wraps=node.archiver.behind)
+    node.catalogue.load = load = Mock(wraps=node.catalogue.load)
+    with trio.move_on_after(0.5):
+        await node.archiver.run()
+    assert [file.row.ordinal for file in node.catalogue.entries()] == list(range(1, 61))
+    assert behind.call_count < 10 and load.call_count < 5
+
+
+async def test_what_another_leader_archived_in_between_is_not_uploaded_again() -> None:
+    """With another compression the two would write different entries."""
+    node, _ = archived(count=5)
+    await node.archiver.step()
+    await ArchivedNode(node.node, store=node.store, compression="zstd").archiver.step()
+    await node.archive_all()
+    assert len(node.catalogue) == 4
+    assert "files/binlog.000002" not in node.store.objects
+
+
+async def test_an_archive_that_is_suddenly_empty_is_not_written_to() -> None:
+    node, _ = archived(count=5)
+    await node.archiver.step()
+    await node.archiver.step()
+    node.store.objects.clear()
+    with pytest.raises(StoreError, match="is empty"):
+        await node.archiver.step()
+    assert not node.store.objects
+
+
+async def test_an_older_file_that_was_deleted_comes_first() -> None:
+    node, _ = archived(count=6)
+    for _ in range(3):
+        await node.archiver.step()
+    del node.store.objects["catalogue/0000000001-binlog.000001.json"]
+    await node.archiver.refresh()
+    await node.archiver.step()
+    assert [file.row.ordinal for file in node.catalogue.entries()] == [1, 2, 3]
+
+
+async def test_a_leader_that_is_deposed_leaves_the_backlog() -> None:
+    node, _ = archived(count=5)
+    await node.archiver.step()
+    node.leads = False
+    assert not await node.archiver.step()
+    assert len(node.catalogue) == 1
