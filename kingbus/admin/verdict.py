@@ -1,6 +1,6 @@
 """Summarizes the state of the cluster in one sentence and an exit code. Pure."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Any, Final
@@ -44,11 +44,13 @@ def verdict_of(
     source: Mapping[str, Any],
     named: Mapping[str, Mapping[str, Any]] = MappingProxyType({}),
     told: Facts | None = None,
+    failed: Mapping[str, str] = MappingProxyType({}),
 ) -> Verdict:
     """The verdict on one node's `GET /cluster` and `GET /binlog/syncer/status`.
 
     `named` has the sources of the named channels. Members of an older version do not say which
     others are up; they count as up. `told` is `GET /cluster/status`, which they lack too.
+    `failed` has the errors of other requests by path: what they would have shown may be a fault.
     """
     voters = [member for member in members if not member["isLearner"]]
     lost = [member["name"] for member in members if not member.get("isUp", True)]
@@ -67,12 +69,29 @@ def verdict_of(
     for channel, each in {"": source, **named}.items():
         if fault := _source_fault(each):
             faults.append(f"channel {channel}: {fault}" if channel else fault)
+    faults += [f"GET {path} failed: {error}" for path, error in failed.items()]
     if told is not None:
+        faults += _silent(told, lost)
         faults += _faults_of_members(told)
         faults += _faults_of_replicas(told)
     if faults:
         return Verdict(status=DEGRADED, reason="; ".join(faults))
     return Verdict(status=OK, reason=f"{counted}; {_can_lose(spare)}")
+
+
+def is_unknown(source: Facts) -> bool:
+    """Whether the request for a source failed. It is no fault that an account may not see it."""
+    return source.get("status") is None and not source.get("forbidden")
+
+
+def _silent(told: Facts, lost: Container[str]) -> Iterator[str]:
+    """Members that count as up, but whose warnings and replicas are unknown."""
+    if names := [
+        member["name"]
+        for member in told["members"]
+        if member["problem"] is not None and member["name"] not in lost
+    ]:
+        yield f"no answer from {', '.join(names)}"
 
 
 def _faults_of_members(told: Facts) -> Iterator[str]:
@@ -113,6 +132,6 @@ def _can_lose(spare: int) -> str:
 def _source_fault(source: Mapping[str, Any]) -> str:
     """Why the source delivers nothing new; empty if it does, or if there is no source."""
     status, error = source.get("status"), source.get("error") or ""
-    if status == "running" or not source.get("mysql_addr"):
+    if status == "running" or not (source.get("mysql_addr") or is_unknown(source)):
         return ""
     return f"source {status or 'unknown'}" + (f": {error}" if error else "")

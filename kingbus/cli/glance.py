@@ -1,7 +1,7 @@
 """The rows of `kingbus status`, from the routes' data. Pure.
 
-`facts["cluster_status"]` is the reply of `GET /cluster/status`, or None from a node of an older
-version, which only knows its own replicas.
+`facts["cluster_status"]` is the reply of `GET /cluster/status`, or None if that failed or the node
+is of an older version. Then only the node's own replicas are known.
 """
 
 from typing import Any, Final

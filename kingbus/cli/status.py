@@ -37,6 +37,7 @@ from kingbus.cli.glance import (
     warnings_of,
 )
 from kingbus.cli.recovering.recoveries import COLUMNS as RECOVERY_COLUMNS
+from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -44,6 +45,9 @@ if TYPE_CHECKING:
 WATCH_SECONDS = 2.0
 EMPTY_SCREEN = "\x1b[H\x1b[2J"
 
+_FORBIDDEN = 403
+_NO_FAULT = {_FORBIDDEN, 404, 405}
+"""The account lacks the right, an older node lacks the route, or a channel was just removed."""
 _CERTIFICATE_COLUMNS = {"use": "USE", "expires": "EXPIRES", "file": "FILE", "problem": "PROBLEM"}
 
 
@@ -63,8 +67,6 @@ def status(
     as_json: Json = False,
 ) -> None:
     """Show the state of the cluster, its members, its source and all replicas."""
-    from kingbus.admin.client import AdminApiError
-
     if watch:
         if check or as_json:
             raise UsageError("--watch cannot be combined with --check or --json")
@@ -72,18 +74,31 @@ def status(
         return
     try:
         facts = facts_of(admin, token_file)
-    except AdminApiError as error:
-        if not check or error.status:
+    except KingbusError as error:
+        if not check:
             raise
-        say(f"{DOWN} {error}")
+        # The usual exit code of an error is 1, which monitors would take for DEGRADED.
+        _show_failure(error, as_json=as_json)
         raise typer.Exit(EXIT_CODES[DOWN]) from None
     verdict = _verdict(facts)
     if as_json:
-        show_json(facts | {"verdict": {"status": verdict.status, "reason": verdict.reason}})
+        show_json(facts | _as_json(verdict))
     else:
         _show(facts, verbose=verbose)
     if check and verdict.exit_code:
         raise typer.Exit(verdict.exit_code)
+
+
+def _show_failure(error: KingbusError, *, as_json: bool) -> None:
+    verdict = Verdict(status=DOWN, reason=error.explain())
+    if as_json:
+        show_json(_as_json(verdict))
+    else:
+        say(str(verdict))
+
+
+def _as_json(verdict: Verdict) -> dict[str, Any]:
+    return {"verdict": {"status": verdict.status, "reason": verdict.reason}}
 
 
 def watched(show: Callable[[], None], pause: Callable[[float], None] = time.sleep) -> None:
@@ -131,19 +146,26 @@ def facts_of(admin: str, token_file: "Path | None") -> dict[str, Any]:
         except AdminApiError as error:
             # The rest is also useful without a leader.
             facts["source"] = {"status": None, "error": str(error)}
-        # Nodes of older versions do not have these.
-        facts |= {"channels": [], "cluster_status": None}
+            if error.status == _FORBIDDEN:
+                facts["source"]["forbidden"] = True
+        facts |= {"channels": [], "cluster_status": None, "failed": {}}
         for key, path in (("channels", "/channels"), ("cluster_status", "/cluster/status")):
-            with suppress(AdminApiError):
+            try:
                 facts[key] = api.ask("GET", path)
+            except AdminApiError as error:
+                if error.status not in _NO_FAULT:
+                    facts["failed"][path] = str(error)
         facts["cluster"] = _as_of(facts["cluster_status"], facts["cluster"])
         named = [each["name"] for each in facts["channels"] if each["name"]]
         facts["named_sources"] = {}
         for name in named if facts["source"]["status"] else ():  # each would wait for a leader
-            with suppress(AdminApiError):
+            try:
                 facts["named_sources"][name] = api.ask(
                     "GET", "/binlog/syncer/status" + query_of(name)
                 )
+            except AdminApiError as error:
+                if error.status not in _NO_FAULT:
+                    facts["named_sources"][name] = {"status": None, "error": str(error)}
     return facts
 
 
@@ -164,7 +186,11 @@ def _as_of(status: dict[str, Any] | None, cluster: list[dict[str, Any]]) -> list
 
 def _verdict(facts: dict[str, Any]) -> Verdict:
     return verdict_of(
-        facts["cluster"], facts["source"], facts["named_sources"], facts["cluster_status"]
+        facts["cluster"],
+        facts["source"],
+        facts["named_sources"],
+        facts["cluster_status"],
+        facts["failed"],
     )
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from kingbus.cli.diagnosis import archives, machines, members, replicas, sources, warnings
+from kingbus.cli.diagnosis import archives, gaps, machines, members, replicas, sources, warnings
 from kingbus.cli.diagnosis.finding import Facts, Finding, worst_first
 
 CHECKS: Final[tuple[Callable[[Facts], Iterable[Finding]], ...]] = (
@@ -11,6 +11,8 @@ CHECKS: Final[tuple[Callable[[Facts], Iterable[Finding]], ...]] = (
     sources.pulling,
     sources.keeping,
     members.absent,
+    gaps.unknown_sources,
+    gaps.failed_requests,
     replicas.refused,
     replicas.lost,
     replicas.away,

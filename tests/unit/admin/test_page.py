@@ -2,8 +2,10 @@
 
 import json
 
+import pytest
 import trio
 
+from kingbus.admin.errors import UnavailableError
 from kingbus.admin.page import live
 from kingbus.admin.page.live import Live
 from kingbus.admin.replies import AuditData, JournalData
@@ -69,3 +71,18 @@ async def test_without_a_leader_the_page_soon_says_so(autojump_clock):
     assert trio.current_time() - began <= live.LEADER_SECONDS_MAX
     assert facts["verdict"]["status"] == "DOWN"
     assert facts["sources"][0]["error"]
+
+
+@pytest.mark.parametrize(("hangs", "reason"), [(False, "it is busy"), (True, "no leader answers")])
+async def test_a_source_that_is_not_reported(autojump_clock, monkeypatch, hangs, reason):
+    """That is not the same as having no source."""
+    operations = Pair().n2.operations
+
+    async def receiver(_channel):
+        if hangs:
+            await trio.sleep_forever()
+        raise UnavailableError("it is busy")
+
+    monkeypatch.setattr(operations, "receiver", receiver)
+    facts = json.loads(await Live(operations).facts())
+    assert facts["verdict"] == {"status": "DEGRADED", "reason": f"source unknown: {reason}"}

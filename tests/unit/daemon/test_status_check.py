@@ -21,8 +21,12 @@ def test_members_that_die(tmp_path: Path) -> None:
         assert (upgrade.returncode, upgrade.stderr) == (0, "")
         assert upgrade.stdout.startswith("Each member can be stopped now, one at a time: ")
         third.kill9()
-        wait_for(lambda: checked(node)[0] == 1, what="DEGRADED", explain=lambda: checked(node))
-        assert checked(node)[1].startswith("DEGRADED 2 of 3 members up (n3 down)")
+        wait_for(
+            lambda: checked(node)[1].startswith("DEGRADED 2 of 3 members up (n3 down)"),
+            what="a member that is down",
+            explain=lambda: checked(node),
+        )
+        assert checked(node)[0] == 1
         upgrade = node.command("cluster", "upgrade-check")
         assert (upgrade.returncode, upgrade.stderr) == (1, "")
         assert upgrade.stdout.startswith("Only n3 (which does not answer) can be stopped now\n")
