@@ -16,16 +16,14 @@ EXIT_CODES: Final = {OK: 0, WARNING: 1, BROKEN: 2}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """One problem. `code` is a stable name for its kind, `subject` the member, source or replica.
-    `action` is empty if nothing can be done beyond what `cause` says.
-    """
+    """One problem. `code` is a stable name of its kind, `subject` the member, source or replica."""
 
     severity: str
     code: str
     subject: str
     problem: str
     cause: str = ""
-    action: str = ""
+    action: str
 
 
 def measures_of(facts: Facts) -> Iterator[tuple[str, Facts]]:

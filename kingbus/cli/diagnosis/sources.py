@@ -117,6 +117,12 @@ def following(facts: Facts) -> Iterator[Finding]:
                 subject=name,
                 problem="one of its settings keeps transactions from the relay",
                 cause=source["error"],
+                action=for_channel(
+                    "at the source: `log_replica_updates = ON` in its configuration file (before "
+                    "8.0.26 and on MariaDB: log_slave_updates), then restart it. Or pull from the "
+                    "server that it replicates from: `kingbus source failover --to HOST:PORT`",
+                    channel,
+                ),
             )
         if behind > LAG_SECONDS:
             yield Finding(

@@ -1,7 +1,7 @@
 """The members' warnings, with cause and solution.
 
 The patterns match the texts in `kingbus status`, also those of other versions. A warning without a
-pattern becomes a finding as it is, because most explain themselves.
+pattern becomes a finding with general advice.
 """
 
 import re
@@ -30,6 +30,7 @@ SYNCHRONIZE: Final = (
     "synchronize the clocks: `chronyc tracking` or `timedatectl` shows whether they are"
 )
 _CORRECT: Final = "correct the files: they are read without a restart"
+_RESTART: Final = "then restart the members one at a time"
 
 _BYTES: Final = re.compile(r"\((\d+)\)")
 
@@ -159,6 +160,43 @@ _KNOWN: Final = (
         "its replicas are missing here",
         "upgrade this member",
     ),
+    _Known(
+        r"^auth\.insecure: ",
+        WARNING,
+        "member-warns",
+        "",
+        f"set auth.token-file or auth.accounts and remove auth.insecure, {_RESTART}",
+    ),
+    _Known(
+        r"^admin-url: without auth",
+        WARNING,
+        "member-warns",
+        "",
+        f"set auth.token-file or auth.accounts, {_RESTART}",
+    ),
+    _Known(
+        r"^events\.webhook: ",
+        WARNING,
+        "member-warns",
+        "",
+        "check the program at that URL, and events.token-file. The leader tries again at least "
+        "once a minute; meanwhile `kingbus events` shows the events",
+    ),
+    _Known(
+        r"no new cluster key yet",
+        WARNING,
+        "member-warns",
+        "",
+        "start these members, or remove those that are gone for good: `kingbus member remove NAME`",
+    ),
+)
+_OTHER: Final = _Known(
+    "",
+    WARNING,
+    "member-warns",
+    "",
+    "if the warning names a configuration key, correct it, run `kingbus config check FILE` and "
+    "restart the member. Otherwise check the member's log",
 )
 
 
@@ -167,12 +205,12 @@ def warned(facts: Facts) -> Iterator[Finding]:
     for text, names in members_warnings(facts).items():
         if _AT_START in text and any(measures_of(facts)):
             continue  # `machines.room` has the present state
-        known = next((each for each in _KNOWN if re.search(each.pattern, text)), None)
+        known = next((each for each in _KNOWN if re.search(each.pattern, text)), _OTHER)
         yield Finding(
-            severity=known.severity if known is not None else WARNING,
-            code=known.code if known is not None else "member-warns",
+            severity=known.severity,
+            code=known.code,
             subject=", ".join(names),
             problem=_BYTES.sub(lambda found: f"({format_size(int(found[1]))})", text),
-            cause=known.cause if known is not None else "",
-            action=known.action if known is not None else "",
+            cause=known.cause,
+            action=known.action,
         )

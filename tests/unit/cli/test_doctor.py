@@ -233,6 +233,7 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         (warns(f"{NO_LOGIN} from 10.0.0.4"), 2, "n1", ["replicas-login"]),
         (warns(f"{NO_REDUNDANCY}: it has only one voter"), 1, "n1", ["no-redundancy"]),
         (warns("auth.insecure: anybody …"), 1, "n1", ["member-warns"]),
+        (warns("something that only a later version knows"), 1, "n1", ["member-warns"]),
         (archive(recoverable_until="2026-12-23T08:02:11Z"), 1, "archive", ["archive-behind"]),
         (archive(files_missing=2), 1, "archive", ["archive-gap"]),
         (archive(damaged=["binlog.000001"]), 2, "archive", ["archive-damaged"]),
@@ -250,6 +251,7 @@ def test_faults(healthy: Facts, fault: Fault, code: int, about: str, found: list
     assert [each.code for each in findings] == found
     assert EXIT_CODES[worst_of(findings)] == code
     assert not about or findings[0].subject == about
+    assert all(each.action for each in findings)
     assert (
         verdict_of(facts["cluster"], facts["source"], {}, facts["cluster_status"]).exit_code <= code
     )
