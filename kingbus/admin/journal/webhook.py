@@ -1,9 +1,11 @@
 """Sends the lines of the journal to an external program, while this node leads.
 
-Each line is sent at least once. After a change of leader, those of the last minute are sent again,
-because the previous leader may have stored them without sending them. Their ids stay the same.
+A leader repeats a line until it is accepted or has left the journal. What was accepted is not
+replicated, so a new leader begins with the lines of the last minute: those may arrive twice, with
+the same ids, and older ones that were not accepted yet are never sent.
 """
 
+import re
 import ssl
 import time
 from collections.abc import Callable, Iterator
@@ -47,6 +49,8 @@ class Webhook:
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._url = url
+        # Services like Slack have a secret in the path.
+        self._origin = re.sub(r"(//[^/?#]*).*", r"\1", url)
         self._token = token
         self._cluster_id = cluster_id
         self._leadership = leadership
@@ -57,7 +61,7 @@ class Webhook:
     def warnings(self) -> Iterator[str]:
         """What an operator should know."""
         if self._problem:
-            yield f"events.webhook: {self._url} does not accept events: {self._problem}"
+            yield f"events.webhook: {self._origin} does not accept events: {self._problem}"
 
     async def run(self) -> None:
         """Send new lines every second, until cancelled."""
@@ -72,6 +76,7 @@ class Webhook:
             while True:
                 term = await self._leadership.wait_ready()
                 await self._send_while(client, term)
+                self._problem = ""  # only the leader can find out when it is over
 
     async def _send_while(self, client: "httpx.AsyncClient", term: int) -> None:
         sent, pause = int((self._clock() - AGAIN_SECONDS) * 1e6), LOOK_SECONDS
@@ -99,9 +104,9 @@ class Webhook:
         except (httpx.HTTPError, httpx.InvalidURL) as error:
             problem = str(error) or type(error).__name__
         if problem and problem != self._problem:
-            _log.warning("events are not delivered", url=self._url, reason=problem)
+            _log.warning("events are not delivered", url=self._origin, reason=problem)
         elif self._problem and not problem:
-            _log.info("events are delivered again", url=self._url)
+            _log.info("events are delivered again", url=self._origin)
         self._problem = problem
         return not problem
 

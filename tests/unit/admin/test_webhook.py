@@ -1,10 +1,15 @@
 """The webhook of the journal; with a whole cluster it is in tests/integration/test_events.py."""
 
+from unittest.mock import Mock
+
+import pytest
 import trio
 
 from kingbus.addresses import Address
 from kingbus.admin.access import Receive, Scope, Send
+from kingbus.admin.journal import webhook as module
 from kingbus.admin.journal.webhook import Webhook
+from kingbus.node.leadership import Leadership
 from kingbus.pb.command_pb2 import JournalLine
 from kingbus.secrets import Secret
 from kingbus.state.relay_state import RelayState
@@ -24,15 +29,15 @@ class Leads:
         await trio.sleep_forever()
 
 
-def webhook(address: Address, token: str) -> Webhook:
+def webhook(address: Address, token: str, leadership: Leadership | None = None) -> Webhook:
     """With one line to send."""
     state = RelayState()
     state.journal = (JournalLine(time=10**9, kind="member", subject="n1", state="up"),)
     return Webhook(
-        f"http://{address}/",
+        f"http://{address}/hooks/hunter2?key=hunter2",
         token=Secret(token),
         cluster_id="1",
-        leadership=Leads(),
+        leadership=leadership or Leads(),
         state=lambda: state,
         clock=lambda: 1000.0,
     )
@@ -64,3 +69,34 @@ async def test_no_problem_shows_the_token() -> None:
     (told,) = sending.warnings()
     assert "unprintable" in told
     assert "heim" not in told
+
+
+async def refuse(_scope: Scope, _receive: Receive, send: Send) -> None:
+    await send({"type": "http.response.start", "status": 500, "headers": []})
+    await send({"type": "http.response.body", "body": b""})
+
+
+async def test_the_path_is_shown_nowhere(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may be a secret."""
+    log = Mock()
+    monkeypatch.setattr(module, "_log", log)
+    async with serving(app=refuse) as address, trio.open_nursery() as nursery:
+        sending = webhook(address, "token")
+        nursery.start_soon(sending.run)
+        (told,) = await eventually(lambda: list(sending.warnings()), "a warning")
+        nursery.cancel_scope.cancel()
+    assert told == f"events.webhook: http://{address} does not accept events: status 500"
+    assert log.warning.call_args.kwargs == {"url": f"http://{address}", "reason": "status 500"}
+
+
+async def test_the_warning_ends_with_the_leadership() -> None:
+    """A follower sends nothing, so it would keep the warning for ever."""
+    leadership = Leadership()
+    leadership.set(1)
+    async with serving(app=refuse) as address, trio.open_nursery() as nursery:
+        sending = webhook(address, "token", leadership)
+        nursery.start_soon(sending.run)
+        await eventually(lambda: list(sending.warnings()), "a warning")
+        leadership.set(0)
+        await eventually(lambda: not list(sending.warnings()), "the end of the warning")
+        nursery.cancel_scope.cancel()
