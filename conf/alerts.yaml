@@ -93,14 +93,21 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Replica {{ $labels.replica }} of {{ $labels.job }} is attached to no member"
+          # The bytes have no `host` label, and the series that have one may have ended.
+          summary: >-
+            {{ $of := printf "{job=%q,replica=%q,host!=''}" $labels.job $labels.replica -}}
+            {{ $named := printf "kingbus_replica_seconds_until_cut_off%s or last_over_time(kingbus_replica_lag_seconds%s[7d])" $of $of -}}
+            Replica {{ with query $named }}{{ first . | label "host" }}{{ else }}{{ $labels.replica }}{{ end }}
+            of {{ $labels.job }} is attached to no member
           description: >-
-            It was stopped, is refused, or cannot reach the members. `kingbus doctor` has its host.
+            It was stopped, is refused, or cannot reach the members. `kingbus doctor` says what to do.
             If it is gone for good, `kingbus replica forget` ends this alert.
 
       - alert: KingbusReplicaCutOffSoon
-        # Every member exports this.
-        expr: 0 < min by (job, channel, replica, host) (kingbus_replica_seconds_until_cut_off) < 3600
+        # Every member exports this. A replica that keeps up moves on before its file is purged.
+        expr: >-
+          0 < min by (job, channel, replica, host) (kingbus_replica_seconds_until_cut_off) < 3600
+          unless on (job, channel, replica) kingbus_replica_lag_seconds <= 60
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -688,7 +688,9 @@ class Purger:
                 name = named[need.channel].name if need.channel else ""
                 labels = (name, need.replica, need.host)
                 if replica.seconds_left is not None:
-                    metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.labels(*labels).set(replica.seconds_left)
+                    # Alerts take 0 to mean that the file is purged.
+                    seconds = 0.0 if replica.is_cut_off else max(1.0, replica.seconds_left)
+                    metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.labels(*labels).set(seconds)
                 if need.refusal:
                     metrics.REPLICA_REFUSED.labels(*labels, need.refusal).set(1)
             if need.channel == 0:

@@ -152,13 +152,52 @@ FAULTS = {
         changes={f"kingbus_replica_lag_seconds{REPLICA}": "_"},
         alerts={
             "KingbusReplicaAway": of_job(
+                "Replica db4 of kingbus is attached to no member", replica="c90de050"
+            )
+        },
+    ),
+    "a replica is stopped while nothing is written": Fault(
+        changes={
+            f"kingbus_replica_lag_seconds{REPLICA}": "0 _",
+            f"kingbus_replica_seconds_until_cut_off{REPLICA}": "_",
+        },
+        alerts={
+            "KingbusReplicaAway": of_job(
+                "Replica db4 of kingbus is attached to no member", replica="c90de050"
+            )
+        },
+    ),
+    "a replica is away whose host was never scraped": Fault(
+        changes={
+            f"kingbus_replica_lag_seconds{REPLICA}": "_",
+            f"kingbus_replica_seconds_until_cut_off{REPLICA}": "_",
+        },
+        alerts={
+            "KingbusReplicaAway": of_job(
                 "Replica c90de050 of kingbus is attached to no member", replica="c90de050"
             )
         },
     ),
-    "a replica is cut off soon": Fault(
-        changes={f"kingbus_replica_seconds_until_cut_off{REPLICA}": "1800"},
-        nodes=("n2",),
+    "a replica keeps up with a reserve for half an hour": Fault(
+        changes={f"kingbus_replica_seconds_until_cut_off{REPLICA}": "1800"}
+    ),
+    "a replica is away and cut off soon": Fault(
+        changes={
+            f"kingbus_replica_seconds_until_cut_off{REPLICA}": "1",
+            f"kingbus_replica_lag_seconds{REPLICA}": "_",
+        },
+        minutes=5,
+        alerts={
+            "KingbusReplicaCutOffSoon": of_job(
+                "Replica db4 of kingbus is cut off in 1s", replica="c90de050", host="db4"
+            )
+        },
+    ),
+    "a replica lags and is cut off soon": Fault(
+        changes={
+            f"kingbus_replica_seconds_until_cut_off{REPLICA}": "1800",
+            f"kingbus_replica_lag_seconds{REPLICA}": "90",
+        },
         alerts={
             "KingbusReplicaCutOffSoon": of_job(
                 "Replica db4 of kingbus is cut off in 30m 0s", replica="c90de050", host="db4"
