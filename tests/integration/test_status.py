@@ -20,6 +20,13 @@ def told(node: KingbusNode) -> dict[str, Any]:
     return dict(node.get("/cluster/status"))
 
 
+def wait_for_event(node: KingbusNode, kind: str, subject: str, state: str) -> None:
+    def events() -> list[tuple[str, str, str]]:
+        return [(each["kind"], each["subject"], each["state"]) for each in node.get("/events")]
+
+    wait_for(lambda: (kind, subject, state) in events(), what=f"{kind}: {state}", explain=events)
+
+
 def test_a_replica_that_is_cut_off_by_hand(world: World, modern: Installation) -> None:
     """Seen on another node while attached and afterwards, named before the purge and after it."""
     source, cluster = world.relayed(modern)
@@ -36,6 +43,7 @@ def test_a_replica_that_is_cut_off_by_hand(world: World, modern: Installation) -
     wait_for(lambda: until_cut_off(asked, uuid), what="members to tell each other of the replica")
     labels = f'{{channel="",host="{attached["host"]}",replica="{uuid}"}}'
     assert serving.metrics()[f"kingbus_replica_lag_seconds{labels}"] == 0
+    wait_for_event(serving, "replica", uuid, "attached")
 
     replica.stop_replica()
     for _ in range(2):
@@ -53,6 +61,8 @@ def test_a_replica_that_is_cut_off_by_hand(world: World, modern: Installation) -
     assert purged.returncode == 0
     assert f"{uuid}, last seen" in purged.stderr
     assert [file["name"] for file in json.loads(purged.stdout)] == [newest]
+    wait_for_event(serving, "purge", "", newest)
+    wait_for_event(serving, "replica", uuid, "cut off")
 
     dying.kill9()
     wait_for(
