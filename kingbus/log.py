@@ -152,6 +152,8 @@ def configure(*, level: str = "info", directory: Path | None = None) -> None:
         old.close()
     root.addHandler(handler)
     root.setLevel(LEVELS[level])
+    # Many audit lines are nowhere else, so no level drops them.
+    logging.getLogger("kingbus.audit").setLevel(min(logging.INFO, LEVELS[level]))
     # At info these log every request or connection, and kingbus has its own lines for those.
     for noisy in ("httpx", "httpcore", "asyncio"):
         logging.getLogger(noisy).setLevel(max(logging.WARNING, LEVELS[level]))

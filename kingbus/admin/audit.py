@@ -10,7 +10,7 @@ import re
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 import trio
@@ -23,6 +23,7 @@ from kingbus.log import get_logger
 from kingbus.node.node import Node
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command
 from kingbus.relay.relays import Relays
+from kingbus.state.audit import BYTES_MAX, LINES_MAX
 from kingbus.texts import plain
 
 NOTE: Final = "/internal/audit"
@@ -32,9 +33,14 @@ STORE_SECONDS_MAX: Final = 2.0
 """How long an answer waits for its line to be replicated."""
 RETRY_SECONDS: Final = 5.0
 SAME_MAX: Final = 10
-"""Equal lines per minute, or refusals for one caller and action. More are only written to the
-node's log, so that nobody can displace other lines of the audit log."""
+"""Equal lines per minute, or refusals of one caller. More are only written to the node's log."""
+REFUSALS_SHARE: Final = 1 / 4
+"""How much of the audit log the refusals of one day may fill. A limit per minute alone would let
+them displace all changes within an hour."""
+CALLER_SHARE: Final = REFUSALS_SHARE / 2
+"""The same for one caller, who would otherwise keep the refusals of all others out."""
 _MINUTE: Final = 60.0
+_DAY_MICROSECONDS: Final = 86_400 * 10**6
 _TEXT_CHARACTERS_MAX: Final = 200
 _LINE_CHARACTERS_MAX: Final = 500
 _DETAILS_CHARACTERS_MAX: Final = 1000
@@ -91,29 +97,38 @@ class Audit:
         self._last = 0
         self._waiting: deque[AuditLine] = deque(maxlen=WAITING_MAX)
         self._storing = trio.Lock()
-        self._same: Counter[tuple[str, str, str]] = Counter()
+        self._same: Counter[tuple[str, ...]] = Counter()
         self._minute = 0.0
 
     async def note(
-        self, *, who: str, address: str, action: str, details: str = "", refusal: str = ""
+        self,
+        *,
+        who: str,
+        address: str,
+        action: str,
+        details: str = "",
+        refusal: str = "",
+        replicate: bool = True,
     ) -> None:
         """Add a line; returns once it is replicated, or after STORE_SECONDS_MAX.
 
-        `refusal` is the reason if the change was refused.
+        `refusal` is the reason if the change was refused. Without `replicate` the line is only
+        written to the node's log.
         """
         action, refusal = (
             without_passwords(each, _REASON_CHARACTERS_MAX) for each in (action, refusal)
         )
         text = "change refused" if refusal else "change"
         _log.info(text, who=who, address=address, action=action, body=details, reason=refusal)
-        if self._is_too_much(who, action, "refused" if refusal else details):
+        who = plain(who, _TEXT_CHARACTERS_MAX)
+        if not replicate or self._is_too_much(who, action, details, is_refused=bool(refusal)):
             return
         # Node and time are the line's id.
         self._last = max(self._last + 1, int(self._clock() * 1e6))
         self._waiting.append(
             AuditLine(
                 time=self._last,
-                who=plain(who, _TEXT_CHARACTERS_MAX),
+                who=who,
                 address=address,
                 node=self._node,
                 action=plain(action, _LINE_CHARACTERS_MAX),
@@ -159,17 +174,32 @@ class Audit:
             if self._waiting:
                 await self.store()
 
-    def _is_too_much(self, who: str, action: str, what: str) -> bool:
+    def _is_too_much(self, who: str, action: str, details: str, *, is_refused: bool) -> bool:
         now = self._clock()
         if not 0 <= now - self._minute < _MINUTE:
             self._minute = now
             self._same.clear()
-        self._same[who, action, what] += 1
-        return self._same[who, action, what] > SAME_MAX
+        # The caller chooses the names in an action, so refusals are not told apart by it.
+        kind = (who,) if is_refused else (who, action, details)
+        self._same[kind] += 1
+        return self._same[kind] > SAME_MAX or (is_refused and self._has_enough_refusals(who))
+
+    def _has_enough_refusals(self, who: str) -> bool:
+        """Counted in the replicated lines, so that the limits hold for all nodes together."""
+        since = self._clock() * 1e6 - _DAY_MICROSECONDS
+        lines = chain(self._held(), self._waiting)
+        recent = [line for line in lines if line.refusal and line.time > since]
+        own = [line for line in recent if line.who == who]
+        return _share(recent) >= REFUSALS_SHARE or _share(own) >= CALLER_SHARE
 
     def last(self, limit: int) -> list[replies.AuditData]:
         """The newest lines, oldest first."""
         return [_data(line) for line in self._held()[-limit:]]
+
+
+def _share(lines: Sequence[AuditLine]) -> float:
+    """How much of the audit log these lines fill."""
+    return max(len(lines) / LINES_MAX, sum(line.ByteSize() for line in lines) / BYTES_MAX)
 
 
 def _data(line: AuditLine) -> replies.AuditData:

@@ -24,6 +24,7 @@ from kingbus.admin.errors import (
     ConflictError,
     GoneError,
     NotFoundError,
+    UnavailableError,
     body_of,
     status_of,
 )
@@ -235,6 +236,7 @@ class Reception:
         if not member.dial_back:
             raise BadRequestError("member.dial_back is required")
         secret_hash = hash_of(Secret(asked.secret))
+        who = f"(join token {id_of(secret_hash)})"
         admitted = {
             "secret_hash": secret_hash,
             "member": member.model_dump(mode="json", exclude_unset=True),
@@ -242,14 +244,16 @@ class Reception:
         try:
             members = await self._forward("POST", ADMIT, admitted)
         except KingbusError as error:
-            # The same name for all, because the audit log limits lines per name, and anybody can
-            # invent tokens.
-            await self._note("(join token)", member, refusal=str(error))
+            # Anybody can invent tokens, and without a leader nobody has checked this one.
+            is_known = status_of(error) not in {NotFoundError.status, UnavailableError.status}
+            await self._note(who, member, refusal=str(error), replicate=is_known)
             raise
-        await self._note(f"(join token {id_of(secret_hash)})", member)
+        await self._note(who, member)
         return {"members": members, "cluster_key": (await self._keys.in_use()).hex()}
 
-    async def _note(self, who: str, member: schema.AddMember, *, refusal: str = "") -> None:
+    async def _note(
+        self, who: str, member: schema.AddMember, *, refusal: str = "", replicate: bool = True
+    ) -> None:
         if self._audit is not None:
             await self._audit.note(
                 who=who,
@@ -257,4 +261,5 @@ class Reception:
                 action="join",
                 details=json.dumps({"name": member.name, "peer_url": plain(member.peer_url)}),
                 refusal=refusal,
+                replicate=replicate,
             )

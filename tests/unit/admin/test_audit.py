@@ -1,12 +1,15 @@
 """The audit: who changed what, from where, and what was refused."""
 
 import json
+import time
 from typing import Any
 
 import pytest
+import trio
 
-from kingbus.admin.audit import SAME_MAX, without_secrets
+from kingbus.admin.audit import SAME_MAX, Audit, without_secrets
 from kingbus.pb.command_pb2 import Command, MemberAttributes
+from kingbus.state.audit import LINES_MAX
 from kingbus.state.command import encode
 from tests.unit.admin.fakes import Pair
 from tests.unit.admin.test_app import SOURCE, Browser
@@ -129,6 +132,34 @@ async def test_refusals_do_not_push_changes_out(pair: Pair) -> None:
     for _ in range(SAME_MAX + 5):
         await browser.ask("PUT", "/binlog/syncer/stop", headers=headers)
     assert len(await lines(browser)) == SAME_MAX
+
+
+async def test_refusals_are_limited_whatever_they_name(pair: Pair) -> None:
+    """In SQL the client chooses the names in an action."""
+    audit = pair.n2.operations.audit
+    for number in range(SAME_MAX + 5):
+        await audit.note(who="ana", address="", action=f"DROP USER 'a{number}'", refusal="1227")
+    assert len(audit.last(100)) == SAME_MAX
+
+
+@pytest.mark.parametrize(("callers", "kept"), [(1, LINES_MAX // 8), (50, LINES_MAX // 4)])
+async def test_refusals_of_a_day_fill_only_a_part(pair: Pair, callers: int, kept: int) -> None:
+    """However slowly they come. Changes are still replicated, and refusals again the next day."""
+    now = time.time()
+    audit = Audit(
+        node="n2",
+        held=lambda: pair.shared.state.audit,
+        forward=pair.n2.operations.forward,
+        ended=trio.Event(),
+        clock=lambda: now,
+    )
+    for number in range(kept + 20):
+        now += 60
+        await audit.note(who=f"u{number % callers}", address="", action="GRANT", refusal="1227")
+    await audit.note(who="u0", address="", action="GRANT")
+    now += 86_400
+    await audit.note(who="u0", address="", action="GRANT", refusal="1227")
+    assert [line.done for line in audit.last(LINES_MAX)] == [*[False] * kept, True, False]
 
 
 async def test_lines_wait_until_they_can_be_replicated(pair: Pair, autojump_clock: object) -> None:

@@ -8,7 +8,6 @@ import pytest
 import trio
 
 from kingbus.admin.access import Access
-from kingbus.admin.audit import SAME_MAX
 from kingbus.admin.join_tokens import Reception
 from kingbus.admin.token_text import MalformedTokenError, TokenText, hash_of, new_secret
 from kingbus.authority import Authority, fingerprint_of
@@ -160,11 +159,12 @@ async def test_who_joined_and_who_was_refused_is_in_the_audit(pair: Pair) -> Non
     for secret in (token.secret, *(new_secret() for _ in range(30))):
         asked = {"secret": secret.reveal(), "member": N4}
         await reception.handle_call(0, json.dumps(asked).encode())
+    again = {"secret": token.secret.reveal(), "member": {**N4, "name": "n5"}}
+    await reception.handle_call(0, json.dumps(again).encode())
     joined, *refused = (line for line in operations.audit.last(100) if line.action == "join")
     assert (joined.who, joined.done) == (f"(join token {token.id})", True)
     assert joined.body == {"name": "n4", "peer_url": URL}
-    assert {(line.who, line.done) for line in refused} == {("(join token)", False)}
-    assert len(refused) == SAME_MAX
+    assert [(line.who, line.done) for line in refused] == [(joined.who, False)]
 
 
 async def test_a_body_that_is_none(pair: Pair) -> None:

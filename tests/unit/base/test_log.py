@@ -19,6 +19,7 @@ def log_file(tmp_path: Path) -> Iterator[Path]:
         handler.close()
     root.handlers = handlers
     root.setLevel(level)
+    logging.getLogger("kingbus.audit").setLevel(logging.NOTSET)
 
 
 def test_a_line_is_key_value_and_hides_passwords(tmp_path: Path, log_file: Path) -> None:
@@ -45,6 +46,14 @@ def test_levels_below_the_configured_one_are_dropped(tmp_path: Path, log_file: P
 
     assert "quiet" not in log_file.read_text()
     assert "loud" in log_file.read_text()
+
+
+def test_no_level_drops_audit_lines(tmp_path: Path, log_file: Path) -> None:
+    """Those that are not replicated are nowhere else."""
+    log.configure(level="error", directory=tmp_path)
+    log.get_logger("audit").info("change refused")
+
+    assert "layer=audit" in log_file.read_text()
 
 
 def test_an_exception_stays_on_one_line(tmp_path: Path, log_file: Path) -> None:
