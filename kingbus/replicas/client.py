@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from kingbus import metrics
-from kingbus.accepting import Visitor
+from kingbus.accepting import Visitor, place_of
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.log import get_logger
 from kingbus.mysql import auth, programs
@@ -48,6 +48,7 @@ from kingbus.mysql.server import (
     LoginAccepted,
     LoginRefused,
     LoginRequest,
+    Phase,
     Send,
     ServerConnection,
     TlsRequested,
@@ -60,10 +61,11 @@ from kingbus.replicas.connections import INFO_CHARACTERS_MAX, QUERY, SLEEP, Conn
 from kingbus.replicas.dump_command import request_of, sender_of
 from kingbus.replicas.secure_stream import accept_tls
 from kingbus.replicas.standing import check_login
+from kingbus.sql.audited import kill_of
 from kingbus.sql.prepared import PreparedStatements
 from kingbus.sql.queries import Session, answer
 from kingbus.sql.requirement import Secured, secured
-from kingbus.sql.users import REPLICATION, ServerUser
+from kingbus.sql.users import REPLICATION, FailedLogins, ServerUser, _penalty
 from kingbus.texts import plain
 
 if TYPE_CHECKING:
@@ -85,6 +87,11 @@ FAREWELL_SECONDS_MAX = 1.0
 """The limit for sending the last packet of a connection that is being closed."""
 
 _log = get_logger("binlog_server")
+
+
+def _penalty_of(logins: FailedLogins, host: str) -> float:
+    """The delay that an address has earned so far."""
+    return _penalty(logins._failures.get(place_of(host), 0))  # noqa: SLF001
 
 
 class _ClientGoneError(Exception):
@@ -109,6 +116,9 @@ class Client:
         self._prepared = PreparedStatements()
         self._is_server = False  # by its attributes, it may be one
         self._replica = ""
+        self._user = ""
+        self._owes_password = False  # its scramble was not accepted
+        self._delayed_seconds = 0.0
         self._protocol = ServerConnection(
             server_version=greeted_version(server.facts.version),
             thread_id=connection.thread_id,
@@ -188,6 +198,12 @@ class Client:
                     raise _ClientGoneError
                 self._protocol.receive_data(data)
             elif isinstance(event, Send):
+                if self._protocol.phase is Phase.FULL_AUTH:
+                    # This request already tells a client that its guess was wrong.
+                    self._owes_password = True
+                    await self._delay(
+                        _penalty_of(self._server.failed_logins, self._connection.host)
+                    )
                 await self._send(event.data)
             else:
                 return event
@@ -195,8 +211,12 @@ class Client:
     # Login ---------------------------------------------------------------------------------------
 
     async def _login(self) -> bool:
-        with trio.move_on_after(LOGIN_SECONDS_MAX):
-            return await self._authenticate()
+        try:
+            with trio.move_on_after(LOGIN_SECONDS_MAX):
+                return await self._authenticate()
+        finally:
+            if self._owes_password and not self._connection.stopping:
+                self._count_failure(self._user, reason="the client did not complete the login")
         _log.info("a client took too long to log in", host=self._connection.host)
         return False
 
@@ -212,6 +232,7 @@ class Client:
                     connection.secured = await self._secure(context, unread)
                     self._protocol.tls_started(fingerprint)
                 case LoginRequest(user=user, attributes=attributes):
+                    self._user = user
                     self._is_server = programs.is_server(attributes)
                     self._replica = programs.replica_of(attributes, self._connection.host)
                     found = users.find(user, self._connection.host)
@@ -231,8 +252,10 @@ class Client:
                     self._protocol.password_checked(matches=matches)
                 case LoginAccepted(database=database):
                     assert found is not None, "it has a password"
+                    self._owes_password = False
                     return await self._accept(found, database)
                 case LoginRefused() as refused:
+                    self._owes_password = False
                     return await self._refuse(refused)
                 case event:
                     raise AssertionError(event)
@@ -248,6 +271,12 @@ class Client:
                     host=self._connection.host,
                     reason=error.__cause__.verify_message,
                     hint="`kingbus ca issue` makes a new one, unless tls.server.ca names others",
+                )
+            elif isinstance(error.__cause__, ssl.SSLError):
+                _log.info(
+                    "a client's TLS handshake failed",
+                    host=self._connection.host,
+                    reason=error.__cause__.reason or str(error.__cause__),
                 )
             raise
         return secured(*told)
@@ -301,21 +330,30 @@ class Client:
         return True
 
     async def _delay(self, seconds: float) -> None:
-        if seconds:
-            metrics.SERVER_LOGINS_DELAYED.inc()
-            await trio.sleep(seconds)
+        """Wait until this login has been delayed by `seconds` in all."""
+        before = self._delayed_seconds
+        if seconds > before:
+            if not before:
+                metrics.SERVER_LOGINS_DELAYED.inc()
+            self._delayed_seconds = seconds
+            await trio.sleep(seconds - before)
 
     def _note_attempt(self, *, is_refused: bool) -> None:
         if self._is_server:  # a person's typing error is no fault of the cluster
             host = self._connection.host
             self._server.attempts.note(host, is_refused=is_refused, now=trio.current_time())
 
-    async def _refuse(self, refused: LoginRefused, **more: str) -> bool:
+    def _count_failure(self, user: str, **more: str) -> float:
+        """Returns the seconds by which the answer is to be delayed."""
         host = self._connection.host
         metrics.SERVER_LOGIN_FAILURES.inc()
         self._note_attempt(is_refused=True)
-        _log.warning("a login was refused", user=refused.user[:64], host=host, **more)
-        await self._delay(self._server.failed_logins.failed(host))
+        _log.warning("a login was refused", user=user[:64], host=host, **more)
+        return self._server.failed_logins.failed(host)
+
+    async def _refuse(self, refused: LoginRefused, **more: str) -> bool:
+        host = self._connection.host
+        await self._delay(self._count_failure(refused.user, **more))
         error = refused.error or access_denied(
             refused.user, host, using_password=refused.using_password
         )
@@ -397,10 +435,17 @@ class Client:
     async def _result(self, sql: str, *, binary: bool = False) -> bytes:
         self._connection.doing(QUERY, now=self._server.clock(), info=_shown(sql))
         result = await answer(sql, session=self._session, connections=self._server.connections)
+        await self._note_kill()
         self._protocol.status = self._session.status
         if result is not None:
             return self._protocol.send_result_set(result, binary=binary)
         return self._protocol.send_ok(warnings=len(self._session.notes))
+
+    async def _note_kill(self) -> None:
+        killed, self._connection.killed = self._connection.killed, None
+        if killed is not None:
+            change = kill_of(killed.thread_id, killed.user, killed.host)
+            await self._session.facts.administration.note(change, by=self._session, refusal="")
 
     def _statistics(self) -> str:
         connections = self._server.connections

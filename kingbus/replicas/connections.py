@@ -120,6 +120,8 @@ class Connection:
     stopping: bool = False
     end: LogEnd | None = None
     """For a user of a recovery: the end of the log that is shown."""
+    killed: "Connection | None" = None
+    """Another user's connection that this one has ended, until the audit log has a line for it."""
 
     def doing(self, command: str, *, now: float, info: str = "") -> None:
         """Record what the connection does now."""
@@ -336,6 +338,8 @@ class ConnectionRegistry:
         if connection.session is by:
             raise MySQLError(1317, "70100", "Query execution was interrupted")
         connection.scope.cancel()
+        if connection.user != by.user and (own := self._connections.get(by.thread_id)):
+            own.killed = connection
 
     def replicas(self) -> Sequence[ReplicaFacts]:
         """Every running dump, by thread id."""

@@ -57,6 +57,11 @@ def change_of(statement: Statement) -> str:
     return ""
 
 
+def kill_of(thread_id: int, user: str, host: str) -> str:
+    """The description of a KILL that ended another user's connection."""
+    return f"KILL {thread_id} ({_shown(user)} from {host})"
+
+
 def _account(user: AccountPassword) -> str:
     if user.user is None:
         return "USER()"

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pymysql
 import pytest
+import structlog
 import trio
 import trio.testing
 
@@ -31,7 +32,7 @@ from kingbus.mysql.commands import (
 )
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, Capability, ColumnType, DumpFlag
 from kingbus.mysql.errors import MySQLError
-from kingbus.mysql.messages import SslRequest
+from kingbus.mysql.messages import HandshakeResponse, SslRequest
 from kingbus.mysql.packet import encode_payload
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.relay.log_end import LogEnd
@@ -44,6 +45,7 @@ from kingbus.sql.requirement import Requirement
 from kingbus.sql.users import ServerUser, new_user, stored_user
 from tests.support.certificates import certificate
 from tests.support.issued import OTHER_AUTHORITY, authority_file, issue, issue_to_client
+from tests.support.scrambles import sha2_scramble
 from tests.unit.replicas.raw_client import FLAGS, Framed, RawClient
 from tests.unit.replicas.served_facts import UUID, MemorySource
 
@@ -224,6 +226,55 @@ async def test_failed_logins_are_slowed(autojump_clock) -> None:
                 waits.append(round(trio.current_time() - before, 3))
 
         assert waits == [0, 0, 0, 0.25, 0.5, 1, 2, 4, 4, 4, 0]
+
+
+@pytest.mark.parametrize("user", ["root", "repl", "nobody"])
+async def test_wrong_logins_that_hang_up_are_slowed(autojump_clock, user: str) -> None:
+    """The request for the full password already tells that the scramble was wrong."""
+    async with serving() as server:
+        waits = []
+        for _ in range(7):
+            async with await connect(server) as client:
+                response = HandshakeResponse(
+                    capabilities=FLAGS,
+                    user=user,
+                    auth_response=sha2_scramble(b"wrong", (await client.greeting()).salt),
+                    auth_plugin="caching_sha2_password",
+                )
+                before = trio.current_time()
+                await client._say(response.encode())
+                assert await client.payload() == b"\x01\x04"
+                waits.append(round(trio.current_time() - before, 3))
+            await until(lambda: not len(server.connections))
+
+        assert waits == [0, 0, 0, 0, 0.25, 0.5, 1]
+
+
+async def test_a_full_login_is_counted_once_and_only_if_wrong() -> None:
+    """A user without a digest is asked for the right password in full, too."""
+    async with serving() as server:
+        with structlog.testing.capture_logs() as lines:
+            await trio.to_thread.run_sync(login, server)
+            with pytest.raises(pymysql.MySQLError):
+                await trio.to_thread.run_sync(lambda: login(server, password="wrong"))
+            await until(lambda: not len(server.connections))
+
+        assert [line["event"] for line in lines].count("a login was refused") == 1
+
+
+async def test_a_failed_handshake_is_logged(tmp_path: Path) -> None:
+    """With OpenSSL's reason, since the client often shows none."""
+    context = read_pair(*issue(tmp_path)).server_context()
+    async with serving(ssl_context=context) as server, await connect(server) as client:
+        request = SslRequest(capabilities=FLAGS | Capability.SSL, max_packet_size=0, charset=45)
+        await client.greeting()
+        with structlog.testing.capture_logs() as lines:
+            await client._say(request.encode())
+            await client.stream.send_all(b"GET / HTTP/1.1\r\n\r\n")
+            await until(lambda: not len(server.connections))
+
+        told = [(line["event"], line.get("reason")) for line in lines]
+        assert ("a client's TLS handshake failed", "HTTP_REQUEST") in told
 
 
 async def test_a_client_that_says_nothing_is_dropped(autojump_clock) -> None:
@@ -864,6 +915,7 @@ async def test_kill() -> None:
         assert await victim.packet() is None
         assert (await root.execute(kill))[:3] == b"\xff\x46\x04"
         assert (await root.execute(f"KILL {root.thread_id}"))[:3] == b"\xff\x25\x05"
+        assert server.facts.administration.noted == [(f"{kill} ('repl' from 127.0.0.1)", "")]
 
 
 async def test_what_is_shown_of_a_replica() -> None:
