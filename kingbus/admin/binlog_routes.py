@@ -33,6 +33,7 @@ from kingbus.admin.routes import (
     SOURCE,
 )
 from kingbus.admin.rules import needs
+from kingbus.state.accounts import ANY_HOST
 
 EVENTS_MAX = 10_000  # a few megabytes of reply; `from` continues
 CONTENT_BYTES_MAX = 4 << 20  # in memory for each request; `from` continues
@@ -85,6 +86,16 @@ def source_routes(operations: Operations) -> APIRouter:
     return routes
 
 
+async def _replaces_user(operations: Operations, body: schema.StartServer) -> bool:
+    """Whether the listener's user would newly take precedence over one of the cluster."""
+    users = operations.users.all()
+    if not any(
+        (each.name, each.host, each.listener_of) == (body.user, ANY_HOST, []) for each in users
+    ):
+        return False
+    return (await operations.server_status(body.channel)).user != body.user
+
+
 def server_routes(operations: Operations) -> APIRouter:
     routes = APIRouter(tags=["server"])
     change: dict[str, Any] = {
@@ -95,7 +106,8 @@ def server_routes(operations: Operations) -> APIRouter:
 
     @routes.put("/binlog/server/start", summary="Listen for replicas on this node", **change)
     async def start(request: Request, body: schema.StartServer) -> Response:
-        if request.scope[CALLER].role < Role.ADMIN:
+        caller = request.scope[CALLER]
+        if caller.role < Role.ADMIN:
             if body.admin:
                 raise ForbiddenError("only an administrator can create one", hint="omit `admin`")
             if operations.users.administers(body.user):
@@ -103,6 +115,12 @@ def server_routes(operations: Operations) -> APIRouter:
                 raise ForbiddenError(
                     f"user {body.user} is an administrator", hint="start it with another user"
                 )
+        # These callers cannot list the cluster's users, so nothing would tell them.
+        if (caller.role < Role.ADMIN or caller.channel) and await _replaces_user(operations, body):
+            raise ForbiddenError(
+                f"the listener's user would replace the cluster's user {body.user} at this node",
+                hint="start it with another user",
+            )
         return success(await operations.start_server(body))
 
     @routes.put("/binlog/server/stop", summary="Stop listening on this node", **change)

@@ -240,6 +240,8 @@ class ListenerControl:
         rights = (REPLICATION, ADMIN) if admin else (REPLICATION,)
         if users and (tuple(users[0].rights) != rights or fast_digest_of(users[0]) is None):
             users = []  # one from an earlier version has no digest yet
+        if user in self._cluster_users():
+            _log.warning("the listener's user replaces the cluster's user of this name", user=user)
         if warning := password_warning(user, password):
             _log.warning(warning)
         if not users or not await self._runner(has_password, users[0], password):

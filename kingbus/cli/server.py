@@ -67,6 +67,11 @@ def start(
         if admin_user or (admin_user is None and before == user and _administers(api, user)):
             body["admin"] = True
         api.ask("PUT", "/binlog/server/start", of_channel(channel, body))
+        if _is_of_cluster(api, user):
+            complain(
+                f"kingbus: warning: at this listener {user!r} replaces the cluster's user of that "
+                "name: its password, rights, REQUIRE and channel no longer apply here"
+            )
     if before not in {"", user}:
         complain(
             f"kingbus: {before!r} may still log in. "
@@ -76,6 +81,19 @@ def start(
 
     if warning := password_warning(user, found):
         complain(f"kingbus: warning: {warning}")
+
+
+def _is_of_cluster(api: "AdminClient", user: str) -> bool:
+    """Whether the cluster has a user of this name for any host, as far as the API tells."""
+    from kingbus.admin.client import AdminApiError
+
+    try:
+        users = api.ask("GET", "/users")
+    except AdminApiError:
+        return False
+    return any(
+        (each["name"], each["host"], each["listener_of"]) == (user, "%", []) for each in users
+    )
 
 
 def _administers(api: "AdminClient", user: str) -> bool:

@@ -351,6 +351,18 @@ def test_another_user_of_the_listener_replaces_none(
         assert ("DROP USER 'relay'" in capsys.readouterr().err) == warned
 
 
+def test_a_user_of_the_cluster_that_the_listener_replaces_is_named(
+    api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its replicas may be locked out at this node."""
+    monkeypatch.setenv("KINGBUS_SERVER_PASSWORD", "hunter2")
+    assert invoke(["user", "create", "shop", "--role", "replication"]) == 0
+    for user, warned in (("relay", False), ("shop", True)):
+        assert invoke(["server", "start", "--addr", "127.0.0.1:3390", "--user", user]) == 0
+        assert (f"'{user}' replaces the cluster's user" in capsys.readouterr().err) == warned
+    assert api.pair.n2.listener.is_running
+
+
 def test_purge(api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch) -> None:
     """To a file or before a time; what is left is listed. A user may, if told so."""
     purger = api.pair.n1.purger
