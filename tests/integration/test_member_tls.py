@@ -5,6 +5,7 @@ What crosses the loopback is captured with a packet socket, which needs the righ
 
 import io
 import socket
+import ssl
 import subprocess
 import tarfile
 import threading
@@ -14,9 +15,10 @@ from typing import Self
 import pytest
 
 from tests.support import workload
-from tests.support.cluster import LISTENER_PASSWORD, KingbusCluster, KingbusNode
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.installations import REPOSITORY, Installation
 from tests.support.processes import THIS_TREE, Program
+from tests.support.raw_reader import drain
 from tests.support.servers import REPLICATION_PASSWORD
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -73,10 +75,14 @@ class Capture:
         return any(text in each for each in list(self.seen.values()))
 
 
-def capture_of(cluster: KingbusCluster, *more: int) -> Capture:
-    ports = {int(node.peer_url.rpartition(":")[2]) for node in cluster.nodes}
+def ports_of(node: KingbusNode) -> set[int]:
+    urls = node.peer_url, node.admin_url
+    return {node.listen_port, node.metrics_port, *(int(url.rpartition(":")[2]) for url in urls)}
+
+
+def capture_of(ports: set[int]) -> Capture:
     try:
-        return Capture(ports | set(more))
+        return Capture(ports)
     except PermissionError:
         pytest.skip("no right to open packet sockets")
 
@@ -97,30 +103,48 @@ def wait_required(cluster: KingbusCluster) -> None:
         )
 
 
-def test_a_capture_holds_nothing_that_is_known(world: World, modern: Installation) -> None:
-    """From the first packet on: no row, no password, and not the key that the members exchange."""
+def test_a_capture_holds_nothing_that_is_known(
+    world: World, modern: Installation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """From the first packet on, at every port of the nodes and the source: no row, no password,
+    and not the key that the members exchange."""
+    # The cluster's authority does not exist yet, and only the encryption matters here.
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    monkeypatch.setattr("tests.support.cluster._NO_AUTHORITIES", unverified)
     source = world.server(modern, "source", server_id=1)
     source.execute("CREATE DATABASE known")
     source.execute("CREATE TABLE known.rows (id INT AUTO_INCREMENT PRIMARY KEY, text LONGTEXT)")
     cluster = KingbusCluster(world.directory / "cluster")
     world.started.append(cluster)
+    for node in cluster:
+        node.admin_url = node.admin_url.replace("http:", "https:")
+    ports = {source.port}.union(*map(ports_of, cluster))
+    insert = "INSERT INTO known.rows (text) VALUES (REPEAT(%s, 10000))"
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
-        capture_of(cluster, listener.getsockname()[1]) as capture,
+        capture_of(ports | {listener.getsockname()[1]}) as capture,
+        source.connect(ssl_disabled=False, ssl=unverified) as writer,
     ):
         cluster.start()
-        cluster.start_receiver(source)
+        cluster.start_receiver(source, tls={"mode": "required"})
         cluster.start_listeners()
         for _ in range(20):
-            source.execute("INSERT INTO known.rows (text) VALUES (REPEAT(%s, 10000))", ROW)
+            writer.cursor().execute(insert, (ROW,))
         cluster.wait_for_gtids(source.gtid_executed(), source)
         wait_required(cluster)
-        source.execute("INSERT INTO known.rows (text) VALUES (REPEAT(%s, 10000))", ROW)
+        writer.cursor().execute(insert, (ROW,))
         cluster.wait_for_gtids(source.gtid_executed(), source)
+        for node in cluster:
+            read = drain(
+                port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD, tls=True
+            )
+            assert read.bytes > 21 * 10000 * len(ROW)
         send_plainly(listener)
         wait_for(lambda: capture.holds(CONTROL), what="the capture to see what is plain")
 
     key = (cluster.nodes[0].data_dir / "cluster.key").read_text().strip()
+    assert ports <= {port for ends in capture.seen for port in ends}
     assert sum(map(len, capture.seen.values())) > 5 << 20
     for known in (ROW, REPLICATION_PASSWORD, LISTENER_PASSWORD, key, "INSERT INTO"):
         assert not capture.holds(known.encode()), known

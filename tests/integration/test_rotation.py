@@ -1,9 +1,16 @@
 """The cluster's keys are replaced while rows are written and replicas read."""
 
+import ssl
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+import httpx
+import pymysql
 import pytest
 
 from tests.support import workload
-from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.installations import Installation
 from tests.support.raw_reader import RawReader
 from tests.support.waiting import wait_for
@@ -19,12 +26,60 @@ def run(node: KingbusNode, *words: str) -> str:
     return done.stdout
 
 
-def test_key_and_certificates_change_under_load(world: World, modern: Installation) -> None:
-    """Also for a member that was down meanwhile: no dump ends, no transaction is missing, and the
-    next leader can log in to the source."""
+def log_in_for_replicas(node: KingbusNode) -> None:
+    with (
+        pymysql.connect(
+            host=node.host, port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD
+        ) as connection,
+        connection.cursor() as cursor,
+    ):
+        cursor.execute("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
+        assert cursor.fetchall()[0][1]
+
+
+@contextmanager
+def never_refused(*logins: Callable[[], object]) -> Iterator[None]:
+    """Repeat the logins during the block; each must succeed."""
+    is_over = threading.Event()
+    results: list[Exception | None] = []
+
+    def repeat() -> None:
+        while not is_over.wait(0.05):
+            for login in logins:
+                try:
+                    login()
+                except Exception as error:  # noqa: BLE001  # a fault of any kind must reach the test
+                    results.append(error)
+                else:
+                    results.append(None)
+
+    thread = threading.Thread(target=repeat, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+    assert results
+    assert [error for error in results if error is not None] == []
+
+
+def test_key_and_certificates_change_under_load(
+    world: World, modern: Installation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also for a member that was down meanwhile: no dump ends, no login is refused, no
+    transaction is missing, and the next leader can log in to the source."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
-    cluster = world.cluster(count=3)
+    cluster = KingbusCluster(world.directory / "cluster")
+    world.started.append(cluster)
+    for node in cluster:
+        node.admin_url = node.admin_url.replace("http:", "https:")
+    # The harness must reach the nodes before their authority exists.
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    monkeypatch.setattr("tests.support.cluster._NO_AUTHORITIES", unverified)
+    cluster.start()
     cluster.start_receiver(source)
     leader = cluster.leader()
     home, away = cluster.followers()
@@ -33,14 +88,30 @@ def test_key_and_certificates_change_under_load(world: World, modern: Installati
     keys = {(node.data_dir / "cluster.key").read_text() for node in cluster}
     assert len(keys) == 1
 
+    authority = world.directory / "ca.pem"
+    authority.write_text(home.get("/authority")["certificate"])
+    trusting = ssl.create_default_context(cafile=authority)
+
+    def log_in_to_the_api() -> None:
+        """As a client that only knows the authority from before both changes."""
+        account = LISTENER_USER, LISTENER_PASSWORD
+        url = f"{home.admin_url}/status"
+        httpx.get(
+            url, auth=account, verify=trusting, trust_env=False, timeout=30
+        ).raise_for_status()
+
     def change(*words: str) -> None:
         away.kill9()
-        run(home, *words)
+        run(home, *words, "--ca", str(authority))
         writer.wait_for_more(20)
         away.start()
         writer.wait_for_more(20)
 
-    with workload.Writer(source, pause_seconds=0.003) as writer, reader:
+    with (
+        workload.Writer(source, pause_seconds=0.003) as writer,
+        reader,
+        never_refused(lambda: log_in_for_replicas(home), log_in_to_the_api),
+    ):
         change("key", "rotate")
         wait_for(
             lambda: "every member has the new cluster key" in leader.output(),
@@ -48,8 +119,9 @@ def test_key_and_certificates_change_under_load(world: World, modern: Installati
             explain=cluster.logs,
         )
         change("ca", "rotate")
+        transfer = "member", "transfer-leader", away.name, "--ca", str(authority)
         wait_for(  # on a busy machine it may not have caught up yet
-            lambda: home.command("member", "transfer-leader", away.name).returncode == 0,
+            lambda: home.command(*transfer).returncode == 0,
             what=f"{away.name} to lead",
             explain=cluster.logs,
         )
@@ -58,7 +130,8 @@ def test_key_and_certificates_change_under_load(world: World, modern: Installati
             lambda: len(reader.seen.transactions) >= writer.committed or not reader.is_alive,
             what="the reader to go on",
         )
-        assert reader.is_alive, reader.seen.faults
+        assert reader.is_alive, reader.seen.end
+    assert reader.seen.faults == []
     cluster.wait_for_gtids(source.gtid_executed(), source)
     cluster.wait_equal()
     files = [(node.data_dir / "cluster.key").read_text().split() for node in cluster]
