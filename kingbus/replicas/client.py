@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from kingbus import metrics
-from kingbus.accepting import Visitor, place_of
+from kingbus.accepting import Visitor
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.log import get_logger
 from kingbus.mysql import auth, programs
@@ -65,7 +65,7 @@ from kingbus.sql.audited import kill_of
 from kingbus.sql.prepared import PreparedStatements
 from kingbus.sql.queries import Session, answer
 from kingbus.sql.requirement import Secured, secured
-from kingbus.sql.users import REPLICATION, FailedLogins, ServerUser, _penalty
+from kingbus.sql.users import REPLICATION, ServerUser
 from kingbus.texts import plain
 
 if TYPE_CHECKING:
@@ -87,11 +87,6 @@ FAREWELL_SECONDS_MAX = 1.0
 """The limit for sending the last packet of a connection that is being closed."""
 
 _log = get_logger("binlog_server")
-
-
-def _penalty_of(logins: FailedLogins, host: str) -> float:
-    """The delay that an address has earned so far."""
-    return _penalty(logins._failures.get(place_of(host), 0))  # noqa: SLF001
 
 
 class _ClientGoneError(Exception):
@@ -201,9 +196,7 @@ class Client:
                 if self._protocol.phase is Phase.FULL_AUTH:
                     # This request already tells a client that its guess was wrong.
                     self._owes_password = True
-                    await self._delay(
-                        _penalty_of(self._server.failed_logins, self._connection.host)
-                    )
+                    await self._delay(self._server.failed_logins.penalty(self._connection.host))
                 await self._send(event.data)
             else:
                 return event
@@ -392,6 +385,7 @@ class Client:
                 case _:
                     if data := await self._answer(event):
                         await self._send(data)
+                    del data  # an idle connection would keep it, outside the limits of memory
 
     async def _answer(self, event: Event) -> bytes:
         protocol = self._protocol

@@ -317,6 +317,10 @@ class FailedLogins:
     def __init__(self) -> None:
         self._failures: OrderedDict[str, int] = OrderedDict()
 
+    def penalty(self, host: str) -> float:
+        """The seconds of delay that the address has earned so far."""
+        return _penalty(self._failures.get(place_of(host), 0))
+
     def failed(self, host: str) -> float:
         """Count a failure; returns the seconds to wait before answering."""
         place = place_of(host)

@@ -66,3 +66,17 @@ def test_a_position_has_a_limit_of_domains(name: str, attribute: str) -> None:
     variables.set(name, f"{most},{GTID_SERVERS_MAX}-1-1")
     with pytest.raises(TooManyServersError):
         getattr(variables, attribute)
+
+
+async def test_session_variables_count_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Dozens of them can hold 4,096 characters each."""
+    shared = memory.ClientMemory()
+    monkeypatch.setattr("kingbus.sql.system_variables.Share", lambda: memory.Share(shared))
+    on = session()
+
+    await ask(f"SET sql_mode = 'x', sql_mode = '{'x' * 4096}', time_zone = 'UTC'", on)
+    assert shared.held == 4099
+    await ask("SET sql_mode = DEFAULT", on)
+    assert shared.held == 3
+    on.reset()
+    assert shared.held == 0
