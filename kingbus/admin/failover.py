@@ -122,7 +122,12 @@ class SourceFailover:
             raise SourceRefusedError(str(error), hint=error.hint) from error
         except trio.TooSlowError:
             raise SourceRefusedError(
-                f"{alone.addresses[0]} did not answer within {CHECK_SECONDS_MAX:.0f} s"
+                f"{alone.addresses[0]} did not answer within {CHECK_SECONDS_MAX:.0f} s",
+                hint=(
+                    "A failover cannot wait longer, whatever source.connect-timeout says. If its "
+                    "logins take long, promote it once it has caught up, and: kingbus source stop, "
+                    f"kingbus source set --addr {alone.addresses[0]}, kingbus source start"
+                ),
             ) from None
 
     async def _wait_for_receiver(self, stored: SourceConfig) -> SourceConfig | None:

@@ -56,6 +56,8 @@ from kingbus.source.witnesses import Stored, ask_source, find_stored, last_store
 _log = log.get_logger("receiver")
 
 CHECK_SECONDS_MAX: Final = 10.0
+SLOW_SECONDS_MAX: Final = 15.0
+"""How far `connect-timeout` extends a request: another member waits 20 s for the leader."""
 COMPARE_SECONDS_MAX: Final = 2.0
 """The limit for an operator's request. The receiver waits longer if the source has to read a large
 file first."""
@@ -99,6 +101,21 @@ class Connect(Protocol):
         compression: str,
         seconds: float,
     ) -> SourceConnection: ...
+
+
+def seconds_to_wait(config: SourceConfig, usual: float) -> float:
+    """The limit for one login on an operator's request; longer if `connect-timeout` is set."""
+    return max(usual, min(config.connect_timeout, SLOW_SECONDS_MAX))
+
+
+def slow_login_hint(seconds: float) -> str:
+    """What to do after waiting for `seconds_to_wait` in vain."""
+    if seconds >= SLOW_SECONDS_MAX:
+        return "This command cannot wait longer. If its logins take long, check its DNS look-ups."
+    return (
+        f"If its logins take long, set source.connect-timeout to {SLOW_SECONDS_MAX:.0f} s or more, "
+        f"other than the default of {ANSWER_SECONDS} s; then this waits {SLOW_SECONDS_MAX:.0f} s."
+    )
 
 
 def refuse_cut_off(facts: SourceFacts) -> None:
@@ -450,10 +467,11 @@ class Candidates:
     async def ask_facts(self, config: SourceConfig, password: str) -> SourceFacts:
         """The facts of the first candidate that answers; its GTID sets are not compared.
 
-        Changes nothing and takes at most 10 s. Raises SourceCheckError.
+        Changes nothing and takes at most 10 s, or 15 s for a slow source. Raises SourceCheckError.
         """
         first: KingbusError | None = None
-        with trio.move_on_after(CHECK_SECONDS_MAX):
+        seconds = seconds_to_wait(config, CHECK_SECONDS_MAX)
+        with trio.move_on_after(seconds):
             for address in config.addresses:
                 try:
                     connection, facts = await self.open(config, address, Secret(password))
@@ -462,6 +480,11 @@ class Candidates:
                 else:
                     connection.close()
                     return facts
+        if first is None:
+            raise SourceCheckError(
+                f"{config.addresses[0]}: no answer within {seconds:.0f} s",
+                hint=slow_login_hint(seconds),
+            )
         raise _check_error(config, first)
 
     async def ask_binlog_size(self, config: SourceConfig, password: str) -> int:

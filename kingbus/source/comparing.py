@@ -18,7 +18,13 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.secrets import Secret
-from kingbus.source.candidates import Candidates, Identity, refuse_cut_off
+from kingbus.source.candidates import (
+    Candidates,
+    Identity,
+    refuse_cut_off,
+    seconds_to_wait,
+    slow_login_hint,
+)
 from kingbus.source.connection import HEARTBEAT_SECONDS
 from kingbus.source.examining import passing_server_id
 from kingbus.source.facts import (
@@ -182,7 +188,8 @@ class Comparison:
             found[address] = await self._look(config, address, Secret(password), had)
 
         wanted = list(dict.fromkeys(addresses))
-        with trio.move_on_after(ASK_SECONDS_MAX):
+        seconds = seconds_to_wait(config, ASK_SECONDS_MAX)
+        with trio.move_on_after(seconds):
             async with trio.open_nursery() as nursery:
                 for address in wanted:
                     nursery.start_soon(look, address)
@@ -191,7 +198,8 @@ class Comparison:
             late = Compared(
                 address=address,
                 verdict="unreachable",
-                reason=f"{address}: no answer within {ASK_SECONDS_MAX:.0f} s",
+                reason=f"{address}: no answer within {seconds:.0f} s",
+                hint=slow_login_hint(seconds),
             )
             each = found.get(address, late)
             if address == present and each.verdict == "ready":

@@ -1,0 +1,53 @@
+"""How long an operator's request waits for a source that is slow to log in."""
+
+import pytest
+import trio
+
+from kingbus.admin import failover, forwarding
+from kingbus.admin.errors import SourceRefusedError
+from kingbus.source import candidates, comparing
+from kingbus.source.candidates import Candidates, SourceCheckError
+from tests.unit.source.test_receiver import PASSWORD, Pull
+
+ADDRESS = "db:3306"
+
+
+@pytest.fixture
+def pull(monkeypatch: pytest.MonkeyPatch, autojump_clock: object) -> Pull:
+    """A receiver whose source never greets."""
+
+    async def connect(*_: object) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(Candidates, "connect", connect)
+    return Pull()
+
+
+@pytest.mark.parametrize(("stored", "seconds"), [(0, 10), (3, 10), (13, 13), (120, 15)])
+async def test_facts_are_waited_for_as_configured(pull: Pull, stored: int, seconds: int) -> None:
+    began = trio.current_time()
+    with pytest.raises(SourceCheckError, match=f"within {seconds} s") as caught:
+        await pull.receiver.ask_facts(pull.config(ADDRESS, connect_timeout=stored), PASSWORD)
+    assert trio.current_time() - began > seconds - 0.1
+    assert ("connect-timeout" in caught.value.hint) == (seconds < 15)
+
+
+@pytest.mark.parametrize(("stored", "seconds"), [(0, 8), (13, 13), (120, 15)])
+async def test_so_are_candidates(pull: Pull, stored: int, seconds: int) -> None:
+    began, config = trio.current_time(), pull.config(ADDRESS, connect_timeout=stored)
+    (found,) = await pull.receiver.comparison.compare(config, PASSWORD, [ADDRESS], present="")
+    assert trio.current_time() - began > seconds - 0.1
+    assert found.reason.endswith(f"within {seconds} s") and found.hint
+
+
+def test_another_member_still_gets_the_answer() -> None:
+    assert candidates.SLOW_SECONDS_MAX + comparing.SEARCH_SECONDS_MAX < forwarding.CALL_SECONDS_MAX
+
+
+async def test_a_failover_that_cannot_wait_names_the_other_way(pull: Pull) -> None:
+    operations = failover.SourceFailover(
+        relay=pull.node.relay, receiver=pull.receiver, propose=pytest.fail
+    )
+    with pytest.raises(SourceRefusedError, match="within 5 s") as caught:
+        await operations.fail_over(pull.config("old:3306"), PASSWORD, present="", to=ADDRESS)
+    assert f"kingbus source set --addr {ADDRESS}" in caught.value.hint
