@@ -13,7 +13,7 @@ ADDRESS = "db:3306"
 
 
 @pytest.fixture
-def pull(monkeypatch: pytest.MonkeyPatch, autojump_clock: object) -> Pull:
+def pull(monkeypatch: pytest.MonkeyPatch) -> Pull:
     """A receiver whose source never greets."""
 
     async def connect(*_: object) -> None:
@@ -24,7 +24,9 @@ def pull(monkeypatch: pytest.MonkeyPatch, autojump_clock: object) -> Pull:
 
 
 @pytest.mark.parametrize(("stored", "seconds"), [(0, 10), (3, 10), (13, 13), (120, 15)])
-async def test_facts_are_waited_for_as_configured(pull: Pull, stored: int, seconds: int) -> None:
+async def test_facts_are_waited_for_as_configured(
+    pull: Pull, autojump_clock: object, stored: int, seconds: int
+) -> None:
     began = trio.current_time()
     with pytest.raises(SourceCheckError, match=f"within {seconds} s") as caught:
         await pull.receiver.ask_facts(pull.config(ADDRESS, connect_timeout=stored), PASSWORD)
@@ -33,7 +35,9 @@ async def test_facts_are_waited_for_as_configured(pull: Pull, stored: int, secon
 
 
 @pytest.mark.parametrize(("stored", "seconds"), [(0, 8), (13, 13), (120, 15)])
-async def test_so_are_candidates(pull: Pull, stored: int, seconds: int) -> None:
+async def test_so_are_candidates(
+    pull: Pull, autojump_clock: object, stored: int, seconds: int
+) -> None:
     began, config = trio.current_time(), pull.config(ADDRESS, connect_timeout=stored)
     (found,) = await pull.receiver.comparison.compare(config, PASSWORD, [ADDRESS], present="")
     assert trio.current_time() - began > seconds - 0.1
@@ -44,7 +48,9 @@ def test_another_member_still_gets_the_answer() -> None:
     assert candidates.SLOW_SECONDS_MAX + comparing.SEARCH_SECONDS_MAX < forwarding.CALL_SECONDS_MAX
 
 
-async def test_a_failover_that_cannot_wait_names_the_other_way(pull: Pull) -> None:
+async def test_a_failover_that_cannot_wait_names_the_other_way(
+    pull: Pull, autojump_clock: object
+) -> None:
     operations = failover.SourceFailover(
         relay=pull.node.relay, receiver=pull.receiver, propose=pytest.fail
     )
