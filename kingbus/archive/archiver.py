@@ -96,6 +96,8 @@ class Archiver:
         self._last_step: tuple[int, int] | None = None
         """The ordinal that the last step archived, and how many readings had ended before."""
         self._measured_at = -math.inf
+        self._origin = Origin()
+        """That of the last uploaded file."""
         self.also: dict[str, Callable[[], Awaitable[object]]] = {}
         """Further tasks in the archive, repeated and shown in the status like the archiving."""
         self._quiet_at = quiet_at
@@ -330,7 +332,8 @@ class Archiver:
         file = await upload.run(after, self._compression, self._leads)
         if file is None:
             return
-        file = replace(file, origin=Origin.of(self._log.state, row))
+        self._origin = Origin.of(self._log.state, row, self._origin.names)
+        file = replace(file, origin=self._origin)
         await self._enter(file)
         self._last_success = time.time()
         metrics.ARCHIVE_LAST_SUCCESS.set(self._last_success)

@@ -7,6 +7,7 @@ it. Names must stay unique after a restore, also those of files that the archive
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any, Final, Self
 
 from kingbus.pb.command_pb2 import ReceiverSession
@@ -30,12 +31,18 @@ class Origin:
     names: tuple[Names, ...] = ()
 
     @classmethod
-    def of(cls, state: RelayState, row: FileRow) -> Self:
-        """What the relay knows now about one of its files."""
+    def of(cls, state: RelayState, row: FileRow, known: tuple[Names, ...] = ()) -> Self:
+        """What the relay knows now about one of its files.
+
+        `known` are the names before another of its files, which need not be packed again.
+        """
         source = None
         if state.source is not None and state.source.epoch == row.epoch:
             source = _without_session(state.source)
-        return cls(source=source, names=packed(list(state.names_used.items())[: row.ordinal - 1]))
+        begin, end = sum(count for _, count, _ in known), row.ordinal - 1
+        if begin > end:
+            begin, known = 0, ()
+        return cls(source=source, names=packed(islice(state.names_used.items(), begin, end), known))
 
     def encode(self) -> dict[str, Any]:
         """The fields for the entry."""
@@ -84,10 +91,10 @@ def _without_session(session: ReceiverSession) -> ReceiverSession:
     return bare
 
 
-def packed(names: Iterable[tuple[str, int]]) -> tuple[Names, ...]:
-    """Names with their epochs, in order, as runs of consecutive numbers."""
-    runs: list[Names] = []
-    following = ""
+def packed(names: Iterable[tuple[str, int]], before: Iterable[Names] = ()) -> tuple[Names, ...]:
+    """Names with their epochs, in order, as runs of consecutive numbers that continue `before`."""
+    runs = list(before)
+    following = numbered(*runs[-1][:2]) if runs else ""
     for name, epoch in names:
         if name == following and runs[-1][2] == epoch:
             first, count, _ = runs[-1]

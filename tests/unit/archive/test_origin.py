@@ -87,6 +87,8 @@ NAMES = st.lists(
 def test_names_come_back_as_they_were(names: list[tuple[str, int]]) -> None:
     """In their order and with their epochs, however they were numbered."""
     assert unpacked(packed(names)) == names
+    for cut in range(len(names)):
+        assert packed(names[cut:], packed(names[:cut])) == packed(names)
 
 
 def test_consecutive_names_take_one_place() -> None:
