@@ -1,5 +1,8 @@
 """The page at `/` in a real browser: what goes wrong is seen by itself, and can be acted on."""
 
+import os
+import signal
+
 import pytest
 
 from tests.support import workload
@@ -26,6 +29,9 @@ def test_what_goes_wrong_is_seen(world: World, modern: Installation, tmp_path) -
     with opened_page(tmp_path / "profile") as page:
         page.open(seen.admin_url)
         page.see("OK 3 of 3 members up", "running", f"at {serving.name}", "up to date")
+        see_lag_on_the_lines(page)
+        keep_focus_on_a_link(page)
+        freeze(page, serving)
         replica.stop_replica()
         page.see_fault("away since")
         purge_what_it_needs(page, source, seen)
@@ -48,6 +54,34 @@ def test_what_goes_wrong_is_seen(world: World, modern: Installation, tmp_path) -
         page.see("DEGRADED")
 
 
+def see_lag_on_the_lines(page: Page) -> None:
+    """One line comes from the source, and one goes to the replica."""
+    labels = "[...document.querySelectorAll('#lines text')].map((each) => each.textContent)"
+    wait_for(
+        lambda: page.run(labels) == ["0 s behind", "up to date"],
+        what="the lag on both lines",
+        explain=lambda: str(page.run(labels)),
+    )
+    assert page.run("document.querySelectorAll('#lines path').length") == 2
+
+
+def keep_focus_on_a_link(page: Page) -> None:
+    """Each update replaces the cards."""
+    page.run("(window.link = document.querySelector('#members a')).focus()")
+    wait_for(lambda: page.run("!link.isConnected"), what="the next update")
+    assert page.run("document.activeElement.href === link.href")
+
+
+def freeze(page: Page, other: KingbusNode) -> None:
+    """A member that hangs is still connected."""
+    os.kill(other.pid, signal.SIGSTOP)
+    try:
+        page.see("no answer")
+    finally:
+        os.kill(other.pid, signal.SIGCONT)
+    page.see("OK 3 of 3 members up", f"at {other.name}")
+
+
 def purge_what_it_needs(page: Page, source: MySQLServer, node: KingbusNode) -> None:
     """The replica that is away is named before anything is purged."""
     for _ in range(2):
@@ -60,7 +94,21 @@ def purge_what_it_needs(page: Page, source: MySQLServer, node: KingbusNode) -> N
     )
     page.click("Purge files")
     page.see("Purge files on all members?")
+    may_purge = "!document.querySelector('#confirm').disabled"
+    assert not page.run(may_purge)
+
+    page.run("window.real = fetch; fetch = () => new Promise((_, fail) => (window.fail = fail))")
     page.fill("#chosen", newest)
+    assert not page.run(may_purge)
+    page.run("fetch = real; fail(new Error('no answer'))")
+    page.see("It is not known which replicas this would cut off: no answer")
+    assert page.run(may_purge)
+
+    page.run("document.querySelector('#chosen').select()")
+    page.fill("#chosen", newest[:-1])
+    assert "It is not known" not in page.text()
+    assert not page.run(may_purge)
+    page.fill("#chosen", newest[-1])
     page.see("These replicas were last reading files before it, and may be cut off")
     page.click("Purge", within="dialog")
     page.see("is cut off: what it needs is purged")

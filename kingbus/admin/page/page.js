@@ -50,12 +50,14 @@ async function read(reader) {
     if (done) return;
     const events = (text + value).split("\n\n");
     text = events.pop();
-    for (const event of events) take(JSON.parse(event.slice("data: ".length)));
+    heard = Date.now();
+    for (const event of events) {
+      if (event.startsWith("data: ")) take(JSON.parse(event.slice("data: ".length)));
+    }
   }
 }
 
 function take(news) {
-  heard = Date.now();
   facts = { ...facts, ...news };
   if (facts.members) show();
 }
@@ -121,7 +123,7 @@ function card(id, name, lines, { isOff = false, actions = [], url = "" } = {}) {
   const item = make("li", "", isOff ? "card off" : "card");
   item.id = id;
   const title = make("strong", url ? "" : name);
-  if (url) title.append(Object.assign(make("a", name), { href: url }));
+  if (url) title.append(Object.assign(make("a", name), { id: `${id}-link`, href: url }));
   item.append(title, ...lines.filter(Boolean).map((line) => make("p", line)));
   actions.forEach(([label, act], number) => {
     const button = make("button", label);
@@ -239,7 +241,7 @@ function openDialog(question, consequence, label, act, choice = null) {
   find("question").textContent = question;
   find("consequence").textContent = consequence;
   find("confirm").textContent = label;
-  find("confirm").disabled = false;
+  find("confirm").disabled = Boolean(choice?.changed); // until that has named the consequence
   find("problem").textContent = "";
   find("choice").hidden = !choice;
   find("chosen").required = Boolean(choice);
@@ -257,13 +259,14 @@ find("dialog").querySelector("form").addEventListener("submit", async (event) =>
   event.preventDefault();
   find("confirm").disabled = true;
   find("problem").textContent = "";
+  const chosen = find("chosen").value;
   try {
-    await perform(find("chosen").value.trim());
+    await perform(chosen.trim());
     find("dialog").close();
   } catch (error) {
     find("problem").textContent = error.message;
   }
-  find("confirm").disabled = false;
+  if (!find("chosen").oninput || find("chosen").value === chosen) find("confirm").disabled = false;
 });
 
 function askTransfer(name) {
@@ -294,14 +297,26 @@ async function askPurge(channel) {
     say(facts.verdict.status, error.message);
     return;
   }
+  const consequenceOf = async (to) => {
+    try {
+      const lost = await ask("GET", `/binlog/purge?${query({ to })}`);
+      return lost.length
+        ? `These replicas were last reading files before it, and may be cut off: ${lost.map(nameOf).join(", ")}`
+        : "No known replica needs the files before it.";
+    } catch (error) {
+      return `It is not known which replicas this would cut off: ${error.message}`;
+    }
+  };
   const changed = async () => {
-    const to = find("chosen").value;
+    const to = find("chosen").value.trim();
+    find("consequence").textContent = "";
+    find("confirm").disabled = true;
     if (!files.some((file) => file.name === to)) return;
-    const lost = await ask("GET", `/binlog/purge?${query({ to })}`).catch(() => null);
-    if (find("chosen").value !== to || lost === null) return;
-    find("consequence").textContent = lost.length
-      ? `These replicas were last reading files before it, and may be cut off: ${lost.map(nameOf).join(", ")}`
-      : "No known replica needs the files before it.";
+    const consequence = await consequenceOf(to);
+    // By now another file may be chosen, or another dialog open.
+    if (find("chosen").oninput !== changed || find("chosen").value.trim() !== to) return;
+    find("consequence").textContent = consequence;
+    find("confirm").disabled = false;
   };
   openDialog("Purge files on all members?", "", "Purge", (to) => ask("POST", "/binlog/purge", { to, ...ofChannel(channel) }), {
     name: "Keep this file and those after it",

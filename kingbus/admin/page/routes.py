@@ -94,14 +94,16 @@ class _Stream(LongReply):
         self._first = first
 
     async def write(self, send: Send) -> None:
-        async def tell(data: bytes) -> None:
-            body = b"data: %b\n\n" % data
-            await send({"type": "http.response.body", "body": body, "more_body": True})
+        async def tell(line: bytes) -> None:
+            await send({"type": "http.response.body", "body": line + b"\n\n", "more_body": True})
 
         await self.begin(send)
-        await tell(self._first)
+        await tell(b"data: " + self._first)
         end = trio.current_time() + STREAM_SECONDS_MAX
         while trio.current_time() < end:
-            await tell(await self._live.facts())
+            # The facts take seconds if a member hangs, and the page takes silence for this node's
+            # death. So a comment is sent first.
+            await tell(b": asking")
+            await tell(b"data: " + await self._live.facts())
             await trio.sleep(EVERY_SECONDS)
         await send({"type": "http.response.body", "body": b"", "more_body": False})
