@@ -22,6 +22,8 @@ RETENTION_SECONDS_MIN: Final = 86400.0
 OK: Final = "ok"
 WARNING: Final = "warning"
 ERROR: Final = "error"
+UNKNOWN: Final = "unknown"
+"""The user may not see a setting that is seldom wrong, and the relay needs no right to see it."""
 
 _RETENTION_HINT_SECONDS: Final = 7 * 86400
 _KEEPS_NOTHING: Final = "it deletes binary logs at once, so a short interruption causes a gap"
@@ -46,10 +48,11 @@ class Survey:
     variables: Mapping[str, str]
     encryption: str
     """The TLS version of the connection; "" without TLS."""
-    replicas: Mapping[int, str] = field(default_factory=dict)
-    """The addresses of its replicas by server id, as far as the user may see them."""
-    filters: Mapping[str, str] = field(default_factory=dict)
-    """Databases that the binary log is limited to, or leaves out, by the option's name."""
+    replicas: Mapping[int, str] | None = field(default_factory=dict)
+    """The addresses of its replicas by server id; None if the user may not see them."""
+    filters: Mapping[str, str] | None = field(default_factory=dict)
+    """Databases that the binary log is limited to, or leaves out, by the option's name; None if the
+    user may not see them."""
     is_rds: bool = False
     rds_retention: str | None = None
     """RDS's `binlog retention hours`, as text; None if the user may not read it."""
@@ -199,7 +202,7 @@ def _strict_mode(facts: SourceFacts, survey: Survey) -> Check:
 
 
 def _server_id(facts: SourceFacts, survey: Survey, own_id: int) -> Check:
-    other = survey.replicas.get(own_id, "") if own_id else ""
+    other = (survey.replicas or {}).get(own_id, "") if own_id else ""
     value = str(facts.server_id)
     if facts.server_id == 0:
         return Check(
@@ -214,6 +217,15 @@ def _server_id(facts: SourceFacts, survey: Survey, own_id: int) -> Check:
             verdict=WARNING,
             problem=f"its replica at {other} has the relay's server id {own_id} already",
             hint="Unless that is this relay, choose another --server-id.",
+        )
+    if own_id and survey.replicas is None:
+        right = "REPLICATION MASTER ADMIN" if facts.flavor == MARIADB else "REPLICATION SLAVE"
+        return Check(
+            name="server_id",
+            value=value,
+            verdict=UNKNOWN,
+            problem=f"this user may not see whether a replica has the relay's server id {own_id}",
+            hint=_grant_hint(right),
         )
     return Check(name="server_id", value=value)
 
@@ -272,6 +284,15 @@ def _contents(facts: SourceFacts, survey: Survey) -> Iterator[Check]:
     """The content of the binary log, and what it lacks."""
     for name, (right, problem) in _RIGHT_VALUES.items():
         yield from _setting(facts, survey, name, right, problem)
+    if survey.filters is None:
+        yield Check(
+            name="binlog_filters",
+            value="",
+            verdict=UNKNOWN,
+            problem="this user may not see whether binlog_do_db or binlog_ignore_db is set",
+            hint=_grant_hint("BINLOG MONITOR" if facts.flavor == MARIADB else "REPLICATION CLIENT"),
+        )
+        return
     for name, databases in survey.filters.items():
         yield Check(
             name=name,
@@ -393,6 +414,10 @@ def _setting(
     elif value:
         hint = _set(facts, survey, name, right)
         yield Check(name=name, value=value, verdict=WARNING, problem=problem, hint=hint)
+
+
+def _grant_hint(privilege: str) -> str:
+    return f"Check as an administrator, or GRANT {privilege} ON *.* TO this user"
 
 
 def _set(facts: SourceFacts, survey: Survey, name: str, value: str) -> str:

@@ -1,6 +1,6 @@
 """The SQL with which a source is checked before it is stored, on a blocking connection.
 
-What the user may not read stays empty.
+What the user may not read is None.
 """
 
 import contextlib
@@ -49,23 +49,31 @@ def ask_survey(connection: "Connection[Any]") -> Survey:
     )
     written = _first(connection, ["SHOW BINARY LOG STATUS", "SHOW MASTER STATUS"])
     told = _first(connection, [expiry.RDS_QUESTION])
-    retention = expiry.rds_hours(tuple(row.values()) for row in told)
+    retention = expiry.rds_hours(tuple(row.values()) for row in told or ())
     return Survey(
         variables=variables,
         encryption=str(encryption[0]["value"]) if encryption else "",
-        replicas={int(row["server_id"]): f"{row['host']}:{row['port']}" for row in replicas},
-        filters={name: str(row[name]) for row in written for name in _FILTERS if row.get(name)},
+        replicas=None if replicas is None else _addresses(replicas),
+        filters=None if written is None else _filters(written),
         is_rds=retention is not None or expiry.is_rds(variables),
         rds_retention=retention,
     )
 
 
-def _first(connection: "Connection[Any]", statements: Sequence[str]) -> list[dict[str, Any]]:
-    """The rows of the first statement that this server knows and this user may use."""
+def _addresses(rows: Sequence[dict[str, Any]]) -> dict[int, str]:
+    return {int(row["server_id"]): f"{row['host']}:{row['port']}" for row in rows}
+
+
+def _filters(rows: Sequence[dict[str, Any]]) -> dict[str, str]:
+    return {name: str(row[name]) for row in rows for name in _FILTERS if row.get(name)}
+
+
+def _first(connection: "Connection[Any]", statements: Sequence[str]) -> list[dict[str, Any]] | None:
+    """The rows of the first statement that this server knows and this user may use, if any."""
     for statement in statements:
         with contextlib.suppress(pymysql.err.MySQLError):
             return _rows(connection, statement)
-    return []
+    return None
 
 
 def _rows(connection: "Connection[Any]", statement: str) -> list[dict[str, Any]]:
