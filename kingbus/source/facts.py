@@ -252,7 +252,7 @@ class FileQuestions(Protocol):
     async def begins_empty(self) -> bool: ...
 
 
-async def start_file(config: SourceConfig, flavor: str, source: FileQuestions) -> str | None:
+async def start_file(config: SourceConfig, source: FileQuestions) -> str | None:
     """Where an empty relay starts by name: a file of the source, "" for its oldest. None: by set.
 
     Without GTIDs a relay always starts at the beginning of a file, so `now` means the file that is
@@ -260,8 +260,7 @@ async def start_file(config: SourceConfig, flavor: str, source: FileQuestions) -
     """
     is_earliest = config.start_from in {"", _EARLIEST}
     if config.mode != POSITION:
-        by_name = is_earliest and flavor != MARIADB and await source.begins_empty()
-        return "" if by_name else None
+        return "" if is_earliest and await source.begins_empty() else None
     if is_earliest:
         return ""
     return (await source.newest_end())[0] if config.start_from == _NOW else config.start_from

@@ -41,7 +41,18 @@ _UNSEEN_CODES: Final = frozenset((1044, 1049, 1054, 1109, 1142, 1143, 1146, 1235
 
 EMPTY_FILES_MAX: Final = 20
 _HEAD_EVENTS: Final = 4
-_WITHOUT_TRANSACTION: Final = frozenset(("Format_desc", "Previous_gtids", "Rotate", "Stop"))
+_MARIADB_HEAD_EVENTS: Final = 8
+_WITHOUT_TRANSACTION: Final = frozenset(
+    (
+        "Format_desc",
+        "Previous_gtids",
+        "Rotate",
+        "Stop",
+        "Start_encryption",
+        "Gtid_list",
+        "Binlog_checkpoint",
+    )
+)
 _NO_SUCH_FILE: Final = 1220
 _NO_PRIVILEGE: Final = 1227
 
@@ -303,12 +314,14 @@ class Questions:
         """Whether the oldest file has no transaction, and the first one after it has a GTID.
 
         A dump by GTID set then begins with a later file: the newest that needs nothing before it.
+        False if the user may not see events: MariaDB wants BINLOG MONITOR for that.
         """
         name = ""
+        limit = _MARIADB_HEAD_EVENTS if self._flavor == MARIADB else _HEAD_EVENTS
         for number in range(EMPTY_FILES_MAX):
             where = f"IN '{name}' " if number else ""
             try:
-                events = self._query(f"SHOW BINLOG EVENTS {where}LIMIT {_HEAD_EVENTS}")
+                events = self._query(f"SHOW BINLOG EVENTS {where}LIMIT {limit}")
             except pymysql.err.MySQLError as error:
                 if _is_lost(error):
                     raise

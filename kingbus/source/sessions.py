@@ -218,7 +218,7 @@ class Sessions:
                 )
             first_file = "" if config.mode == POSITION else None
             if self._relay.state.is_empty:
-                first_file = await start_file(config, facts.flavor, connection)
+                first_file = await start_file(config, connection)
             session = await self._begin_session(config, facts)
             await self._dump(config, connection, facts, session, first_file)
         finally:
@@ -317,7 +317,8 @@ class Sessions:
             command, body = head_command(self.retry.head_of, server_id=server_id)
         else:
             had = mariadb_position(point) if facts.flavor == MARIADB else None
-            if had is not None:
+            # With a position, MariaDB ignores the file's name and skips its empty files.
+            if had is not None and (first_file is None or config.mode == POSITION):
                 await connection.go_on_from(had)
             command, body = dump_command(
                 point, server_id=server_id, flavor=facts.flavor, first_file=first_file

@@ -2,9 +2,11 @@
 
 import pytest
 
+from tests.integration.test_mariadb import assert_same_files as assert_same_mariadb_files
 from tests.support import workload
 from tests.support.installations import Installation
 from tests.support.relayed_files import assert_same_files, wait_for_end
+from tests.support.servers import REPLICATION_USER
 from tests.support.versions import mysql_56_is_thorough
 from tests.support.world import World
 
@@ -120,3 +122,27 @@ def test_the_empty_files_of_a_new_source_are_held(
         held = [file["name"] for file in node.get("/binlog/files")]
         assert held == source.binlog_files()[-len(held) :]
         assert len(held) < len(source.binlog_files())
+
+
+@pytest.mark.parametrize("may_look", [True, False], ids=["", "without BINLOG MONITOR"])
+def test_the_empty_files_of_a_new_mariadb_source_are_held(
+    world: World, mariadb: Installation, may_look: bool
+) -> None:
+    """If the user may see that they are empty. Otherwise only they are missing."""
+    source = world.server(mariadb, "source", server_id=1)
+    if may_look:
+        source.execute(f"GRANT BINLOG MONITOR ON *.* TO {REPLICATION_USER}")
+    source.execute("RESET MASTER")
+    source.restart()
+    source.execute("FLUSH BINARY LOGS")
+    workload.make_tables(source)
+    cluster = world.cluster(count=1)
+    cluster.start_receiver(source, flavor="mariadb")
+    cluster.start_listeners()
+    wait_for_end(cluster, source)
+    (node,) = cluster
+    files = source.binlog_files()
+    assert len(files) > 2
+    assert [file["name"] for file in node.get("/binlog/files")] == files[0 if may_look else -1 :]
+    if may_look:
+        assert_same_mariadb_files(world.directory / "raw", node, source)

@@ -309,7 +309,7 @@ async def test_where_an_empty_relay_begins_without_gtids():
     """At the oldest file, at the one that is written now, or at one that is named."""
 
     def by_position(**settings):
-        return start_file(config(mode="position", **settings), "mysql", Files())
+        return start_file(config(mode="position", **settings), Files())
 
     assert await by_position() == ""
     assert await by_position(start_from="earliest") == ""
@@ -320,11 +320,10 @@ async def test_where_an_empty_relay_begins_without_gtids():
 async def test_where_an_empty_relay_begins_with_gtids():
     """By set; at the oldest file only if a dump by set would leave that out."""
     new = Files(begins_empty=True)
-    assert await start_file(config(), "mysql", Files()) is None
-    assert await start_file(config(), "mysql", new) == ""
-    assert await start_file(config(start_from="earliest"), "mysql", new) == ""
-    assert await start_file(config(start_from="now"), "mysql", new) is None
-    assert await start_file(config(), "mariadb", new) is None
+    assert await start_file(config(), Files()) is None
+    assert await start_file(config(), new) == ""
+    assert await start_file(config(start_from="earliest"), new) == ""
+    assert await start_file(config(start_from="now"), new) is None
     empty = point(by_position=False, file_name="", executed=GtidSet())
     assert dump_command(empty, server_id=71, first_file="")[0] == constants.Command.BINLOG_DUMP
 
