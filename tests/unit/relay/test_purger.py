@@ -275,6 +275,21 @@ async def test_a_replica_that_became_the_source_is_not_waited_for(autojump_clock
         assert rig.files == rig.all[2:]
 
 
+async def test_the_replicas_of_a_removed_channel_are_forgotten(autojump_clock) -> None:
+    rig = Rig(others=(SECOND,))
+    index = rig.index_of(2)
+    rig.members.says(SECOND, replicas=[["there", index, 60.0], ["removed", index, 60.0, 5]])
+
+    def handed_round() -> set[str]:
+        return {each[0] for told in rig.members.told[-1:] for each in told["replicas"]}
+
+    async with running(rig):
+        await rig.until(lambda: "there" in handed_round())
+        rig.members.says(SECOND)
+        await look(200)
+        assert handed_round() == {"there"}
+
+
 async def test_who_would_be_cut_off_by_hand(autojump_clock) -> None:
     """Replicas that went away, by name; attached ones are waited for. Nothing is purged."""
     rig = Rig(others=(SECOND,))
