@@ -61,15 +61,20 @@ def installed(
     return found
 
 
+def skip_if_missing(names: Sequence[str], found: Mapping[str, Installation]) -> None:
+    """A test that ran with fewer versions than it names must not count as passed."""
+    if missing := [name for name in names if name not in found]:
+        pytest.skip(f"not fetched: {', '.join(missing)}; see docs/testing.md")
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", [*MYSQL, *MARIADB])
 def test_each_version_replicates_from_this_one(world: World, name: str) -> None:
     """All replicas lose their node, the leader, under load, and equal the source in the end."""
     flavor, versions = ("mysql", MYSQL) if name in MYSQL else ("mariadb", MARIADB)
-    names = list(versions)
-    found = installed(names[names.index(name) :], versions)
-    if name not in found:
-        pytest.skip(f"{name} was not fetched")
+    names = list(versions)[list(versions).index(name) :]
+    found = installed(names, versions)
+    skip_if_missing([name], found)
     source = world.server(found[name], "source", server_id=1)
     workload.make_tables(source)
     cluster = world.cluster()
@@ -92,6 +97,7 @@ def test_each_version_replicates_from_this_one(world: World, name: str) -> None:
         leader.start()
         writer.wait_for_more(100)
     assert_equal(replicas, source)
+    skip_if_missing(names, found)
 
 
 @pytest.mark.thorough
@@ -101,9 +107,10 @@ def test_a_migration_from_version_to_version(world: World, flavor: str) -> None:
     and so does a replica that was attached from the beginning."""
     versions = MYSQL if flavor == "mysql" else MARIADB
     names = (MYSQL_57, MYSQL_80, MYSQL_9) if flavor == "mysql" else tuple(MARIADB)
-    (first, oldest), *following = installed(names, versions).items()
-    if not following:
-        pytest.skip(f"only {first} was fetched")
+    found = installed(names, versions)
+    if len(found) < 2:
+        skip_if_missing(names, found)
+    (first, oldest), *following = found.items()
     source = world.server(oldest, first, server_id=1)
     workload.make_tables(source)
     cluster = world.cluster(count=1)
@@ -126,3 +133,4 @@ def test_a_migration_from_version_to_version(world: World, flavor: str) -> None:
         source.execute(f"INSERT INTO shop.`since {name}` VALUES (1, 'é')")
     assert_equal([last], source)
     assert last.checksums()["shop.orders"][0] == 50 * len(following)
+    skip_if_missing(names, found)
