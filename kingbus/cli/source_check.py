@@ -127,7 +127,7 @@ def _data(address: str, version: str, checks: "list[Check]", *, is_fit: bool) ->
 
 def _show(address: str, checks: "list[Check]", *, is_fit: bool) -> None:
     """Show the result first, then each value, with its problem and solution."""
-    wrong = sum(each.verdict != "ok" for each in checks)
+    wrong = sum(each.verdict == "warning" for each in checks)
     look = f", but look at {wrong}" if is_fit and wrong else ""
     say(f"{address} is {'fit' if is_fit else 'not fit'} as the source{look}")
     width = max(len(each.name) for each in checks)
