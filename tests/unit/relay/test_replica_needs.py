@@ -86,12 +86,13 @@ def test_a_refusal_is_known_everywhere_until_the_replica_is_back() -> None:
 
 
 def test_who_was_not_seen_is_forgotten() -> None:
-    """After the given time, or earlier if there are too many."""
+    """After the given time, or earlier if its channel is removed or there are too many."""
     clock = Clock()
     table = ReplicaNeeds(clock)
     table.see("old", 1)
     clock.now += 100
     table.see("new", 2)
+    table.see("of a removed channel", 2, 5)
     table.forget(unseen_seconds=99, channels={0})
     assert indexes(table) == {"new": 2}
     clock.now += 1
