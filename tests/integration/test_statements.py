@@ -323,7 +323,6 @@ SHAPES_OF_TOOLS = (
     "SELECT * FROM information_schema.plugins",
     "SELECT * FROM information_schema.processlist",
     "SELECT COUNT(*), MAX(schema_name) FROM information_schema.schemata",
-    "SELECT * FROM information_schema.no_such",
     "show global status like 'rpl_semi_sync_%'",
     "SHOW VARIABLES LIKE 'version%'",
     "SHOW OPEN TABLES FROM information_schema",

@@ -26,7 +26,7 @@ from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member, derive_member_id
 from kingbus.mysql.errors import MySQLError
 from kingbus.node.errors import DialBackError, NotLeaderError
-from kingbus.node.status import CatchUpProgress, PeerStatus
+from kingbus.node.status import CatchUpProgress, NodeStatus, PeerStatus
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig, User
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.file_content import PastEndError
@@ -59,6 +59,8 @@ class FakeStatus:
 
     up: frozenset[int] = frozenset()
     peers: dict[int, PeerStatus] = field(default_factory=dict)
+
+    is_installing = NodeStatus.is_installing
 
     @property
     def committed(self) -> int:
