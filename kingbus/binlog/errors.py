@@ -214,6 +214,15 @@ OPERATOR_CODES: Final = frozenset(
 """Errors that need an operator. At a login that is every error that is not temporary."""
 
 
+def error_fields(payload: bytes) -> tuple[int, str, str]:
+    """The fields of an ERR packet: ff, code u16, `#` and five characters of state, text."""
+    code = int.from_bytes(payload[1:3], "little")
+    state, text = "HY000", payload[3:]
+    if text[:1] == b"#":
+        state, text = text[1:6].decode("ascii", "replace"), text[6:]
+    return code, state, text.decode("utf-8", "replace")
+
+
 def error_packet(code: int, sqlstate: str, message: str) -> SourceError:
     """The error for an ERR packet in a dump."""
     if code == 1236:

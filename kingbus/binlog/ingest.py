@@ -34,6 +34,7 @@ from kingbus.binlog.errors import (
     SourceError,
     SourceLostTailError,
     StreamEndedError,
+    error_fields,
     error_packet,
 )
 from kingbus.binlog.event_reader import EventReader
@@ -397,7 +398,7 @@ class IngestStream:
         if mark == 0xFE and length < 9:
             raise StreamEndedError("the source ended the stream")
         if mark == 0xFF:
-            raise _error_packet(bytes(payload))
+            raise error_packet(*error_fields(bytes(payload)))
         if mark != 0 or length <= HEADER_BYTES:
             raise MalformedStreamError(
                 f"a packet of {length} bytes starts with {mark:#04x}, {self._place()}"
@@ -984,12 +985,3 @@ class IngestStream:
         last = data[base + int.from_bytes(offsets[-4:], "little") + 3]
         if (last - first) & 0xFF == (len(offsets) // 4 - 1) & 0xFF:
             meta.first_sequence = first
-
-
-def _error_packet(payload: bytes) -> SourceError:
-    """An ERR packet: ff, code u16, `#` and five characters of state, text."""
-    code = int.from_bytes(payload[1:3], "little")
-    state, text = "HY000", payload[3:]
-    if text[:1] == b"#":
-        state, text = text[1:6].decode("ascii", "replace"), text[6:]
-    return error_packet(code, state, text.decode("utf-8", "replace"))

@@ -19,6 +19,11 @@ def text_size(text: str) -> int:
     return len(text) if text.isascii() else sys.getsizeof(text)
 
 
+def value_size(value: object) -> int:
+    """The size of a variable's value; only texts can be large."""
+    return text_size(value) if isinstance(value, str) else 0
+
+
 class ClientMemory:
     """The total and its limit."""
 

@@ -12,6 +12,7 @@ from kingbus.binlog.errors import (
     PASSING_CODES,
     MalformedEventError,
     ReplacedAtSourceError,
+    error_fields,
     error_packet,
 )
 from kingbus.binlog.event_types import EventType
@@ -144,10 +145,9 @@ async def ask_source(connection: SourceConnection, wanted: Witness) -> Witness |
 
 def _check_refusal(packet: bytes, address: str, wanted: Witness) -> None:
     """Raise for an ERR packet, unless the source may answer this one dump so for ever."""
-    code = int.from_bytes(packet[1:3], "little")
-    text = packet[9 if packet[3:4] == b"#" else 3 :].decode("utf-8", "replace")
+    code, state, text = error_fields(packet)
     reason = f"{address}: {wanted} could not be compared: {text} (error {code})"
-    error = error_packet(code, "HY000", text)
+    error = error_packet(code, state, text)
     if code in PASSING_CODES or isinstance(error, ReplacedAtSourceError):
         raise SourceUnreachableError(reason, hint=error.hint)
     if code in OPERATOR_CODES - _REQUEST_CODES:

@@ -20,7 +20,7 @@ from kingbus.mysql.errors import (
     unknown_variable,
     wrong_value,
 )
-from kingbus.mysql.memory import Share, text_size
+from kingbus.mysql.memory import Share, value_size
 from kingbus.mysql.resultset import Value
 
 
@@ -374,7 +374,7 @@ class SystemVariables:
             raise wrong_value(name, value)
         if variable.is_switch:
             value = _switch(name, value)
-        self._share.hold(self._share.held - _size(self._session.get(name)) + _size(value))
+        self._share.hold(self._share.held - value_size(self._session.get(name)) + value_size(value))
         self._session[name] = value
 
     def set_default(self, name: str) -> None:
@@ -382,16 +382,12 @@ class SystemVariables:
         variable = TABLE.get(name)
         if variable is None or variable.origin is not Origin.SESSION:
             self.set(name, None, scope="session")
-        self._share.hold(self._share.held - _size(self._session.pop(name, None)))
+        self._share.hold(self._share.held - value_size(self._session.pop(name, None)))
 
     def clear(self) -> None:
         """Forget the session's settings."""
         self._session.clear()
         self._share.hold(0)
-
-
-def _size(value: Value) -> int:
-    return text_size(value) if isinstance(value, str) else 0
 
 
 def _switch(name: str, value: Value) -> Value:

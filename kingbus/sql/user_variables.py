@@ -8,7 +8,7 @@ from typing import Literal
 
 from kingbus.mysql.commands import GTID_SERVERS_MAX
 from kingbus.mysql.errors import TooManyServersError, illegal_user_variable
-from kingbus.mysql.memory import Share, text_size
+from kingbus.mysql.memory import Share, text_size, value_size
 from kingbus.mysql.resultset import Value
 
 _CANONICAL = {
@@ -62,11 +62,16 @@ class UserVariables:
         if len(name) > NAME_CHARS_MAX:
             raise illegal_user_variable(name)
         key = _key(name)
-        if _size(value) > VALUE_BYTES_MAX:
+        if value_size(value) > VALUE_BYTES_MAX:
             raise TooManyVariablesError(f"the value of @{name} is too long")
         if key not in self._values and len(self._values) >= VARIABLES_MAX:
             raise TooManyVariablesError(f"more than {VARIABLES_MAX} user variables")
-        size = self._share.held - self._name_bytes - _size(self._values.get(key)) + _size(value)
+        size = (
+            self._share.held
+            - self._name_bytes
+            - value_size(self._values.get(key))
+            + value_size(value)
+        )
         if size > ALL_BYTES_MAX:
             raise TooManyVariablesError(f"more than {ALL_BYTES_MAX} bytes in user variables")
         name_bytes = self._name_bytes + (0 if key in self._values else text_size(key))
@@ -152,10 +157,6 @@ class UserVariables:
         if str(value).count(",") >= GTID_SERVERS_MAX:
             raise TooManyServersError(GTID_SERVERS_MAX)
         return None if value is None else str(value)
-
-
-def _size(value: Value) -> int:
-    return text_size(value) if isinstance(value, str) else 0
 
 
 def _key(name: str) -> str:
