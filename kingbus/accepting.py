@@ -72,7 +72,7 @@ Refuse = Callable[[trio.SocketStream], Awaitable[None]]
 
 
 @dataclass(slots=True, eq=False)
-class Room:
+class SharedLimits:
     """Limits for the connections of several doors together."""
 
     limits: Limits
@@ -82,15 +82,15 @@ class Room:
 class Door:
     """The connections of one port, or of several that share their limits; `what` is its name.
 
-    The limits of `room` apply in addition to its own.
+    The limits of `shared` apply in addition to its own.
     """
 
-    def __init__(self, what: str, limits: Limits, room: Room | None = None) -> None:
+    def __init__(self, what: str, limits: Limits, shared: SharedLimits | None = None) -> None:
         self.what = what
         self.limits = limits
-        self._room = room
-        if room is not None:
-            room.doors.append(self)
+        self._shared = shared
+        if shared is not None:
+            shared.doors.append(self)
         self.strangers = 0
         self._visitors: set[Visitor] = set()
         self._counts: dict[str, int] = {}
@@ -120,10 +120,10 @@ class Door:
 
     def enter(self, host: str) -> Visitor | None:
         """Admit a connection, closing another one if necessary; None if there is no room."""
-        place, room = place_of(host), self._room
+        place, shared = place_of(host), self._shared
         if not self._make_room(place, self.limits, [self]):
             return None
-        if room is not None and not self._make_room(place, room.limits, room.doors):
+        if shared is not None and not self._make_room(place, shared.limits, shared.doors):
             return None
         visitor = Visitor(self, place)
         self._visitors.add(visitor)

@@ -18,7 +18,7 @@ from typing import Protocol
 import trio
 
 from kingbus import metrics
-from kingbus.accepting import Door, Room, Visitor, part
+from kingbus.accepting import Door, SharedLimits, Visitor, part
 from kingbus.addresses import Address
 from kingbus.listening import ListenError, open_listeners
 from kingbus.log import get_logger
@@ -71,9 +71,9 @@ class Doors:
     """
 
     def __init__(self, limits: PortLimits) -> None:
-        room = Room(limits.all_replicas)
-        self._default = Door("replicas", limits.replicas, room)
-        self._named = Door("replicas", limits.replicas, room)
+        shared = SharedLimits(limits.all_replicas)
+        self._default = Door("replicas", limits.replicas, shared)
+        self._named = Door("replicas", limits.replicas, shared)
 
     def of(self, channel_name: str) -> Door:
         """The door of a channel; the name of the default channel is empty."""
