@@ -8,7 +8,6 @@ from tests.support import workload
 from tests.support.cluster import (
     LISTENER_PASSWORD,
     LISTENER_USER,
-    KingbusCluster,
     KingbusNode,
 )
 from tests.support.installations import MYSQL_57, MYSQL_80, MYSQL_84, Installation
@@ -19,14 +18,6 @@ from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
-
-
-def begin(
-    world: World, installation: Installation, **settings: object
-) -> tuple[MySQLServer, KingbusCluster]:
-    """A source with tables, and a cluster that pulls from it and listens on every node."""
-    source, cluster = world.relayed(installation, **settings)
-    return source, cluster
 
 
 def attach(
@@ -62,7 +53,7 @@ def assert_equal(replica: MySQLServer, source: MySQLServer, *, seconds: float = 
 
 def test_replica_on_a_follower_equals_the_source(world: World, installation: Installation) -> None:
     """Small, large and giant transactions reach a replica that asks a follower, all of them."""
-    source, cluster = begin(world, installation)
+    source, cluster = world.relayed(installation)
     replica = attach(world, installation, cluster.followers()[0], server_id=2)
     workload.small_transactions(source, 2000)
     workload.large_transactions(source, 20)
@@ -83,7 +74,7 @@ def test_a_replica_that_comes_back_is_brought_into_phase(
     world: World, installation: Installation
 ) -> None:
     """By heartbeats that change nothing for it; it gets the rest unread, and equals the source."""
-    source, cluster = begin(world, installation, count=1)
+    source, cluster = world.relayed(installation, count=1)
     node = cluster.nodes[0]
     replica = attach(world, installation, node, server_id=2)
     for number in (50, 7):
@@ -103,7 +94,7 @@ def test_a_replica_that_comes_back_is_brought_into_phase(
 @mysql_56_is_thorough
 def test_leader_killed_under_load(world: World, installation: Installation) -> None:
     """kill -9 of the leader while rows are written: replicas on other nodes do not even notice."""
-    source, cluster = begin(world, installation)
+    source, cluster = world.relayed(installation)
     leader = cluster.leader()
     follower = cluster.followers()[0]
     replica = attach(world, installation, follower, server_id=2)
@@ -134,7 +125,7 @@ def test_the_versions_that_most_installations_run(world: World, name: str) -> No
     following = {MYSQL_57: MYSQL_80, MYSQL_80: MYSQL_84}
     own = release(name)
     later = release(following[name]) if name in following else modern()
-    source, cluster = begin(world, own)
+    source, cluster = world.relayed(own)
     leader, (follower, _) = cluster.leader(), cluster.followers()
     first = source.binlog_files()[0]
     replicas = [
@@ -160,7 +151,7 @@ def test_the_versions_that_most_installations_run(world: World, name: str) -> No
 @mysql_56_is_thorough
 def test_cluster_goes_on_after_a_full_stop(world: World, installation: Installation) -> None:
     """All nodes stopped and started: receiver and listeners go on without being told."""
-    source, cluster = begin(world, installation)
+    source, cluster = world.relayed(installation)
     replica = attach(world, installation, cluster.nodes[1], server_id=2)
     with workload.Writer(source) as writer:
         writer.wait_for_more(200)
@@ -187,7 +178,7 @@ def test_cluster_goes_on_after_a_full_stop(world: World, installation: Installat
 @mysql_56_is_thorough
 def test_fourth_node_joins_serves_and_leaves(world: World, installation: Installation) -> None:
     """A node added to a running cluster serves the whole log; removed, it stops by itself."""
-    source, cluster = begin(world, installation)
+    source, cluster = world.relayed(installation)
     workload.small_transactions(source, 500)
     source.execute("FLUSH BINARY LOGS")
     workload.large_transactions(source, 4)

@@ -5,7 +5,6 @@ What crosses the loopback is captured with a packet socket, which needs the righ
 
 import io
 import socket
-import ssl
 import subprocess
 import tarfile
 import threading
@@ -15,7 +14,13 @@ from typing import Self
 import pytest
 
 from tests.support import workload
-from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
+from tests.support.cluster import (
+    LISTENER_PASSWORD,
+    LISTENER_USER,
+    KingbusCluster,
+    KingbusNode,
+    use_https,
+)
 from tests.support.installations import REPOSITORY, Installation
 from tests.support.processes import THIS_TREE, Program
 from tests.support.raw_reader import drain
@@ -108,17 +113,12 @@ def test_a_capture_holds_nothing_that_is_known(
 ) -> None:
     """From the first packet on, at every port of the nodes and the source: no row, no password,
     and not the key that the members exchange."""
-    # The cluster's authority does not exist yet, and only the encryption matters here.
-    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
-    monkeypatch.setattr("tests.support.cluster._NO_AUTHORITIES", unverified)
     source = world.server(modern, "source", server_id=1)
     source.execute("CREATE DATABASE known")
     source.execute("CREATE TABLE known.rows (id INT AUTO_INCREMENT PRIMARY KEY, text LONGTEXT)")
     cluster = KingbusCluster(world.directory / "cluster")
     world.started.append(cluster)
-    for node in cluster:
-        node.admin_url = node.admin_url.replace("http:", "https:")
+    unverified = use_https(cluster, monkeypatch)
     ports = {source.port}.union(*map(ports_of, cluster))
     insert = "INSERT INTO known.rows (text) VALUES (REPEAT(%s, 10000))"
     with (

@@ -10,7 +10,13 @@ import pymysql
 import pytest
 
 from tests.support import workload
-from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
+from tests.support.cluster import (
+    LISTENER_PASSWORD,
+    LISTENER_USER,
+    KingbusCluster,
+    KingbusNode,
+    use_https,
+)
 from tests.support.installations import Installation
 from tests.support.raw_reader import RawReader
 from tests.support.waiting import wait_for
@@ -73,12 +79,7 @@ def test_key_and_certificates_change_under_load(
     workload.make_tables(source)
     cluster = KingbusCluster(world.directory / "cluster")
     world.started.append(cluster)
-    for node in cluster:
-        node.admin_url = node.admin_url.replace("http:", "https:")
-    # The harness must reach the nodes before their authority exists.
-    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
-    monkeypatch.setattr("tests.support.cluster._NO_AUTHORITIES", unverified)
+    use_https(cluster, monkeypatch)
     cluster.start()
     cluster.start_receiver(source)
     leader = cluster.leader()

@@ -12,13 +12,16 @@ import subprocess
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 import httpx
 
 from tests.support import processes
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.waiting import wait_for
+
+if TYPE_CHECKING:
+    import pytest
 
 LISTENER_USER = "replica"
 LISTENER_PASSWORD = "listener-secret-9w"
@@ -293,6 +296,19 @@ def run_kingbus(
 ) -> "subprocess.CompletedProcess[str]":
     """Run the `kingbus` command to its end."""
     return processes.run_kingbus(words, environment=environment or {}, seconds=seconds)
+
+
+def use_https(cluster: "KingbusCluster", monkeypatch: "pytest.MonkeyPatch") -> ssl.SSLContext:
+    """Give the nodes https admin URLs, before they start. Returns the harness's own context.
+
+    It verifies nothing, because it must reach the nodes before their authority exists.
+    """
+    for node in cluster:
+        node.admin_url = node.admin_url.replace("http:", "https:")
+    unverified = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+    monkeypatch.setattr(f"{__name__}._NO_AUTHORITIES", unverified)
+    return unverified
 
 
 class KingbusCluster:
