@@ -197,7 +197,7 @@ class Appender:
 
         An entry whose index is not above the last one replaces that entry and all after it, also
         within `entries`. With `restart` all entries are dropped first, and the log begins again
-        after `log_start`.
+        after `log_start`, which counts as committed.
         """
         self._make_room(entries, log_start, restart=restart)
         mark = self._mark()
@@ -227,8 +227,11 @@ class Appender:
         change = self._begin_change()
         if restart:
             assert log_start is not None
-            self._restart(change, log_start, hard_state or self.hard_state)
-            log_start = hard_state = None  # they are in the head of the new segment
+            state = hard_state or self.hard_state
+            # The head is durable before the entries are, so it must not count them as committed.
+            self._restart(change, log_start, HardState(state.term, state.vote, log_start.index))
+            hard_state = state if state.commit > log_start.index else None
+            log_start = None
         if entries or log_start is not None or hard_state is not None:
             self._begin_piece()
             self._put_entries(entries)

@@ -249,7 +249,6 @@ class LogStore(StoredEntries):
             self._remove_obsolete()
             if write.snapshot is not None:
                 log_start = _start_of(write.snapshot)
-                hard_state = _committed(hard_state or appender.hard_state, write.snapshot.index)
             change = appender.append(
                 write.entries,
                 hard_state=hard_state,
@@ -468,10 +467,3 @@ def _start_of(snapshot: Snapshot) -> LogStart:
         conf_index=snapshot.conf_index or snapshot.index,
         conf_state=snapshot.conf_state,
     )
-
-
-def _committed(state: HardState, index: int) -> HardState:
-    """The hard state with a commit index that covers the snapshot. A lower one would be refused at
-    start.
-    """
-    return HardState(state.term, state.vote, max(state.commit, index))

@@ -120,12 +120,11 @@ class LogModel(CheckedLog):
         if write.snapshot is not None:
             if not records:
                 return
-            # The head of a new segment: snapshot and hard state come to be in one step.
+            # The head of a new segment: snapshot, term and vote become durable in one step.
             state = write.hard_state or self._hard_state
-            commit = max(state.commit, write.snapshot.index)
             self.apply_snapshot(write.snapshot)
             self.installed = SnapshotData.decode(write.snapshot.data)
-            self.set_hard_state(HardState(state.term, state.vote, commit))
+            self.set_hard_state(HardState(state.term, state.vote, write.snapshot.index))
             records -= 1
         self.append(list(write.entries[:records]))
         if write.hard_state is not None and records > len(write.entries):

@@ -1,6 +1,8 @@
 """Properties of the log that the model test does not show."""
 
+import contextlib
 import errno
+import itertools
 import threading
 from dataclasses import replace
 from pathlib import Path
@@ -29,7 +31,7 @@ from kingbus.storage.record import BODY_BYTES_MAX, HEADER_BYTES, pack_header
 from kingbus.storage.replay import Replay
 from kingbus.storage.segment import NEXT_NAME, POINT_BYTES, Segment
 from tests.unit.storage.conftest import append, commit, entry
-from tests.unit.storage.simulated_disk import SimulatedDisk
+from tests.unit.storage.simulated_disk import PowerLostError, SimulatedDisk
 
 NO_LIMIT = 1 << 60
 
@@ -315,6 +317,30 @@ def test_a_snapshot_replaces_the_log(logs):
         assert store.conf_index == 77
         store.close()
         store = logs.open()
+
+
+def test_a_snapshot_with_committed_entries_survives_a_power_loss_at_any_step(logs):
+    """A follower that catches up gathers them into one write; no part of it may block a start."""
+    snapshot = Snapshot(50, 3, ConfState((1, 2)), b"", 50)
+    entries = [entry(index, b"x" * 1500, term=3) for index in range(51, 61)]
+    write = LogWrite(snapshot=snapshot, entries=entries, hard_state=HardState(3, 2, 60))
+    found = set()
+    for operations in itertools.count():
+        logs.disk = SimulatedDisk(seed=operations)
+        store = logs.open()
+        append(store, entry(1), entry(2), hard_state=commit(1))
+        logs.disk.operations_left = operations
+        with contextlib.suppress(PowerLostError):
+            store.write(write)
+            break
+        logs.disk.lose_power()
+        store = logs.open()
+        found.add((store.first_index(), store.initial_state()[0]))
+    logs.disk.lose_power()
+    store = logs.open()
+
+    assert (store.last_index(), store.initial_state()[0]) == (60, HardState(3, 2, 60))
+    assert found - {(51, HardState(3, 2, 60))} == {(1, commit(1)), (51, HardState(3, 2, 50))}
 
 
 def test_an_older_configuration_is_ignored(logs):

@@ -299,33 +299,36 @@ class LogMachine(RuleBasedStateMachine):
     @rule(
         ahead=st.integers(1, 50),
         size=st.integers(0, 200),
+        is_committed=st.booleans(),
         operations=st.one_of(st.none(), st.integers(0, 12)),
     )
-    def install_snapshot(self, ahead, size, operations):
+    def install_snapshot(self, ahead, size, is_committed, operations):
         now = self.now
         index = max(now.hard_state.commit, now.conf[0], now.start) + ahead
         term = max(now.hard_state.term, 1)
         entry = Entry(term, index + 1, EntryType.NORMAL, self.random.randbytes(size))
         conf_state = ConfState((1, 2, 3))
         snapshot = Snapshot(index=index, term=term, conf_state=conf_state)
-        write = LogWrite(entries=[entry], hard_state=HardState(term, 0, index), snapshot=snapshot)
+        hard_state = HardState(term, 0, index + is_committed)
+        write = LogWrite(entries=[entry], hard_state=hard_state, snapshot=snapshot)
         restarted = State(
             start=index,
             start_term=term,
             hard_state=HardState(term, 0, index),
             conf=(index, conf_state),
         )
+        whole = replace(restarted.put(entry), hard_state=hard_state)
         self.disk.operations_left = operations
         try:
             self.store.write(write)
         except PowerLostError:
-            self.states += [restarted, restarted.put(entry)]
+            self.states += [restarted, restarted.put(entry), whole]
             self.lose_power()
             return
         finally:
             self.disk.operations_left = None
         self.store.publish(write)
-        self.states = [restarted.put(entry)]
+        self.states = [whole]
 
     @rule(share=st.floats(0, 1), length=st.integers(1, 20), max_size=st.integers(0, 3000))
     def read_some(self, share, length, max_size):
