@@ -13,7 +13,8 @@ It differs from etcd's where that is safer. A single voter, too, answers reads o
 commit of its term. A leader that was removed asks the voters even if there is only one. A change
 that could not be applied is not proposed, and a refused proposal leaves no pending change. Waiting
 reads end with the leadership. A configuration may be newer than the snapshot that contains it (see
-`Snapshot`). A message that contradicts itself is refused with an error.
+`Snapshot`). A message that contradicts itself is refused with an error. A member that cannot
+campaign always tells a leader of its own higher term.
 """
 
 from collections.abc import Callable
@@ -438,12 +439,12 @@ class Raft:
 
     def _answer_lower_term(self, message: Message) -> None:
         kind = message.type
-        if (self.config.check_quorum or self.config.pre_vote) and kind in {
-            MessageType.HEARTBEAT,
-            MessageType.APP,
-        }:
-            # A member with a higher term may be unable to win an election, and with the lease or
-            # pre-vote no other member adopts its term: tell the leader, so that it does.
+        campaign_spreads_term = self.is_promotable and not (
+            self.config.check_quorum or self.config.pre_vote
+        )
+        if kind in {MessageType.HEARTBEAT, MessageType.APP} and not campaign_spreads_term:
+            # This member ignores the leader until the leader has adopted its term. No campaign
+            # achieves that with the lease or pre-vote, or if the member cannot campaign.
             self._send(Message(MessageType.APP_RESP, message.from_))
         elif kind is MessageType.PRE_VOTE:
             # Answered, so that two members with pre-vote and different terms do not wait for each

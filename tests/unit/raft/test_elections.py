@@ -288,6 +288,19 @@ def test_a_leader_of_a_lower_term_learns_of_the_higher_one(option: str) -> None:
     assert (answer.type, answer.term, answer.to) == (MessageType.APP_RESP, 7, 3)
 
 
+@pytest.mark.parametrize(("is_learner", "told"), [(False, []), (True, [7])])
+def test_a_member_that_cannot_campaign_tells_its_higher_term(is_learner: bool, told: list) -> None:
+    """Without pre-vote and check-quorum, a voter's own campaign does that."""
+    cluster = started(check_quorum=False, pre_vote=False)
+    if is_learner:
+        cluster[2].apply_conf_change(ConfChange(ConfChangeType.ADD_LEARNER_NODE, 2))
+    cluster.step(Message(MessageType.HEARTBEAT, 2, 1, term=7))
+    cluster.storage_work()
+    cluster.pool.clear()
+    cluster.step(Message(MessageType.HEARTBEAT, 2, 3, term=3))
+    assert [answer.term for answer in answers(cluster, 2)] == told
+
+
 def test_a_leader_forgotten_frees_the_vote() -> None:
     """A follower that forgets its leader may grant a pre-vote at once."""
     cluster = started(check_quorum=True, pre_vote=True)
