@@ -670,6 +670,8 @@ class World:
                 progress = leader.core.progress(member.id)
                 if progress is None or progress.match < leader.core.committed:
                     return False
+                if self.hosts[member.id].is_wiped:
+                    return False  # the leader cannot know yet, and the quorum may need it for good
                 return self._change(leader, MemberChange(kind=ChangeKind.PROMOTE, member=member))
             case "remove" if others:
                 return self.remove(leader, rng.choice(others).id)
