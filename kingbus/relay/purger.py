@@ -8,7 +8,8 @@ Every node measures its index and notes attached replicas, once a second while t
 every few seconds otherwise. The leader decides about a purge soon after the log has grown, at most
 ten times a second and at least once a second. It also asks each member for the first index that
 fits *its* disk and for the replicas that it has seen, and tells it which replicas are known. For
-members that do not answer, the smallest announced reserve is applied to the leader's own log.
+members that do not answer, the smallest announced reserve is applied to the leader's own log. A
+member that a replica has left makes the same call to all others.
 
 All channels are treated alike. If the open file of a channel begins before what may stay, it is cut
 if the channel has become quiet or holds little; see decisions/0027-channels.md.
@@ -198,6 +199,7 @@ class Purger:
         self._needs = ReplicaNeeds(trio.current_time)
         self._first_needed: dict[int, int] = {}  # the first index that fits each member's disk
         self._has_asked = False
+        self._has_departures = False  # that the other members were not told
         self._proposing = trio.Lock()
 
     def until_purged(self, index: int) -> int:
@@ -256,6 +258,7 @@ class Purger:
         """Purge for this node, and for the whole cluster while this node leads."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_node)
+            nursery.start_soon(self._tell_departures)
             while True:
                 term = await self._node.leadership.wait_ready()
                 self._first_needed.clear()
@@ -279,6 +282,15 @@ class Purger:
             await trio.sleep(LOOK_SECONDS)
             with trio.move_on_after(IDLE_CHECK_SECONDS - LOOK_SECONDS):
                 await self._wait_beyond(seen)
+
+    async def _tell_departures(self) -> None:
+        """Tell all members that a replica has left: they may not have heard that it came."""
+        while True:
+            await trio.sleep(ASK_SECONDS)
+            self._note_departures()
+            if self._has_departures:
+                self._has_departures = False
+                await self._ask_all()
 
     def _check_replicas(self) -> None:
         self._note_attached()
@@ -346,7 +358,7 @@ class Purger:
             _log.debug("a member did not report what it needs", member=f"{member_id:x}", why=error)
 
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
-        """Answer the leader's call."""
+        """Answer the call of the leader, or of a member that a replica has left."""
         asked: Any = json.loads(body)
         self._merge_needs(asked["replicas"])
         self._note_attached()
@@ -369,14 +381,17 @@ class Purger:
         self._needs.merge(need for need in decode_needs(needs) if need.channel in numbers)
 
     def _note_attached(self) -> None:
-        for number, departure in self._departures():
-            self._note_departure(self._channel(number), departure)
+        self._note_departures()
         hosts = dict(self._hosts())
         for each in self._all():
             for replica, file in each.attached():
                 row = each.state.file_named(file)
                 if replica and row is not None:
                     self._needs.see(replica, row.first_index, each.number, hosts.get(replica, ""))
+
+    def _note_departures(self) -> None:
+        for number, departure in self._departures():
+            self._note_departure(self._channel(number), departure)
 
     def _note_departure(self, channel: Channel, left: Departure) -> None:
         state = channel.state
@@ -403,6 +418,7 @@ class Purger:
                 refusal=left.refusal,
             )
             self._needs.see_leave(need)
+            self._has_departures = True
 
     # -- deciding ---------------------------------------------------------------------------
 

@@ -429,3 +429,18 @@ async def test_who_is_remembered_as_refused() -> None:
     assert rig.purger.replicas_seen() == set()
     await rig.purger.forget_replica("old")
     assert len(rig.purger.seen()) == 2
+
+
+async def test_a_follower_tells_the_others_once_that_a_replica_has_left(autojump_clock) -> None:
+    """Without this, a replica that was attached only briefly is unknown to them for seconds."""
+    rig = Rig(others=(SECOND,))
+    rig.members.says(SECOND)
+    async with running(rig, leads=False):
+        await look()
+        assert rig.members.told == []
+        rig.left.append(Departure(replica="brief", host="h", file=rig.files[1]))
+        await look(1.0)
+        (told,) = rig.members.told
+        assert [each[:2] for each in told["replicas"]] == [["brief", rig.index_of(2)]]
+        await look()
+        assert len(rig.members.told) == 1
