@@ -23,7 +23,7 @@ from google.protobuf.message import DecodeError
 from kingbus.crc import crc32
 from kingbus.pb import raft_pb2
 from kingbus.pb.record_pb2 import Members, RelayState, SnapshotData
-from kingbus.raft.types import Snapshot
+from kingbus.raft.types import HardState, Snapshot
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import NoRoomError, StorageError
 from kingbus.storage.files import LocalFileSystem
@@ -90,7 +90,10 @@ def finish_interrupted(
         return None
     members, state = unpack_snapshot(snapshot)
     if log.first_index() <= snapshot.index:
-        write = LogWrite(snapshot=snapshot)
+        hard_state, _ = log.initial_state()
+        if hard_state.term < snapshot.term:
+            hard_state = HardState(term=snapshot.term)
+        write = LogWrite(snapshot=snapshot, hard_state=hard_state)
         log.write(write)
         log.publish(write)
     record = RelayState.FromString(state)

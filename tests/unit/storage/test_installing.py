@@ -52,6 +52,14 @@ def test_nothing_begun_is_nothing_done(logs, directory, database):
     assert (store.first_index(), store.last_index(), database.applied()) == (1, 1, 0)
 
 
+def test_the_term_is_at_least_that_of_the_snapshot(logs, directory, database):
+    """A member that joins may crash before it has written any; with term 0 it could not vote."""
+    store = logs.open()
+    database.begin_install(SNAPSHOT)
+    finish_interrupted(directory, database, store)
+    assert store.initial_state()[0] == HardState(SNAPSHOT.term, 0, SNAPSHOT.index)
+
+
 def filled(logs):
     store = logs.open()
     for index in range(1, 31):
