@@ -13,8 +13,9 @@ It differs from etcd's where that is safer. A single voter, too, answers reads o
 commit of its term. A leader that was removed asks the voters even if there is only one. A change
 that could not be applied is not proposed, and a refused proposal leaves no pending change. Waiting
 reads end with the leadership. A configuration may be newer than the snapshot that contains it (see
-`Snapshot`). A message that contradicts itself is refused with an error. A member that cannot
-campaign always tells a leader of its own higher term.
+`Snapshot`). A message that contradicts itself is refused with an error. A candidate leads only
+when its own vote is durable. A member that cannot campaign always tells a leader of its own higher
+term.
 """
 
 from collections.abc import Callable
@@ -601,7 +602,9 @@ class Raft:
         if result is VoteResult.WON:
             if pre_vote:
                 self._campaign(pre_vote=False)
-            else:
+            elif self.id in self.votes:
+                # Its own vote is durable now. Without it, a crash would let this node win the same
+                # term twice, and propose different entries with the same term and index.
                 self._become_leader()
                 self.broadcast_append()
         elif result is VoteResult.LOST:

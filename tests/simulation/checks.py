@@ -127,6 +127,10 @@ class Checks:
             f"two leaders in term {term}: {self.leaders[term]} and {host.id}"
         )
         self.leaders[term] = host.id
+        durable = host.log.hard_state
+        assert (durable.term, durable.vote) == (term, host.id), (
+            f"{host.id} leads term {term}, and could again after a crash: its disk has {durable}"
+        )
         log = host.core._raft.log
         first, last = log.first_index(), log.last_index()
         for index, (entry_term, commit_term) in self.committed.items():

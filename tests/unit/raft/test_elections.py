@@ -301,6 +301,17 @@ def test_a_member_that_cannot_campaign_tells_its_higher_term(is_learner: bool, t
     assert [answer.term for answer in answers(cluster, 2)] == told
 
 
+def test_a_candidate_leads_only_when_its_own_vote_is_durable() -> None:
+    """Otherwise it could win the same term again after a crash, and propose other entries."""
+    cluster = started(check_quorum=False, pre_vote=False)
+    cluster[1].campaign()
+    for voter in (2, 3):
+        cluster.step(Message(MessageType.VOTE_RESP, 1, voter, term=cluster[1].term))
+    assert cluster[1].role is Role.CANDIDATE
+    cluster.storage_work([1])
+    assert cluster[1].role is Role.LEADER
+
+
 def test_a_leader_forgotten_frees_the_vote() -> None:
     """A follower that forgets its leader may grant a pre-vote at once."""
     cluster = started(check_quorum=True, pre_vote=True)
