@@ -6,6 +6,7 @@ synchronous storage writes it does what the core's door asks for instead: write,
 advance.
 """
 
+import math
 import random
 from collections import deque
 from typing import TYPE_CHECKING
@@ -15,6 +16,7 @@ from kingbus.node.changes import taken
 from kingbus.node.core import CoreStorage, conf_state_of, initial_hard_state
 from kingbus.node.machine import AppliedBatch
 from kingbus.node.proposals import Proposal, Proposals
+from kingbus.node.succession import Succession
 from kingbus.node.writes import gather
 from kingbus.pb import record_pb2
 from kingbus.raft.config import RaftConfig
@@ -131,6 +133,7 @@ class Host:
         # In ticks of its own: when it heard from whom, from its leader, and since when it leads.
         self.ticks = self.leader_tick = self.leads_since = 0
         self.heard_tick: dict[int, int] = {}
+        self.succession = Succession(self.id)
         self.receiver = Receiver(self)
         self.world.checks.note_start(self)
         self._tick_later(self.rng.uniform(0, self.tick_ms))
@@ -196,6 +199,30 @@ class Host:
     def _tick_later(self, delay: float) -> None:
         self.tick_at = self.world.now + delay
         self._later(delay, "tick", self._tick)
+
+    def note_ended(self, node: int) -> None:
+        """Dialling this member was refused."""
+        core = self.core
+        if node != core.leader_id:
+            return
+        core.forget_leader()
+        voters = {*core.conf_state.voters, *core.conf_state.voters_outgoing}
+        now = self.world.now / 1000
+        self.succession.begin(voters=voters, leader_id=node, term=core.term, now=now)
+        self._turn_later()
+        self.pump()
+
+    def _turn_later(self) -> None:
+        at = self.succession.next_turn
+        if at < math.inf:
+            self._later(max(0.0, at * 1000 - self.world.now), "turn", self._take_turn, at)
+
+    def _take_turn(self, at: float) -> None:
+        core = self.core
+        if self.succession.is_due(leader_id=core.leader_id, term=core.term, now=at):
+            self._turn_later()
+            core.campaign()
+            self.pump()
 
     def receive(self, message: Message) -> None:
         """A message from a peer."""

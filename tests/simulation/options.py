@@ -88,6 +88,8 @@ class Options(DrawnOptions):
     clock_skew: float = 0.0
     write_ms: float = 4
     apply_entries_max: int = 64
+    succession: bool = False
+    """Members notice that their leader's process has ended, and stand for election in turns."""
 
     def core(self) -> dict[str, Any]:
         """The parameters of a RawNode that are the same on all nodes."""
@@ -145,6 +147,7 @@ def draw(seed: int) -> Options:
         clock_skew=maybe(0.4, 0.0, 0.1, 0.4),
         write_ms=maybe(0.4, 4, 1, 15, 60),
         apply_entries_max=maybe(0.3, 64, 1, 3),
+        succession=rng.random() < 0.7,
         faults=faults,
     )
     if drawn.clock_skew > 0.1 and not drawn.pre_vote:

@@ -1,7 +1,7 @@
 """The runs that have failed before, and how many runs share the processors."""
 
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from itertools import repeat
@@ -41,10 +41,10 @@ def past(layer: Layer) -> list[Past]:
     return found
 
 
-def attempt(layer: Layer, seed: int, length: float) -> Outcome | str:
+def attempt(layer: Layer, seed: int, length: float, off: Sequence[str]) -> Outcome | str:
     """The outcome, or the report of the failure; it is sent between processes."""
     try:
-        return layer.simulate(seed, length)
+        return layer.simulate(seed, length, off)
     except SimulationError as error:
         return str(error)
 
@@ -59,11 +59,15 @@ def pool() -> ProcessPoolExecutor:
 
 
 def attempts(
-    runner: ProcessPoolExecutor, layer: Layer, seeds: Iterable[int], length: float
+    runner: ProcessPoolExecutor,
+    layer: Layer,
+    seeds: Iterable[int],
+    length: float,
+    off: Sequence[str] = (),
 ) -> Iterator[tuple[int, Outcome | str]]:
     """Each seed with what came of it, in the order of the seeds."""
     seeds = list(seeds)
-    found = runner.map(attempt, repeat(layer), seeds, repeat(length))
+    found = runner.map(attempt, repeat(layer), seeds, repeat(length), repeat(off))
     yield from zip(seeds, found, strict=True)
 
 

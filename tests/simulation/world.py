@@ -345,6 +345,16 @@ class World:
         rng = self.rng("restarts")
         delay = rng.choice((5, 100, 500, 2000)) * rng.uniform(0.5, 2)
         self.later(delay, "restart", None, self._restart, host)
+        if self.options.succession:
+            self._refuse_dials(host)
+
+    def _refuse_dials(self, ended: Host) -> None:
+        """Those who can reach its machine notice soon, perhaps only after it has started again."""
+        rng = self.rng("refused dials")
+        for host in self._up():
+            if not self._is_cut((host.id, ended.id)) and not self._is_cut((ended.id, host.id)):
+                delay = rng.expovariate(1 / (3 * self.options.latency_ms))
+                self.later(delay, "refused dial", host, host.note_ended, ended.id)
 
     def _restart(self, host: Host) -> None:
         if host.may_start:

@@ -22,6 +22,7 @@ from kingbus.node.errors import BootstrapError, MemberRemovedError
 from kingbus.node.machine import AppliedBatch
 from kingbus.node.node import Node
 from kingbus.raft.raw_node import RawNode
+from kingbus.raft.ready import Role
 from kingbus.raft.types import ConfState, Entry, EntryType, Message
 from kingbus.relay.relays import Relays
 from kingbus.relay.snapshots import RelaySnapshots
@@ -147,6 +148,8 @@ class Member:
         """Why it does not start any more, whatever is tried."""
         self.slow_until = 0.0
         self.lost_leadership: dict[int, float] = {}
+        self.terms_led: set[int] = set()
+        """By the present process."""
         self._rng = random.Random(f"{name} of {world.seed}")
         self._runner = VirtualRunner(self._rng, self._call_seconds)
         self._nursery: trio.Nursery | None = None
@@ -194,6 +197,7 @@ class Member:
         """The process begins."""
         assert self.may_start
         self.incarnation += 1
+        self.terms_led.clear()
         self.is_up, self.is_dead_machine, self._power_goes = True, False, False
         self._scope, self._ended = trio.CancelScope(), trio.Event()
         self.world.network.machine_began(self.name)
@@ -395,12 +399,26 @@ class Member:
                         checks.check(self)
                     if (raw.role, raw.term) != seen:
                         seen = (raw.role, raw.term)
+                        if raw.role is Role.LEADER:
+                            self.terms_led.add(raw.term)
                         world.note("role", self.name, f"{raw.role.name} in term {raw.term}")
 
             return watched
 
         for name in ("step", "tick", "campaign", "propose", "apply_conf_change"):
             setattr(raw, name, after(getattr(raw, name)))
+        forget_leader = raw.forget_leader
+
+        def give_up_leader() -> None:
+            world.note("gives up", self.name, f"the leader of term {raw.term}")
+            leader = world.hosts[raw.leader_id]
+            with world.watching():
+                assert not leader.is_running or raw.term not in leader.terms_led, (
+                    f"{self} gives up its leader {leader}, whose process has not ended"
+                )
+            forget_leader()
+
+        raw.forget_leader = give_up_leader
 
     def _note_sent(self, message: Message) -> None:
         world = self.world

@@ -19,7 +19,7 @@ REPEATED = (3, 6, 17, 22)
 
 
 FIXED = range(FIXED_BLOCKS * BLOCK)
-RARE = ("cut", "ended", "installs", "leads", "refused", "removed")
+RARE = ("cut", "ended", "gives up", "installs", "leads", "refused", "removed")
 """What every block of fixed seeds has to reach: the log is cut, a snapshot installed, ..."""
 
 
