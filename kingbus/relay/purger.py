@@ -338,10 +338,13 @@ class Purger:
 
     async def _ask_all(self) -> None:
         """Ask all members, but wait no longer than until the next check."""
+        others = self._others()
+        if not others:
+            return
         body = json.dumps({"replicas": encode_needs(self._needs.table())}).encode()
         with trio.move_on_after(LOOK_SECONDS):
             async with trio.open_nursery() as nursery:
-                for member_id in self._others():
+                for member_id in others:
                     nursery.start_soon(self._ask, member_id, body)
 
     async def _ask(self, member_id: int, body: bytes) -> None:
@@ -664,10 +667,11 @@ class Purger:
         began = trio.current_time()
         self._note_attached()
         await self._ask_all()
+        needs = self._needs.all()
         seconds = trio.current_time() - began
         return [
             need.replica
-            for need in self._needs.all()
+            for need in needs
             if need.channel == channel and need.seen_seconds_ago <= seconds and not need.refusal
         ]
 
