@@ -265,9 +265,8 @@ class _Dump:
             self._progress.state = SENDING
 
     def _check_held(self) -> None:
-        """Raise if the log was cut after the dump's position and no later row shows that."""
-        file = self._relay.state.file(self.session.file)
-        if file is None or file.cut_position > self.session.position:
+        """Raise if something that the dump has yet to send is purged."""
+        if not self.session.is_held_in(self._relay.state):
             raise self.session.purged()
 
     async def _pass(self, row: Row, last_index: int) -> bool:
@@ -276,11 +275,11 @@ class _Dump:
         if first >= row.row.packets:
             return False
         session, state = self.session, self._relay.state
-        file, left = state.file(row.row.file), state.file(session.file)
-        if file is None or left is None or left.cut_position > session.position:
+        file = state.file(row.row.file)
+        if file is None or not session.is_held_in(state):
             raise session.purged()
         if file.ordinal != session.file:
-            await self._enter(file, left, row, last_index)
+            await self._enter(file, state.file(session.file), row, last_index)
         self._progress.state = SENDING
         while (domain := session.unknown_domain_in(row)) is not None:
             await self._out.flush()
@@ -301,7 +300,7 @@ class _Dump:
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
 
-    async def _enter(self, file: FileRow, left: FileRow, row: Row, last_index: int) -> None:
+    async def _enter(self, file: FileRow, left: FileRow | None, row: Row, last_index: int) -> None:
         """The dump continues in a file that starts with this row."""
         session = self.session
         self._progress.state = FINISHED_FILE

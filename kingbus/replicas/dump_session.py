@@ -128,15 +128,25 @@ class DumpSession:
         excluded = self._excluded
         self._was_here = excluded is not None and excluded.contains_gtid(*transaction)
 
+    def is_held_in(self, state: ServedState) -> bool:
+        """Whether the log has everything from the dump's place on."""
+        file = state.file(self.file)
+        if file is not None:
+            return file.cut_position <= self.position
+        following = state.file(self.file + 1)
+        return self._made.has_rotated and following is not None and not following.cut_position
+
     def enter(
-        self, file: FileRow, *, left: FileRow, format_description: BytesLike = b""
+        self, file: FileRow, *, left: FileRow | None, format_description: BytesLike = b""
     ) -> list[Made]:
         """The dump continues in the next file. The first events may still be about the one `left`.
 
-        `format_description` is the file's, as stored; it is needed if the replica counts lengths.
+        That is None if it was purged after its ROTATE was sent. `format_description` is the file's,
+        as stored; it is needed if the replica counts lengths.
         """
-        assert (left.ordinal, file.ordinal) == (self.file, self.file + 1)
-        events = [] if self._request.counts_lengths else self._end_in(left.end_position)
+        assert file.ordinal == self.file + 1
+        end_position = self.position if left is None else left.end_position
+        events = [] if self._request.counts_lengths else self._end_in(end_position)
         self._owes_heartbeat = self._was_here = False
         self.file, self.position = file.ordinal, FIRST_POSITION
         self._skipping = False

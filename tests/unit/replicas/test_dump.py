@@ -1131,6 +1131,39 @@ async def test_a_dump_inside_a_purged_file_ends(kept: int) -> None:
     assert "could not find next log" in refused[0].message
 
 
+@pytest.mark.parametrize("kept", [2, 3])
+async def test_a_dump_after_a_rotate_needs_only_the_next_file(kept: int) -> None:
+    """The file that it has finished may be purged before it enters the next one."""
+    node = RelayNode()
+    first, second = binlog(1, range(1, 4)), binlog(2, range(4, 6), "a:1-3")
+    third = binlog(3, range(6, 7), "a:1-5")
+    first.rotate(second.name)
+    second.rotate(third.name)
+    node.hold(first)
+    request = replace(by_position(), non_blocking=False)
+    replica, refused = Replica(request), []
+
+    async def follow() -> None:
+        try:
+            await run_dump(
+                node.relay, request, sink=replica, identity=node, progress=replica.progress
+            )
+        except DumpRefusedError as error:
+            refused.append(error.code)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(follow)
+        await trio.testing.wait_all_tasks_blocked()
+        node.hold(second, third)
+        node.command(Command(purge=Purge(first_index=node.relay.state.files[kept - 1].first_index)))
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+
+    sent = (first, second, third) if kept == 2 else (first,)
+    assert b"".join(replica.stored) == b"".join(file.bytes() for file in sent)
+    assert refused == ([] if kept == 2 else [1236])
+
+
 # -- large events, slow replicas ------------------------------------------------------------------
 
 
