@@ -8,7 +8,8 @@ Use `node.Node`; `machine` says what it needs from other layers.
     applied     `apply_task`, with `changes` (of the membership, as entries hold them), `leadership`
     leader      `membership` -> `handover` -> `driver` -> `node`; all three consult `peers`;
                 `slow_disk` says when the leader should give way
-    no leader   `succession` (when to stand for election), `recover` (after a lost majority)
+    no leader   `succession` (when to stand for election), `open_requests` (what is asked again),
+                `recover` (after a lost majority)
     start       `bootstrap` (start, join, restart), `joining`, `discovery` (what members ask)
     values      `status`, `errors`
 

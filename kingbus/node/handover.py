@@ -12,33 +12,7 @@ from kingbus.node.driver import Driver, LeaderRetry
 from kingbus.node.errors import TransferError
 from kingbus.node.peers import Peers
 from kingbus.raft.raw_node import RawNode
-from kingbus.raft.types import Message
 from kingbus.transport.peer import PeerFacts
-
-
-class Invitation:
-    """A leader's request to take over that the core has ignored.
-
-    It does so while a membership change is not applied here. The leader waits for the election, and
-    a member that has just become a voter would always let it wait in vain.
-    """
-
-    def __init__(self) -> None:
-        self._kept: tuple[Message, int, float] | None = None
-
-    def keep(self, message: Message, *, committed: int, until: float) -> None:
-        """Keep the request until this index is applied, but not longer than this time."""
-        self._kept = message, committed, until
-
-    def take(self, *, applied: int, now: float) -> Message | None:
-        """The request, once the core may follow it."""
-        if self._kept is None:
-            return None
-        message, committed, until = self._kept
-        if now <= until and applied < committed:
-            return None
-        self._kept = None
-        return message if now <= until else None
 
 
 class Handover:

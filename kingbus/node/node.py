@@ -44,7 +44,7 @@ from kingbus.node.errors import (
     ProposalLostError,
     StaleDirectoryError,
 )
-from kingbus.node.handover import Handover, Invitation
+from kingbus.node.handover import Handover
 from kingbus.node.inbox import Inbox
 from kingbus.node.leadership import Leadership
 from kingbus.node.machine import (
@@ -57,6 +57,7 @@ from kingbus.node.machine import (
     StateMachine,
 )
 from kingbus.node.membership import Membership
+from kingbus.node.open_requests import REPEATED, OpenRequests
 from kingbus.node.peers import Peers
 from kingbus.node.proposals import Proposal, Proposals
 from kingbus.node.reads import Reads
@@ -208,7 +209,7 @@ class Node:
         )
         self._seen: tuple[Role, int, int] = (Role.FOLLOWER, 0, 0)
         self._succession = Succession(member_id)
-        self._invitation = Invitation()
+        self._open_requests = OpenRequests(self._raw)
         self._slow_disk = SlowDisk(self.settings.election_ticks)
         self._change_index = 0  # of the last membership change proposed here
         self._next_tick = 0.0
@@ -331,9 +332,6 @@ class Node:
         raw = self._raw
         self._take_responses()
         now = trio.current_time()
-        invitation = self._invitation.take(applied=raw.applied, now=now)
-        if invitation is not None:
-            self._step(invitation)
         for message in self._inbox.take():
             self.peers.heard(message.from_, now)
             if message.type is MessageType.HEARTBEAT and message.commit > raw.last_index:
@@ -345,9 +343,8 @@ class Node:
             self._step(message)
             if message.type is MessageType.APP:
                 self._compaction.heard_commit(message.commit)
-            elif message.type is MessageType.TIMEOUT_NOW and raw.role is Role.FOLLOWER:
-                until = now + self.settings.election_seconds
-                self._invitation.keep(message, committed=raw.committed, until=until)
+            elif message.type is MessageType.VOTE_RESP:
+                self._open_requests.answered(message)
             elif message.type is MessageType.APP_RESP and not message.reject:
                 self._sent_snapshots.acknowledged(message.from_, message.index)
                 if raw.role is Role.LEADER and message.term == raw.term:
@@ -398,6 +395,8 @@ class Node:
             self._raw.tick()
             self.peers.tick()
         self._ticks += 1
+        if requests := self._open_requests.to_repeat():
+            self._transport.send(requests)
         if self._raw.role is Role.LEADER:
             self._leave_slow_disk()
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
@@ -437,6 +436,8 @@ class Node:
                     _log.info(
                         "snapshot sent", member=f"{message.to:x}", index=message.snapshot.index
                     )
+                elif message.type in REPEATED:
+                    self._open_requests.sent(message)
                 outgoing.append(message)
         if outgoing:
             self._transport.send(outgoing)

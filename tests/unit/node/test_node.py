@@ -521,7 +521,7 @@ async def test_a_leader_that_knows_more_of_this_log_than_there_is(autojump_clock
 
 
 async def test_a_new_voter_takes_over_once_it_knows_that_it_is_one(nursery, autojump_clock):
-    """The request to lead may come while the promotion is not applied yet."""
+    """The first request to lead may come while the promotion is not applied yet."""
     members = (
         Member(id=1, name="n1", peer_urls=("http://h:1",), learner=True),
         *(Member(id=n, name=f"n{n}", peer_urls=(f"http://h:{n}",)) for n in VOTERS[1:]),
@@ -531,8 +531,9 @@ async def test_a_new_voter_takes_over_once_it_knows_that_it_is_one(nursery, auto
     nursery.start_soon(bench.node.run)
     change = MemberChange(kind=ChangeKind.PROMOTE, member=members[0])
     bench.append(Entry(1, 1, EntryType.CONF_CHANGE_V2, to_conf_change(change).encode()), commit=1)
-    bench.hear(MessageType.TIMEOUT_NOW)
-    await wait_all_tasks_blocked()
+    for _ in range(2):  # the leader repeats it with every tick
+        bench.hear(MessageType.TIMEOUT_NOW)
+        await wait_all_tasks_blocked()
 
     assert bench.node.status().term == 2
     assert MessageType.VOTE in bench.transport.kinds()
