@@ -219,7 +219,9 @@ class Node:
         self._removed: Removed | None = None
         self._failure: BaseException | None = None
 
-        self.peers = Peers(member_id=member_id, raw=self._raw, settings=self.settings)
+        self.peers = Peers(
+            member_id=member_id, raw=self._raw, settings=self.settings, facts=transport.facts
+        )
         retry = LeaderRetry(driver=self, peers=self.peers)
         self.handover = Handover(
             driver=self, raw=self._raw, peers=self.peers, retry=retry, facts=transport.facts
@@ -369,8 +371,8 @@ class Node:
 
     def _forget_if_down(self, member_id: int, now: float) -> None:
         """Stop following a leader whose process has ended."""
-        raw, facts = self._raw, self._transport.facts(member_id)
-        if member_id != raw.leader_id or facts is None or not facts.is_down:
+        raw = self._raw
+        if member_id != raw.leader_id or not self.peers.has_ended(member_id):
             return
         raw.forget_leader()
         voters = {*self._cluster.voters, *self._cluster.outgoing}

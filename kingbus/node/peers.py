@@ -5,20 +5,30 @@ this.
 """
 
 from collections import deque
+from collections.abc import Callable
 
 import trio
 
 from kingbus.node.status import NodeSettings
 from kingbus.raft.raw_node import RawNode
+from kingbus.transport.peer import PeerFacts
 
 
 class Peers:
     """The state of the peers. Times are the event loop's. Only reads from the core."""
 
-    def __init__(self, *, member_id: int, raw: RawNode, settings: NodeSettings) -> None:
+    def __init__(
+        self,
+        *,
+        member_id: int,
+        raw: RawNode,
+        settings: NodeSettings,
+        facts: Callable[[int], PeerFacts | None],
+    ) -> None:
         self._member_id = member_id
         self._raw = raw
         self._settings = settings
+        self._facts = facts
         self._ever_heard: set[int] = set()
         self._heard: dict[int, float] = {}
         self._acknowledged: dict[int, tuple[int, int]] = {}
@@ -62,10 +72,16 @@ class Peers:
         heard = self._heard.get(member_id)
         return None if heard is None else trio.current_time() - heard
 
+    def has_ended(self, member_id: int) -> bool:
+        """Whether the member's process is known to have ended."""
+        facts = self._facts(member_id)
+        return facts is not None and facts.is_down
+
     def active(self) -> set[int]:
-        """The members heard from within an election timeout, and this one."""
+        """This member, and those heard from within an election timeout that have not ended."""
         since = trio.current_time() - self._settings.election_seconds
-        return {self._member_id} | {who for who, when in self._heard.items() if when >= since}
+        heard = (who for who, when in self._heard.items() if when >= since)
+        return {self._member_id, *(who for who in heard if not self.has_ended(who))}
 
     @property
     def can_judge(self) -> bool:

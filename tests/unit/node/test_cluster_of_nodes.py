@@ -26,6 +26,7 @@ from kingbus.node.errors import (
 from kingbus.node.node import NodeSettings, Removed
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.types import HardState
+from kingbus.transport.peer import SilentEvents
 from tests.support.memory_node import Disk, eventually, loopback_cluster
 
 pytestmark = pytest.mark.slow
@@ -631,7 +632,8 @@ async def test_a_handover_that_fails_holds_proposals_back_and_loses_none():
     async with loopback_cluster("a", "b", "c") as cluster:
         leader = await cluster.elect("a")
         await propose(leader, b"before")
-        await cluster.members["c"].stop()
+        await eventually(lambda: len(leader.node.peers.active()) == 3)
+        cluster.members["c"].transport.attach(SilentEvents())  # as a process that hangs
         failed = trio.Event()
 
         async def hand_over():
@@ -668,6 +670,23 @@ async def test_leadership_is_not_offered_to_who_is_not_up():
         leader.node.peers._heard.clear()
         with pytest.raises(TransferError, match="no other voter is up"):
             await leader.node.handover.transfer(None)
+
+
+async def test_a_member_that_has_ended_is_not_up():
+    """However recently it was heard: without b, the cluster would have no majority."""
+    async with loopback_cluster("a", "b", "c") as cluster:
+        node, gone = (await cluster.elect("a")).node, cluster.ids["c"]
+        await eventually(lambda: node.peers.can_judge and len(node.peers.active()) == 3)
+        await cluster.members["c"].stop()
+        await eventually(lambda: node.peers.has_ended(gone))
+        node.peers.heard(gone, trio.current_time())
+        with pytest.raises(UnhealthyClusterError, match="2 of the 2 voters after it"):
+            await node.membership.remove(cluster.ids["b"])
+        with pytest.raises(TransferError, match="c is not up"):
+            await node.handover.transfer(gone)
+
+        await cluster.restart("c")
+        await eventually(lambda: gone in node.peers.active())
 
 
 async def test_of_two_voters_none_is_removed_while_one_is_down():

@@ -42,6 +42,7 @@ class RecordingTransport:
     def __init__(self):
         self.sent = []
         self.clusters = []
+        self.of_peers = None
         self.changed = trio.Event()
 
     def send(self, messages):
@@ -57,7 +58,7 @@ class RecordingTransport:
         self.clusters.append(cluster)
 
     def facts(self, _member_id):
-        return None
+        return self.of_peers
 
     def kinds(self):
         return [message.type for message in self.sent]

@@ -46,7 +46,7 @@ def test_turns_end_with_the_next_election(now):
 async def test_only_a_leader_that_ended_is_replaced_at_once(nursery, autojump_clock, is_down):
     """One that is only unreachable has until the election timeout."""
     bench = Bench()
-    bench.transport.facts = lambda _: PeerFacts(is_down=is_down)
+    bench.transport.of_peers = PeerFacts(is_down=is_down)
     began = autojump_clock.current_time()
     nursery.start_soon(bench.node.run)
     bench.hear(MessageType.HEARTBEAT)
@@ -62,12 +62,12 @@ async def test_only_a_leader_that_ended_is_replaced_at_once(nursery, autojump_cl
 async def test_a_leader_that_is_heard_again_stays(nursery, autojump_clock):
     """It was started again before anybody stood."""
     bench = Bench()
-    bench.transport.facts = lambda _: PeerFacts(is_down=True)
+    bench.transport.of_peers = PeerFacts(is_down=True)
     nursery.start_soon(bench.node.run)
     bench.hear(MessageType.HEARTBEAT)
     bench.node.report_unreachable(LEADER)
     await bench.node.next_round()
-    bench.transport.facts = lambda _: PeerFacts()
+    bench.transport.of_peers = PeerFacts()
     for _ in range(20):
         bench.node.receive([Message(MessageType.HEARTBEAT, to=1, from_=LEADER, term=1)])
         await bench.node.next_round()
