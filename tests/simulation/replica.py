@@ -171,7 +171,7 @@ class Replica:
     def _read(self, dump: _Dump) -> None:
         state, database = dump.host.relay.state, dump.host.database
         visible = state.visible
-        if state.file(dump.session.file) is None:
+        if not dump.session.is_held_in(state):
             raise dump.session.purged()
         moved = False
         for index, stored in database.batch_rows(0, dump.index, ROWS):
@@ -187,11 +187,11 @@ class Replica:
             return False
         self.world.checks.note_served(row.index)
         session, state = dump.session, dump.host.relay.state
-        file, left = state.file(row.row.file), state.file(session.file)
-        if file is None or left is None or file.ordinal > session.file + 1:
+        file = state.file(row.row.file)
+        if file is None or not session.is_held_in(state):
             raise session.purged()
         if file.ordinal != session.file:
-            for made in session.enter(file, left=left):
+            for made in session.enter(file, left=state.file(session.file)):
                 self._take_made(made.event)
         if not session.skips(row, first, file):
             batch = self._batch(dump, row.index)
