@@ -27,6 +27,8 @@ from kingbus.state.audit import BYTES_MAX, LINES_MAX
 from kingbus.texts import plain
 
 NOTE: Final = "/internal/audit"
+STARTED: Final = "started; this node cannot record the result after it has left"
+"""In place of a refusal, for a request to remove the node that was asked."""
 WAITING_MAX: Final = 1000
 AT_ONCE: Final = 50
 STORE_SECONDS_MAX: Final = 2.0
@@ -118,7 +120,7 @@ class Audit:
         action, refusal = (
             without_passwords(each, _REASON_CHARACTERS_MAX) for each in (action, refusal)
         )
-        text = "change refused" if refusal else "change"
+        text = {"": "change", STARTED: "change started"}.get(refusal, "change refused")
         _log.info(text, who=who, address=address, action=action, body=details, reason=refusal)
         who = plain(who, _TEXT_CHARACTERS_MAX)
         if not replicate or self._is_too_much(who, action, details, is_refused=bool(refusal)):

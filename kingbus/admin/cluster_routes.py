@@ -19,7 +19,7 @@ from kingbus.admin.answers import (
     success,
     success_of_much,
 )
-from kingbus.admin.audit import without_secrets
+from kingbus.admin.audit import STARTED, without_secrets
 from kingbus.admin.errors import BadRequestError
 from kingbus.admin.issuing import client_certificates
 from kingbus.admin.operations import Operations
@@ -212,7 +212,7 @@ async def _note_leaving(operations: Operations, request: Request) -> None:
         address=request.client.host if request.client is not None else "",
         action=f"{request.method} {request.url.path}",
         details=without_secrets(await request.body()),
-        refusal="started; this node cannot record the result after it has left",
+        refusal=STARTED,
     )
 
 

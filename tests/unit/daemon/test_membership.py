@@ -73,6 +73,7 @@ def test_joining_with_a_wildcard_and_leaving(cluster: KingbusCluster, tmp_path: 
     assert left.returncode == 0, left.stderr
     assert node.wait_end() == 0
     assert "removed from the cluster" in node.output()
+    assert 'event="change started"' in node.output()
     assert cluster.member("n4") is None
 
     node.kill9()
