@@ -214,9 +214,10 @@ class Membership:
         driver = self._driver
         driver.check_leader()
         driver.cluster.check(change)
-        driver.cluster.check_health(change, self._peers.active())
         if not driver.leadership.is_ready or self._raw.may_have_pending_change:
             # The core would replace the change with an empty entry.
             raise MembershipBusyError("another membership change may be in progress")
         if self._raw.lead_transferee:
             raise MembershipBusyError("leadership is being transferred")
+        # Last: a member that a pending change removes may have ended already.
+        driver.cluster.check_health(change, self._peers.active())

@@ -38,7 +38,7 @@ def names(node: KingbusNode) -> list[tuple[str, str, bool]]:
 
 
 def wait_quiet(cluster: KingbusCluster, node: KingbusNode) -> None:
-    """Until the leader has not heard from a node for longer than an election takes."""
+    """Until the leader knows that a node is down."""
     leader = cluster.leader()
 
     def unheard() -> bool:

@@ -585,6 +585,28 @@ async def test_a_change_waits_for_the_one_before_it():
         assert len({member.id for member in learners}) == len(names)
 
 
+async def test_a_change_is_judged_after_the_one_before_it():
+    """The member that is being removed has ended, but will not be needed for a majority."""
+    async with loopback_cluster("a", "b", "c") as cluster:
+        node = (await cluster.elect("a")).node
+        await eventually(lambda: node.peers.can_judge and len(node.peers.active()) == 3)
+        await cluster.members["c"].stop()
+        await eventually(lambda: len(node.peers.active()) == 2)
+        release = threading.Event()
+        cluster.members["b"].log.before_write = release.wait
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(node.membership.remove, cluster.ids["c"])
+                await eventually(lambda: node._change_index > node.applied)
+                nursery.start_soon(node.membership.remove, cluster.ids["b"])
+                await node.next_round()
+                release.set()
+        finally:
+            release.set()
+
+        assert [member.name for member in node.cluster] == ["a"]
+
+
 async def test_changes_right_behind_each_other():
     """Each is proposed in the very moment in which the one before it was seen to be applied."""
     async with loopback_cluster("a", "b", "c") as cluster:
