@@ -40,10 +40,15 @@ def test_an_account_counts_everywhere_and_is_in_the_audit(world: World, tmp_path
 
     leader.kill9()
     wait_for(lambda: one.is_leader() or other.is_leader(), what="another leader")
-    told = one.get("/audit")
-    assert told == other.get("/audit")
-    by_ana = [(each["action"], each["done"]) for each in told if each["who"] == "ana"]
-    assert by_ana == [
+
+    def by_ana(node: KingbusNode) -> list[tuple[str, bool]]:
+        return [
+            (each["action"], each["done"]) for each in node.get("/audit") if each["who"] == "ana"
+        ]
+
+    wait_for(lambda: len(by_ana(one)) == len(by_ana(other)) >= 4, what="the last audit line")
+    assert one.get("/audit") == other.get("/audit")
+    assert by_ana(one) == [
         ("PUT /binlog/syncer/stop", True),
         ("STOP REPLICA", True),
         ("DELETE /users", False),
