@@ -202,15 +202,16 @@ class LaneSender:
         failures, timings = 0, self._link.timings
         while True:
             renewals, longest = self._link.renewals, timings.back_off_max
+            url = self._peer.next_url()
             try:
-                connection = await self._connect()
+                connection = await self._connect(url)
             except LINK_ERRORS as error:
                 failures += 1
-                self._peer.listens = not getattr(error, "is_down", False)
+                self._peer.not_reached(url, is_refused=getattr(error, "is_down", False))
                 self._lost(error)
             else:
                 failures = 0
-                self._peer.listens = True
+                self._peer.reached(url)
                 if connection.doubt is None and renewals != self._link.renewals:
                     await connection.aclose()
                     continue
@@ -220,9 +221,8 @@ class LaneSender:
                     longest = REDIAL_SECONDS
             await self._rest(min(longest, timings.back_off_first * 2 ** min(failures, 16)))
 
-    async def _connect(self) -> Connection:
+    async def _connect(self, url: str) -> Connection:
         timings = self._link.timings
-        url = self._peer.next_url()
         connection = await self._link.dial(
             url, timeout_seconds=timings.dial, ssl_context=self._link.ssl_context
         )
@@ -232,7 +232,6 @@ class LaneSender:
         except BaseException:
             await connection.aclose()
             raise
-        self._peer.reached(url)
         return connection
 
     async def _use(self, connection: Connection) -> None:
@@ -351,9 +350,9 @@ class Peer:
         self.name = name
         self.members_index = members_index
         self.facts = PeerFacts()
-        self.listens = True
         self._urls = tuple(urls)
         self._reached = ""
+        self._refusing: set[str] = set()
         self._turn = 0
         self._link = link
         self._lanes = {lane: LaneSender(self, lane, link) for lane in (Lane.URGENT, Lane.APPEND)}
@@ -385,6 +384,19 @@ class Peer:
     def reached(self, url: str) -> None:
         """The member answered at this address."""
         self._reached = url
+        self._refusing.clear()
+
+    def not_reached(self, url: str, *, is_refused: bool) -> None:
+        """An attempt at this address failed."""
+        if is_refused:
+            self._refusing.add(url)
+        else:
+            self._refusing.discard(url)
+
+    @property
+    def listens(self) -> bool:
+        """False once each of its addresses has refused a connection."""
+        return not self._refusing.issuperset(self.addresses)
 
     def move(self, urls: Sequence[str]) -> None:
         """The member's addresses have changed. An existing connection is kept."""

@@ -262,7 +262,7 @@ class Transport:
                 if reply is not None:
                     return reply
                 keep = self._kept.keep_for(target)
-        last: Exception = PeerUnreachableError("no address")
+        errors: list[PeerUnreachableError | HelloRefusedError] = []
         for url in urls:
             try:
                 return await call_url(
@@ -275,9 +275,13 @@ class Transport:
                     dial=self._dial,
                     keep=keep,
                 )
-            except (PeerUnreachableError, HelloRefusedError) as error:
-                last = error
-        raise last
+            except PeerUnreachableError as error:
+                if error.was_sent and not repeatable:
+                    raise
+                errors.append(error)
+            except HelloRefusedError as error:
+                errors.append(error)
+        raise max(errors, key=_how_far)
 
     # Incoming connections.
 
@@ -482,6 +486,13 @@ class Transport:
             if not verdict.takes_calls:
                 return
             seconds = ANSWERING_SECONDS_MAX
+
+
+def _how_far(error: PeerUnreachableError | HelloRefusedError) -> int:
+    """How far a call got at one address. The furthest attempt says the most about the member."""
+    if isinstance(error, HelloRefusedError):
+        return 2
+    return 3 if error.was_sent else 0 if error.is_down else 1
 
 
 def _extend(scope: trio.CancelScope, now: float, seconds: float) -> None:

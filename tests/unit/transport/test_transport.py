@@ -709,6 +709,57 @@ async def test_a_member_with_two_addresses_is_complained_of_once_for_each(caplog
         assert len(lines) == len(set(lines)) == len(set(reasons))
 
 
+def at_addresses(cluster, side, *urls):
+    """From now on `side` knows member b by these addresses."""
+    b = replace(cluster.named("b"), peer_urls=urls)
+    side.transport.set_cluster(replace(cluster, index=1, members=(cluster.named("a"), b)))
+
+
+async def test_a_member_is_down_once_all_its_addresses_refuse():
+    """One of them may always refuse, as the new one of a member that has not moved yet."""
+    errors = {
+        "http://b:1": PeerUnreachableError("refused", is_down=True),
+        "http://b:2": PeerUnreachableError("no route"),
+    }
+    seen = []
+
+    async def fails(url, **_):
+        await trio.lowlevel.checkpoint()
+        if url not in errors:
+            raise errors["http://b:2"]
+        seen.append(a.transport.facts(idb).is_down)
+        raise errors[url]
+
+    async with members("a", "b", dials={"a": fails, "b": fails}) as (cluster, a, _):
+        idb = cluster.named("b").id
+        at_addresses(cluster, a, *errors)
+        await eventually(lambda: len(seen) > 8)
+        assert not any(seen)
+        errors["http://b:2"] = errors["http://b:1"]
+        await eventually(lambda: a.transport.facts(idb).is_down)
+
+
+@pytest.mark.parametrize("repeatable", [False, True])
+@pytest.mark.parametrize("second", ["refuses", "answers"])
+async def test_a_call_that_was_sent_stays_so_at_the_next_address(second, repeatable):
+    """Its caller must not take it for undone, and only a repeatable one is sent again."""
+    async with members("a", "b") as (cluster, a, b):
+        calls = []
+
+        async def hangs(_caller, body):
+            calls.append(body)
+            await trio.sleep_forever()
+
+        b.transport.register("hang", hangs)
+        other = b.url.replace("127.0.0.1", "localhost")
+        at_addresses(cluster, a, b.url, other if second == "answers" else "http://127.0.0.1:1")
+        with pytest.raises(PeerUnreachableError) as caught:
+            await a.transport.call(cluster.named("b").id, "hang", timeout=1, repeatable=repeatable)
+
+        assert (caught.value.was_sent, caught.value.is_down) == (True, False)
+        assert len(calls) == 1 + (repeatable and second == "answers")
+
+
 async def test_a_call_says_whether_it_was_sent():
     """Who hangs before the greeting was told nothing; who hangs behind it may have heard it."""
     async with members("a", "b") as (cluster, a, b):
