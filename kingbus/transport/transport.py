@@ -313,7 +313,8 @@ class Transport:
                     connection = Connection(stream)
                 hello, verdict = await self._greet(connection)
             is_late = renewals != self._link.renewals and not connection.certificate
-            if verdict.accepted and not is_late:
+            # Every call is judged again anyway.
+            if verdict.accepted and (verdict.lane is Lane.CALL or not is_late):
                 if visitor is not None and verdict.is_member:
                     visitor.welcome()
                 await self._serve_lane(connection, hello, verdict)

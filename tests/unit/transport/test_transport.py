@@ -555,6 +555,20 @@ async def test_a_kept_connection_is_given_up_when_proof_is_demanded():
         assert not a.transport._kept
 
 
+async def test_a_stranger_is_answered_although_proof_is_demanded_just_then():
+    """A node that joins has no certificate, and asks each member only once."""
+    async with members("a") as (_, a):
+        a.transport.register("echo", echo, strangers=True)
+        accept = a.transport._security.accept
+
+        async def renewing(stream):
+            a.transport.renew()
+            return await accept(stream)
+
+        a.transport._security.accept = renewing
+        assert (await call_url(a.url, "echo", timeout_seconds=5)).status == 200
+
+
 async def test_a_kept_connection_ends_with_its_member():
     """It is closed here at once, not only when the next call finds out."""
     async with members("a", "b") as (cluster, a, b):
