@@ -77,10 +77,12 @@ class NodeStatus:
 
     @property
     def up(self) -> set[int]:
-        """This member, and those that it is connected to."""
-        facts = {member_id: peer.facts for member_id, peer in self.peers.items()}
-        connected = {each for each, of in facts.items() if of is not None and of.connected}
-        return {self.member_id, *connected}
+        """This member, and those that it is connected to, or was until a moment ago."""
+        return {self.member_id} | {
+            member_id
+            for member_id, peer in self.peers.items()
+            if peer.facts is not None and (peer.facts.connected or peer.facts.is_reconnecting)
+        }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

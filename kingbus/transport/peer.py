@@ -47,6 +47,8 @@ SEND_NOW_BYTES = 32 << 10
 REDIAL_SECONDS = 0.01
 """The longest pause after a lasting connection has ended. If the peer's process has ended, the next
 attempt shows it; the kernel needs a moment to close all of its sockets."""
+RECONNECT_SECONDS = 0.5
+"""Enough to open a connection again, with TLS, across a continent."""
 CLOCK_DIFFERENCE_WARNED_SECONDS = 1.0
 COMPLAINTS_REMEMBERED_MAX = 64
 _REPLY_LIMITS = {FrameType.PROBE_REPLY: 256}
@@ -122,6 +124,8 @@ class PeerFacts:
     last_error: str = ""
     is_down: bool = False
     """Whether its process has ended: its port refuses connections, and none from it is left."""
+    is_reconnecting: bool = False
+    """Whether a connection to it ended a moment ago, and is being opened again."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -354,6 +358,7 @@ class Peer:
         self._reached = ""
         self._refusing: set[str] = set()
         self._turn = 0
+        self._reconnects_until: float | None = None
         self._link = link
         self._lanes = {lane: LaneSender(self, lane, link) for lane in (Lane.URGENT, Lane.APPEND)}
         self._scope = trio.CancelScope()
@@ -453,6 +458,10 @@ class Peer:
     def snapshot_facts(self) -> PeerFacts:
         """The present facts."""
         self.facts.queued = sum(len(lane.queue) for lane in self._lanes.values())
+        until = self._reconnects_until
+        self.facts.is_reconnecting = (
+            until is not None and self.listens and trio.current_time() < until
+        )
         return self.facts
 
     def complain(self, reason: str) -> None:
@@ -477,7 +486,9 @@ class Peer:
             self._link.log.info("peer reached again", peer=self.name)
         if connected != self.facts.connected:
             self.facts.connected = connected
-            self.facts.connected_since = trio.current_time() if connected else None
+            now = trio.current_time()
+            self.facts.connected_since = now if connected else None
+            self._reconnects_until = None if connected else now + RECONNECT_SECONDS
             metrics.PEER_CONNECTED.labels(self.name).set(connected)
 
     def measured(self, lane: Lane, reply: peer_pb2.ProbeReply, rtt_seconds: float) -> None:

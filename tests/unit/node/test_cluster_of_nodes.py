@@ -694,6 +694,23 @@ async def test_leadership_is_not_offered_to_who_is_not_up():
             await leader.node.handover.transfer(None)
 
 
+async def test_a_member_stays_up_while_its_connections_are_reopened():
+    """Otherwise its replicas would be told to leave. One that cannot be reached again is down."""
+    async with loopback_cluster("a", "b") as cluster:
+        a, idb = await cluster.elect("a"), cluster.ids["b"]
+        await eventually(lambda: a.transport.facts(idb).connected)
+
+        async def hangs(_url, **_):
+            await trio.sleep_forever()
+
+        a.transport._link.dial = hangs
+        a.transport.renew()
+        while a.transport.facts(idb).connected:
+            await trio.lowlevel.checkpoint()
+        assert idb in a.node.status().up
+        await eventually(lambda: idb not in a.node.status().up)
+
+
 async def test_a_member_that_has_ended_is_not_up():
     """However recently it was heard: without b, the cluster would have no majority."""
     async with loopback_cluster("a", "b", "c") as cluster:
