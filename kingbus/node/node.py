@@ -401,6 +401,7 @@ class Node:
             self._transport.send(requests)
         if self._raw.role is Role.LEADER:
             self._leave_slow_disk()
+            self._note_reconnections()
         alone = self._cluster.voters == (self.member_id,) and not self._cluster.is_joint
         if self._raw.role is Role.FOLLOWER and alone:
             # The only voter need not wait for other votes. As a candidate it waits for its own
@@ -410,6 +411,13 @@ class Node:
         self._export()
         if self.leadership.is_ready and self._ticks % self.settings.election_ticks == 0:
             self.membership.promote_who_caught_up()
+
+    def _note_reconnections(self) -> None:
+        """The acknowledgement of a snapshot is sent once, and may have ended with a connection."""
+        for member_id in self._sent_snapshots.receivers:
+            facts = self._transport.facts(member_id)
+            if facts is not None and facts.last_dialled is not None:
+                self._sent_snapshots.dialled(member_id, facts.last_dialled)
 
     def _leave_slow_disk(self) -> None:
         raw, written = self._raw, self._log.last_index()

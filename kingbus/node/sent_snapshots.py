@@ -2,7 +2,7 @@
 
 The core sends a peer nothing more until the outcome of its snapshot is reported. A snapshot has
 arrived when the peer acknowledges its index, which it does once it is durable there. It is lost
-when the connection is lost, or after a long time without an answer.
+when the connection in either direction is lost, or after a long time without an answer.
 """
 
 from dataclasses import dataclass
@@ -15,7 +15,7 @@ still installing the first one: a snapshot is small."""
 @dataclass(frozen=True, slots=True)
 class _Sent:
     index: int
-    give_up_at: float
+    at: float
 
 
 class SentSnapshots:
@@ -27,7 +27,7 @@ class SentSnapshots:
 
     def add(self, peer: int, index: int, now: float) -> None:
         """A snapshot at `index` was handed to the transport."""
-        self._sent[peer] = _Sent(index, now + SNAPSHOT_SECONDS_MAX)
+        self._sent[peer] = _Sent(index, now)
 
     def acknowledged(self, peer: int, index: int) -> None:
         """The peer acknowledged everything up to `index`."""
@@ -40,6 +40,17 @@ class SentSnapshots:
         if peer in self._sent:
             self._settle(peer, ok=False)
 
+    def dialled(self, peer: int, at: float) -> None:
+        """The peer opened the connection for its answers at this time."""
+        sent = self._sent.get(peer)
+        if sent is not None and at > sent.at:
+            self._settle(peer, ok=False)
+
+    @property
+    def receivers(self) -> list[int]:
+        """The peers that have not answered yet."""
+        return list(self._sent)
+
     def forget(self) -> None:
         """This node no longer leads."""
         self._sent.clear()
@@ -48,7 +59,7 @@ class SentSnapshots:
     def take(self, now: float) -> list[tuple[int, bool]]:
         """The outcomes to report to the core: the peer, and whether its snapshot arrived."""
         for peer, sent in list(self._sent.items()):
-            if now >= sent.give_up_at:
+            if now >= sent.at + SNAPSHOT_SECONDS_MAX:
                 self._settle(peer, ok=False)
         known, self._known = self._known, []
         return known

@@ -124,6 +124,8 @@ class PeerFacts:
     last_error: str = ""
     is_down: bool = False
     """Whether its process has ended: its port refuses connections, and none from it is left."""
+    last_dialled: float | None = None
+    """When it last opened its urgent lane to this member. Earlier answers may have been lost."""
     is_reconnecting: bool = False
     """Whether a connection to it ended a moment ago, and is being opened again."""
 

@@ -406,6 +406,8 @@ class Transport:
                 if set(peer.urls) != set(verdict.peer_urls):
                     peer.move(verdict.peer_urls)
             peer.heard(trio.current_time(), connecting=True)
+            if verdict.lane is Lane.URGENT:
+                peer.facts.last_dialled = trio.current_time()
         key = (hello.sender, verdict.lane)
         old = self._inbound.get(key)
         if old is not None:

@@ -27,6 +27,16 @@ def test_a_snapshot_is_lost_with_its_connection():
     assert snapshots.take(1.0) == [(2, False)]
 
 
+def test_an_answer_may_be_lost_with_the_connection_of_the_receiver():
+    """Unless it opened its present one before the snapshot was sent."""
+    snapshots = SentSnapshots()
+    snapshots.add(2, 50, 5.0)
+    snapshots.add(3, 50, 5.0)
+    snapshots.dialled(2, 4.0)
+    snapshots.dialled(3, 6.0)
+    assert (snapshots.take(7.0), snapshots.receivers) == ([(3, False)], [2])
+
+
 def test_a_snapshot_without_an_answer_is_given_up():
     """After a while, counted from the newest one that was sent."""
     snapshots = SentSnapshots()

@@ -6,7 +6,9 @@ from dataclasses import replace
 import pytest
 import trio
 
+from kingbus.node import sent_snapshots
 from kingbus.node.errors import MembershipBusyError
+from kingbus.raft.types import MessageType
 from kingbus.storage.errors import NoRoomError
 from tests.support.memory_node import eventually, loopback_cluster
 from tests.support.relay_logs import gtids
@@ -187,6 +189,27 @@ async def test_a_member_that_was_away_too_long_catches_up(open_stores):
         await feed.file()
         await same(cluster, "b", "c")
         await eventually(lambda: back.node.status().catch_up is None, "caught up")
+
+
+async def test_a_member_catches_up_although_its_acknowledgement_is_lost(open_stores, monkeypatch):
+    """Its connections to the leader are reopened just then; those of the leader stay."""
+    monkeypatch.setattr(sent_snapshots, "SNAPSHOT_SECONDS_MAX", float("inf"))
+    async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
+        await left_behind(cluster)
+        back = await cluster.restart("c")
+        send, lost = back.transport.send, []
+
+        def losing(messages):
+            if back.stores.passed == list(STEPS) and not lost:
+                lost.extend(each for each in messages if each.type is MessageType.APP_RESP)
+                if lost:
+                    back.transport._peers[cluster.ids["a"]].renew()
+                    return
+            send(messages)
+
+        back.transport.send = losing
+        await same(cluster, "c")
+        assert lost
 
 
 async def test_a_member_that_caught_up_from_a_snapshot_starts_again(open_stores):
