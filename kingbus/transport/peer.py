@@ -123,7 +123,7 @@ class PeerFacts:
     connected_since: float | None = None
     last_error: str = ""
     is_down: bool = False
-    """Whether its process has ended: its port refuses connections, and none from it is left."""
+    """Whether its process has ended: all its addresses refuse, and none of its lanes is left."""
     last_dialled: float | None = None
     """When it last opened its urgent lane to this member. Earlier answers may have been lost."""
     is_reconnecting: bool = False
@@ -333,7 +333,8 @@ class LaneSender:
                 events.report_snapshot(member_id, ok=False)
         if lost:
             self._peer.count_dropped(len(lost))
-        if self._lane is Lane.APPEND:
+        # Either lane may be the one that finds the last address refusing.
+        if self._lane is Lane.APPEND or not self._peer.listens:
             events.report_unreachable(member_id)
         if error is not None:
             self._peer.complain(str(error) or type(error).__name__)

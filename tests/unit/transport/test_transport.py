@@ -753,6 +753,18 @@ async def test_a_member_is_down_once_all_its_addresses_refuse():
         await eventually(lambda: a.transport.facts(idb).is_down)
 
 
+async def test_an_ended_member_is_reported_by_whichever_lane_finds_it():
+    """The node gives up its leader on this report, and the other lane may be waiting."""
+
+    async def refuses_the_urgent_lane(url, **_):
+        if trio.lowlevel.current_task().coro.cr_frame.f_locals["self"]._lane is Lane.APPEND:
+            await trio.sleep_forever()
+        raise PeerUnreachableError(f"{url}: refused", is_down=True)
+
+    async with members("a", "b", dials={"a": refuses_the_urgent_lane}) as (cluster, a, _):
+        await eventually(lambda: cluster.named("b").id in a.events.unreachable)
+
+
 @pytest.mark.parametrize("repeatable", [False, True])
 @pytest.mark.parametrize("second", ["refuses", "answers"])
 async def test_a_call_that_was_sent_stays_so_at_the_next_address(second, repeatable):
