@@ -719,6 +719,7 @@ async def test_a_member_that_has_ended_is_not_up():
         await cluster.members["c"].stop()
         await eventually(lambda: node.peers.has_ended(gone))
         node.peers.heard(gone, trio.current_time())
+        assert gone not in node.status().up
         with pytest.raises(UnhealthyClusterError, match="2 of the 2 voters after it"):
             await node.membership.remove(cluster.ids["b"])
         with pytest.raises(TransferError, match="c is not up"):

@@ -769,18 +769,25 @@ async def test_an_ended_member_is_reported_by_whichever_lane_finds_it():
 @pytest.mark.parametrize("second", ["refuses", "answers"])
 async def test_a_call_that_was_sent_stays_so_at_the_next_address(second, repeatable):
     """Its caller must not take it for undone, and only a repeatable one is sent again."""
-    async with members("a", "b") as (cluster, a, b):
-        calls = []
+    async with members("a", "b", timings=Timings()) as (cluster, a, b):
+        calls, streams, accept = [], [], b.transport._security.accept
 
-        async def hangs(_caller, body):
+        async def remembering(stream):
+            streams.append(stream)
+            return await accept(stream)
+
+        async def hangs_up(_caller, body):
             calls.append(body)
-            await trio.sleep_forever()
+            for stream in streams:
+                await trio.aclose_forcefully(stream)
+            return b""
 
-        b.transport.register("hang", hangs)
+        b.transport._security.accept = remembering
+        b.transport.register("hang up", hangs_up)
         other = b.url.replace("127.0.0.1", "localhost")
         at_addresses(cluster, a, b.url, other if second == "answers" else "http://127.0.0.1:1")
         with pytest.raises(PeerUnreachableError) as caught:
-            await a.transport.call(cluster.named("b").id, "hang", timeout=1, repeatable=repeatable)
+            await a.transport.call(cluster.named("b").id, "hang up", repeatable=repeatable)
 
         assert (caught.value.was_sent, caught.value.is_down) == (True, False)
         assert len(calls) == 1 + (repeatable and second == "answers")
