@@ -287,7 +287,7 @@ class Cluster:
     def check_health(self, change: MemberChange, active: Collection[int]) -> None:
         """Raise UnhealthyClusterError unless most voters are up, before and after the change.
 
-        `active` are the members heard from recently, the leader included. The present voters must
+        `active` are the members that are up, the leader included. The present voters must
         agree to the change, and the voters after it to everything later; in a replacement both
         halves of the joint configuration must have a majority. A voter that is being added counts
         as down, because it has not started yet. So does a voter that moves, until it is restarted
@@ -325,7 +325,7 @@ class Cluster:
                 what = f"{self.require(change.replaced).name} by {what}"
             raise UnhealthyClusterError(
                 f"{change.kind.value} {what}: {needed} of the {len(voters)} voters {when} must be"
-                f" up, heard from are {', '.join(present) or 'none'}",
+                f" up; up now: {', '.join(present) or 'none'}",
                 hint=self._hint(change, voters, up),
             )
 

@@ -416,8 +416,8 @@ class Node:
         """The acknowledgement of a snapshot is sent once, and may have ended with a connection."""
         for member_id in self._sent_snapshots.receivers:
             facts = self._transport.facts(member_id)
-            if facts is not None and facts.last_dialled is not None:
-                self._sent_snapshots.dialled(member_id, facts.last_dialled)
+            if facts is not None and facts.last_accepted is not None:
+                self._sent_snapshots.reconnected(member_id, facts.last_accepted)
 
     def _leave_slow_disk(self) -> None:
         raw, written = self._raw, self._log.last_index()

@@ -40,7 +40,7 @@ class SentSnapshots:
         if peer in self._sent:
             self._settle(peer, ok=False)
 
-    def dialled(self, peer: int, at: float) -> None:
+    def reconnected(self, peer: int, at: float) -> None:
         """The peer opened the connection for its answers at this time."""
         sent = self._sent.get(peer)
         if sent is not None and at > sent.at:

@@ -124,8 +124,8 @@ class PeerFacts:
     last_error: str = ""
     is_down: bool = False
     """Whether its process has ended: all its addresses refuse, and none of its lanes is left."""
-    last_dialled: float | None = None
-    """When it last opened its urgent lane to this member. Earlier answers may have been lost."""
+    last_accepted: float | None = None
+    """When its urgent lane was last accepted here. Earlier answers may have been lost."""
     is_reconnecting: bool = False
     """Whether a connection to it ended a moment ago, and is being opened again."""
 
@@ -361,7 +361,7 @@ class Peer:
         self._reached = ""
         self._refusing: set[str] = set()
         self._turn = 0
-        self._reconnects_until: float | None = None
+        self._reconnect_deadline: float | None = None
         self._link = link
         self._lanes = {lane: LaneSender(self, lane, link) for lane in (Lane.URGENT, Lane.APPEND)}
         self._scope = trio.CancelScope()
@@ -461,7 +461,7 @@ class Peer:
     def snapshot_facts(self) -> PeerFacts:
         """The present facts."""
         self.facts.queued = sum(len(lane.queue) for lane in self._lanes.values())
-        until = self._reconnects_until
+        until = self._reconnect_deadline
         self.facts.is_reconnecting = (
             until is not None and self.listens and trio.current_time() < until
         )
@@ -491,7 +491,7 @@ class Peer:
             self.facts.connected = connected
             now = trio.current_time()
             self.facts.connected_since = now if connected else None
-            self._reconnects_until = None if connected else now + RECONNECT_SECONDS
+            self._reconnect_deadline = None if connected else now + RECONNECT_SECONDS
             metrics.PEER_CONNECTED.labels(self.name).set(connected)
 
     def measured(self, lane: Lane, reply: peer_pb2.ProbeReply, rtt_seconds: float) -> None:

@@ -407,7 +407,7 @@ class Transport:
                     peer.move(verdict.peer_urls)
             peer.heard(trio.current_time(), connecting=True)
             if verdict.lane is Lane.URGENT:
-                peer.facts.last_dialled = trio.current_time()
+                peer.facts.last_accepted = trio.current_time()
         key = (hello.sender, verdict.lane)
         old = self._inbound.get(key)
         if old is not None:
@@ -495,7 +495,9 @@ def _how_far(error: PeerUnreachableError | HelloRefusedError) -> int:
     """How far a call got at one address. The furthest attempt says the most about the member."""
     if isinstance(error, HelloRefusedError):
         return 2
-    return 3 if error.was_sent else 0 if error.is_down else 1
+    if error.was_sent:
+        return 3
+    return 0 if error.is_down else 1
 
 
 def _extend(scope: trio.CancelScope, now: float, seconds: float) -> None:

@@ -28,7 +28,7 @@ def leader(cluster: Cluster, status: NodeStatus) -> Iterator[Fact]:
 
 
 def members(cluster: Cluster, status: NodeStatus, announced: Container[int]) -> Iterator[Fact]:
-    """Which members the leader is connected to. One that was added is not down before it has come:
+    """Which members the leader sees as up. One that was added is not down before it has come:
     those that have taken part are `announced`.
     """
     for member in cluster:

@@ -320,7 +320,7 @@ def test_the_hint_fits_who_is_missing(members, change, active, hint):
 
 def test_who_is_missing_is_told():
     """The refusal says how many voters must be up, when, and which are."""
-    with pytest.raises(UnhealthyClusterError, match=r"3 of the 4 voters after it.* are n1, n2$"):
+    with pytest.raises(UnhealthyClusterError, match=r"3 of the 4 voters after it.*now: n1, n2$"):
         cluster_of(1, 2, 3, learners=(4,)).check_health(promote(4), {1, 2})
 
 

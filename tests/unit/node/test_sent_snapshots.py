@@ -32,8 +32,8 @@ def test_an_answer_may_be_lost_with_the_connection_of_the_receiver():
     snapshots = SentSnapshots()
     snapshots.add(2, 50, 5.0)
     snapshots.add(3, 50, 5.0)
-    snapshots.dialled(2, 4.0)
-    snapshots.dialled(3, 6.0)
+    snapshots.reconnected(2, 4.0)
+    snapshots.reconnected(3, 6.0)
     assert (snapshots.take(7.0), snapshots.receivers) == ([(3, False)], [2])
 
 

@@ -756,13 +756,21 @@ async def test_a_member_is_down_once_all_its_addresses_refuse():
 async def test_an_ended_member_is_reported_by_whichever_lane_finds_it():
     """The node gives up its leader on this report, and the other lane may be waiting."""
 
-    async def refuses_the_urgent_lane(url, **_):
-        if trio.lowlevel.current_task().coro.cr_frame.f_locals["self"]._lane is Lane.APPEND:
-            await trio.sleep_forever()
-        raise PeerUnreachableError(f"{url}: refused", is_down=True)
+    waiting = trio.Event()
 
-    async with members("a", "b", dials={"a": refuses_the_urgent_lane}) as (cluster, a, _):
-        await eventually(lambda: cluster.named("b").id in a.events.unreachable)
+    async def hangs(_url, **_):
+        waiting.set()
+        await trio.sleep_forever()
+
+    async with members("a", "b") as (cluster, a, b):
+        idb = cluster.named("b").id
+        appends = a.transport._peers[idb]._lanes[Lane.APPEND]
+        await eventually(lambda: a.transport.facts(idb).connected)
+        appends._link = replace(appends._link, dial=hangs)
+        b.scope.cancel()
+        await eventually(waiting.is_set)
+        a.events.unreachable.clear()
+        await eventually(lambda: idb in a.events.unreachable)
 
 
 @pytest.mark.parametrize("repeatable", [False, True])
