@@ -119,6 +119,7 @@ class MemberOperations:
             member = self._find(wanted.name)
         if wanted.peer_url is not None and normalize_url(wanted.peer_url) not in member.peer_urls:
             raise NotFoundError(f"member {member.name} has no peer URL {wanted.peer_url}")
+        await self._node.membership.check_removal(member.id)  # before any replica is moved
         await self._drain(member.id)
         await self._node.membership.remove(member.id)
         _log.info("member removed", name=member.name, id=f"{member.id:x}")

@@ -7,6 +7,7 @@ membership (kingbus.membership), or how the log stores it (`changes`).
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import NoReturn
 
 import trio
@@ -107,14 +108,17 @@ class Membership:
         """
         self._driver.check_leader()
         member = self._driver.cluster.require(member_id)
-
-        def change() -> MemberChange:
-            present = self._driver.cluster.require(member_id)
-            return MemberChange(kind=ChangeKind.REMOVE, member=present)
-
+        change = partial(self._removal, member_id)
         if member_id == self._driver.member_id:
             await self._hand_over_to_be_changed(member, change)
         await self._change(change)
+
+    async def check_removal(self, member_id: int) -> None:
+        """Raise as `add` if this member may not be removed now."""
+        await self._retry.until_possible(lambda: self._check(self._removal(member_id)))
+
+    def _removal(self, member_id: int) -> MemberChange:
+        return MemberChange(kind=ChangeKind.REMOVE, member=self._driver.cluster.require(member_id))
 
     async def replace(
         self,

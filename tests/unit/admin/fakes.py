@@ -206,6 +206,11 @@ class FakeMembership:
     async def promote(self, member_id: int) -> None:
         self._node.change(ChangeKind.PROMOTE, self._node.cluster.require(member_id))
 
+    async def check_removal(self, member_id: int) -> None:
+        self._node.must_lead()
+        cluster = self._node.cluster
+        cluster.check(MemberChange(kind=ChangeKind.REMOVE, member=cluster.require(member_id)))
+
     async def remove(self, member_id: int) -> None:
         self._node.change(ChangeKind.REMOVE, self._node.cluster.require(member_id))
 

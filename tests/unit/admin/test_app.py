@@ -146,6 +146,10 @@ async def test_members_are_changed_through_any_node(pair: Pair, asked: str) -> N
     assert (await browser.refused("DELETE", "/members", {"name": id_of_n3}))[0] == 410
     assert (await browser.refused("DELETE", "/members", {"name": "n9"}))[0] == 404
 
+    await browser.data("DELETE", "/members", {"name": "n2"})
+    assert (await browser.refused("DELETE", "/members", {"name": "n1"}))[0] == 409
+    assert pair.drained == ["n3", "n2"]  # the last voter stays, and keeps its replicas
+
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
 async def test_a_voter_is_replaced_through_any_node(pair: Pair, asked: str) -> None:

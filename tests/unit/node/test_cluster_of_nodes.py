@@ -529,6 +529,8 @@ async def test_what_would_lose_the_majority_is_refused():
         await cluster.members["c"].stop()
         await eventually(lambda: len(leader.node.peers.active()) == 2)
         with pytest.raises(UnhealthyClusterError):
+            await leader.node.membership.check_removal(cluster.ids["b"])
+        with pytest.raises(UnhealthyClusterError):
             await leader.node.membership.remove(cluster.ids["b"])
         with pytest.raises(UnhealthyClusterError):
             await leader.node.membership.add("d", ["http://127.0.0.1:1"])
