@@ -38,5 +38,12 @@ def audit(
         show_json(lines)
         return
     for line in lines:
-        line["result"] = "done" if line["done"] else line["refusal"]
+        line["result"] = _result(line["refusal"])
     show_table(lines, _COLUMNS)
+
+
+def _result(refusal: str) -> str:
+    """A reason alone, such as "n3 was removed from the cluster", could be read as a success."""
+    if not refusal:
+        return "done"
+    return refusal if refusal.startswith("started;") else f"failed: {refusal}"

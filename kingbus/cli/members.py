@@ -26,13 +26,14 @@ _COLUMNS = {
     "peerURLs": "PEER URLS",
     "adminURLs": "ADMIN URLS",
     "version": "VERSION",
+    "isUp": "UP",
 }
 Name = Annotated[str, typer.Argument(help="The member's name, or its id.")]
 PeerUrl = Annotated[str, typer.Option("--peer-url", help="Where the other members reach it.")]
 
 
 def show_members(members: list[dict[str, Any]], *, as_json: bool) -> None:
-    """Show members as a table; only the data of `/cluster` contains the leader."""
+    """Show members as a table; only the data of `/cluster` says who leads and who is up."""
     if as_json:
         show_json(members)
         return
@@ -60,7 +61,7 @@ def _change(
 def list_members(
     admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
 ) -> None:
-    """List the members and their roles."""
+    """List the members, their roles and whether they are up."""
     with client(admin, token_file) as api:
         show_members(api.ask("GET", "/cluster"), as_json=as_json)
 

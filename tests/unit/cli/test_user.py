@@ -58,7 +58,7 @@ def test_the_audit_is_shown(api: RunningApi, capsys: pytest.CaptureFixture[str])
     heading, *rows = capsys.readouterr().out.splitlines()
     assert heading.split() == ["TIME", "WHO", "FROM", "NODE", "ACTION", "WITH", "RESULT"]
     assert rows[0].endswith("done")
-    assert "DELETE /members" in rows[1] and "n9" in rows[1]
+    assert "DELETE /members" in rows[1] and "failed: member 'n9' is unknown" in rows[1]
     assert invoke(["audit", "--json", "--limit", "1"]) == 0
     (line,) = json.loads(capsys.readouterr().out)
     assert (line["who"], line["address"], line["done"]) == (

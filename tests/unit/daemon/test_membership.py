@@ -280,6 +280,8 @@ def test_a_quorum_of_present_voters_stays(cluster: KingbusCluster) -> None:
     down.kill9()
     wait_quiet(cluster, down)
     before = names(leader)
+    _, *listed = (line.split() for line in leader.command("member", "list").stdout.splitlines())
+    assert [cells[0] for cells in listed if cells[-1] != "yes"] == [down.name]
     by = {"new_name": "n9", "peer_url": absent()}
     for method, path, body, words in (
         ("DELETE", "/members", {"name": follower.name}, "2 of the 2 voters after it must be up"),
