@@ -1,8 +1,8 @@
 """A model of how a relay scales with nodes and tiers, based on a benchmark report.
 
 Pure arithmetic over a few measured costs; no clock, no files. It shows what limits what, not exact
-rates: costs are assumed to be linear, and replicas to be spread evenly. `scaling_tables` prints the
-results for docs/operating/scaling.md.
+rates: costs are assumed to be linear, and replicas to be spread evenly over the followers, as
+`replicas.spreading` does. `scaling_tables` prints the results for docs/operating/scaling.md.
 """
 
 import math
@@ -112,6 +112,11 @@ class Shape:
     gbit: float = 10.0
     """The rate of each node's network, in each direction."""
 
+    @property
+    def serving(self) -> int:
+        """The nodes that have replicas: the followers, or the only node."""
+        return max(1, self.nodes - 1)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limit:
@@ -121,33 +126,39 @@ class Limit:
     by: str
 
 
-def replicas_of_node(replicas: int, nodes: int) -> int:
-    """Replicas of the node with the most."""
-    return math.ceil(replicas / nodes)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Work:
+    """What one node does with each MB of the log."""
+
+    replicas: int
+    copies: int
+    """How often it sends it."""
+    cpu_ms_per_mb: float
+
+
+def leader_work(costs: Calibration, shape: Shape) -> Work:
+    """Without replicas. The leader's share of an additional member's cost is assumed to be half."""
+    others = shape.nodes - 1
+    cpu = costs.pull_cpu_ms_per_mb + others * costs.member_cpu_ms_per_mb / 2
+    return Work(replicas=0, copies=others, cpu_ms_per_mb=cpu)
+
+
+def serving_work(costs: Calibration, shape: Shape, replicas: int) -> Work:
+    """Of the node that has the most of a tier's replicas."""
+    each = math.ceil(replicas / shape.serving)
+    own = costs.pull_cpu_ms_per_mb if shape.nodes == 1 else costs.member_cpu_ms_per_mb / 2
+    return Work(replicas=each, copies=each, cpu_ms_per_mb=own + each * costs.dump_cpu_ms_per_mb)
 
 
 def limit(costs: Calibration, shape: Shape, replicas: int) -> Limit:
-    """The highest rate with which all replicas of a tier keep up, and what limits it.
-
-    Computed for the leader, which pulls, sends to the members, and has its share of the replicas.
-    """
-    each = replicas_of_node(replicas, shape.nodes)
-    others = shape.nodes - 1
-    # The leader's share of an additional member's cost is assumed to be half.
-    leading = costs.pull_cpu_ms_per_mb + others * costs.member_cpu_ms_per_mb / 2
-    sending = each * costs.dump_cpu_ms_per_mb
-    core = BUSY * 1000
+    """The highest rate with which all replicas of a tier keep up, and what limits it."""
+    works = leader_work(costs, shape), serving_work(costs, shape, replicas)
+    to_members = (shape.nodes - 1) * costs.member_cpu_ms_per_mb / 2000
+    copies = max(1, *(work.copies for work in works))
     limits = [
-        Limit(
-            mb_per_second=1
-            / (1 / costs.pull_mb_per_second + others * costs.member_cpu_ms_per_mb / 2000),
-            by=PULL,
-        ),
-        Limit(
-            mb_per_second=wire_mb_per_second(shape.gbit) / max(1, each + others),
-            by=NETWORK,
-        ),
-        Limit(mb_per_second=core / (leading + sending), by=NODE_CORE),
+        Limit(mb_per_second=1 / (1 / costs.pull_mb_per_second + to_members), by=PULL),
+        Limit(mb_per_second=wire_mb_per_second(shape.gbit) / copies, by=NETWORK),
+        Limit(mb_per_second=BUSY * 1000 / max(work.cpu_ms_per_mb for work in works), by=NODE_CORE),
     ]
     return min(limits, key=lambda each: each.mb_per_second)
 
@@ -158,13 +169,13 @@ def wire_mb_per_second(gbit: float) -> float:
 
 
 def replicas_per_node(costs: Calibration, shape: Shape, mb_per_second: float) -> int:
-    """How many replicas, or relays, each node of a tier can send that rate to; 0 if none."""
+    """How many replicas, or relays, each serving node can send that rate to; 0 if none."""
     low, high = 0, REPLICAS_MAX
     if limit(costs, shape, 0).mb_per_second < mb_per_second:
         return 0
     while low < high:
         middle = (low + high + 1) // 2
-        if limit(costs, shape, middle * shape.nodes).mb_per_second >= mb_per_second:
+        if limit(costs, shape, middle * shape.serving).mb_per_second >= mb_per_second:
             low = middle
         else:
             high = middle - 1
@@ -188,7 +199,7 @@ class Plan:
 
 def plan(costs: Calibration, shape: Shape, replicas: int, mb_per_second: float) -> Plan | None:
     """The tiers of single relay nodes that a first tier needs; None if that is not possible."""
-    first = shape.nodes * replicas_per_node(costs, shape, mb_per_second)
+    first = shape.serving * replicas_per_node(costs, shape, mb_per_second)
     relay = Shape(nodes=1, gbit=shape.gbit)
     per_relay = replicas_per_node(costs, relay, mb_per_second)
     tiers: list[int] = []
@@ -203,7 +214,7 @@ def plan(costs: Calibration, shape: Shape, replicas: int, mb_per_second: float) 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """What a node needs at some rate; the leader, with its share of the replicas."""
+    """What a node needs at some rate."""
 
     in_mb_per_second: float
     out_mb_per_second: float
@@ -211,18 +222,14 @@ class Load:
     memory_mb: float
 
 
-def load(costs: Calibration, shape: Shape, replicas: int, mb_per_second: float) -> Load:
-    """What the leader of a tier needs while all replicas follow at that rate."""
-    each = replicas_of_node(replicas, shape.nodes)
-    others = shape.nodes - 1
-    leading = costs.pull_cpu_ms_per_mb + others * costs.member_cpu_ms_per_mb / 2
-    sending = each * costs.dump_cpu_ms_per_mb * mb_per_second
-    sending += each * costs.replica_idle_cpu_us_per_second / 1000
+def load(costs: Calibration, work: Work, mb_per_second: float) -> Load:
+    """What a node needs while all replicas follow at that rate."""
+    idle = work.replicas * costs.replica_idle_cpu_us_per_second / 1000
     return Load(
         in_mb_per_second=mb_per_second,
-        out_mb_per_second=(each + others) * mb_per_second,
-        core_percent=(leading * mb_per_second + sending) / 10,
-        memory_mb=costs.node_mb + each * costs.replica_kb / 1000,
+        out_mb_per_second=work.copies * mb_per_second,
+        core_percent=(work.cpu_ms_per_mb * mb_per_second + idle) / 10,
+        memory_mb=costs.node_mb + work.replicas * costs.replica_kb / 1000,
     )
 
 
@@ -242,7 +249,7 @@ def trickle(
     costs: Calibration, shape: Shape, replicas: int, transactions_per_second: float
 ) -> Trickle:
     """The cost of the shared sender's pass over all replicas of a node for each transaction."""
-    each = replicas_of_node(replicas, shape.nodes)
+    each = math.ceil(replicas / shape.serving)
     spread_ms = each * costs.wake_cpu_us / 1000
     idle = each * costs.replica_idle_cpu_us_per_second
     return Trickle(

@@ -12,10 +12,12 @@ from scripts.benchmark.scaling import (
     Shape,
     cached_seconds,
     far_limits,
+    leader_work,
     limit,
     load,
     plan,
     replicas_per_node,
+    serving_work,
     trickle,
 )
 
@@ -71,7 +73,7 @@ def _per_mb(plain: float, encrypted: float) -> str:
 
 
 def capacity_table(costs: Calibration) -> str:
-    """How many replicas each of three nodes can serve."""
+    """How many replicas each follower of three nodes can serve."""
     head = ("MB/s", "TLS", *(f"{gbit:g} Gbit/s" for gbit in NETWORKS))
     rows = [
         (
@@ -128,14 +130,18 @@ def replicas_table(costs: Calibration) -> str:
 
 
 def load_table(costs: Calibration) -> str:
-    """What the leader of three nodes needs at 10 MB/s."""
-    head = ("replicas", "in", "out", "core", "memory")
+    """What each of three nodes needs at 10 MB/s."""
+    head, tls = ("node", "in", "out", "core", "memory"), costs.encrypted()
+    works = {"the leader": leader_work(tls, Shape())}
+    for replicas in REPLICAS[1:]:
+        work = serving_work(tls, Shape(), replicas)
+        works[f"a follower with {work.replicas} of {replicas} replicas"] = work
     rows = []
-    for replicas in REPLICAS:
-        needs = load(costs.encrypted(), Shape(), replicas, 10.0)
+    for name, work in works.items():
+        needs = load(tls, work, 10.0)
         rows.append(
             (
-                str(replicas),
+                name,
                 f"{needs.in_mb_per_second * 0.008:.2f} Gbit/s",
                 f"{needs.out_mb_per_second * 0.008:.2f} Gbit/s",
                 percent(needs.core_percent),

@@ -19,10 +19,12 @@ from scripts.benchmark.scaling import (
     cached_seconds,
     calibration_of,
     far_limits,
+    leader_work,
     limit,
     load,
     plan,
     replicas_per_node,
+    serving_work,
     trickle,
     wire_mb_per_second,
 )
@@ -78,11 +80,12 @@ def test_encryption_leaves_room_for_fewer_replicas():
     assert replicas_per_node(COSTS.encrypted(), Shape(nodes=1, gbit=100), 20) == 17
 
 
-def test_the_network_carries_replicas_and_members():
-    """The leader of five with 20 of 100 replicas sends the log 24 times."""
-    found = limit(COSTS, Shape(nodes=5, gbit=1), 100)
+@pytest.mark.parametrize(("replicas", "copies"), [(100, 25), (4, 4)])
+def test_the_network_carries_replicas_and_members(replicas, copies):
+    """Of five nodes, the leader sends the log four times, and each follower to its replicas."""
+    found = limit(COSTS, Shape(nodes=5, gbit=1), replicas)
     assert found.by == scaling.NETWORK
-    assert found.mb_per_second == pytest.approx(wire_mb_per_second(1) / 24)
+    assert found.mb_per_second == pytest.approx(wire_mb_per_second(1) / copies)
 
 
 def test_members_slow_the_pull():
@@ -103,16 +106,16 @@ def test_as_many_replicas_as_a_node_is_said_to_serve_and_not_one_more(shape, rat
     """The search agrees with the formula that it searches."""
     most = replicas_per_node(COSTS, shape, rate)
     if most:
-        assert limit(COSTS, shape, most * shape.nodes).mb_per_second >= rate
+        assert limit(COSTS, shape, most * shape.serving).mb_per_second >= rate
     if most < scaling.REPLICAS_MAX:
-        assert limit(COSTS, shape, (most + 1) * shape.nodes).mb_per_second < rate
+        assert limit(COSTS, shape, (most + 1) * shape.serving).mb_per_second < rate
 
 
 @given(shapes, st.integers(1, 5000), st.floats(0.1, 100))
 def test_each_tier_of_a_plan_can_be_served_by_the_one_before(shape, replicas, rate):
     """And the first tier, without which nothing is served, by the cluster's nodes."""
     found = plan(COSTS, shape, replicas, rate)
-    first = shape.nodes * replicas_per_node(COSTS, shape, rate)
+    first = shape.serving * replicas_per_node(COSTS, shape, rate)
     if found is None:
         assert first < replicas
         return
@@ -123,15 +126,15 @@ def test_each_tier_of_a_plan_can_be_served_by_the_one_before(shape, replicas, ra
 
 
 def test_a_thousand_replicas_need_one_relay_for_every_so_many():
-    """A relay by itself sends 20 MB/s to 35 replicas; three nodes to 93."""
+    """A relay by itself sends 20 MB/s to 35 replicas; two followers to 76."""
     shape = Shape(nodes=3, gbit=100)
     assert replicas_per_node(COSTS, Shape(nodes=1, gbit=100), 20) == 35
-    assert 3 * replicas_per_node(COSTS, shape, 20) == 3 * 31
+    assert replicas_per_node(COSTS, shape, 20) == 38
     found = plan(COSTS, shape, 1000, 20)
     assert found is not None
     assert found.relays == (29,)
-    assert plan(COSTS, shape, 93, 20) == replace(found, relays=())
-    assert plan(COSTS, shape, 94, 20) == replace(found, relays=(3,))
+    assert plan(COSTS, shape, 76, 20) == replace(found, relays=())
+    assert plan(COSTS, shape, 77, 20) == replace(found, relays=(3,))
 
 
 def test_what_cannot_be_pulled_cannot_be_planned():
@@ -139,12 +142,19 @@ def test_what_cannot_be_pulled_cannot_be_planned():
     assert plan(COSTS, Shape(nodes=3, gbit=100), 1, 150) is None
 
 
-def test_a_leader_needs_what_it_pulls_sends_and_holds():
-    """Ten MB/s, 30 of 90 replicas and two members."""
-    needs = load(COSTS, Shape(nodes=3), 90, 10.0)
-    assert (needs.in_mb_per_second, needs.out_mb_per_second) == (10.0, 320.0)
-    assert needs.memory_mb == pytest.approx(151.2)
-    assert needs.core_percent == pytest.approx(39.0, rel=0.001)
+def test_a_leader_needs_what_it_pulls_and_sends_to_the_members():
+    """Ten MB/s, with 5 ms to pull a MB and 2 ms for each of two members."""
+    needs = load(COSTS, leader_work(COSTS, Shape(nodes=3)), 10.0)
+    assert (needs.in_mb_per_second, needs.out_mb_per_second) == (10.0, 20.0)
+    assert (needs.core_percent, needs.memory_mb) == (9.0, 150.0)
+
+
+def test_a_follower_needs_what_it_stores_sends_and_holds():
+    """Ten MB/s, and 45 of 90 replicas: they leave the leader."""
+    needs = load(COSTS, serving_work(COSTS, Shape(nodes=3), 90), 10.0)
+    assert (needs.in_mb_per_second, needs.out_mb_per_second) == (10.0, 450.0)
+    assert needs.memory_mb == pytest.approx(151.8)
+    assert needs.core_percent == pytest.approx(47.0, rel=0.001)
 
 
 def test_a_transaction_reaches_the_last_replica_after_all_others():
