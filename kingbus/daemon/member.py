@@ -736,6 +736,8 @@ class Member:
                 nursery.start_soon(self._neighbours.send_away, channels)
         await self._channels.stop_serving()
         await self._endpoints.stop()
+        for channel in list(self._channels.all().values()):
+            await channel.receiver.parted()
 
     async def _hand_over(self, removed: bool) -> None:
         if self._node.leadership.is_ready and len(self._node.cluster.voters) > 1 and not removed:

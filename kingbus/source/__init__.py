@@ -6,7 +6,7 @@
 | `faults` | what `kingbus doctor` recognises in that status |
 | `sessions` | the steps of a session |
 | `pump`, `gathering`, `dated_stream` | the dump's way from the socket into the log |
-| `acknowledging` | semi-sync acknowledgements to the source |
+| `acknowledging`, `parting` | semi-sync acknowledgements, and their end with leadership |
 | `watch` | changes of the source's settings during a session |
 | `candidates` | checks of a source before a session |
 | `facts` | the properties of a source, and whether its transactions fit the relay's |

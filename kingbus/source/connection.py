@@ -70,6 +70,7 @@ class SourceConnection:
         self._parts = cast("Parts", connection)
         self._questions = Questions(connection, address)
         self._socket: socket.socket | CompressedSocket | None = None
+        self._is_sending = False
         self.address = address
         self.registered: tuple[str, int] | None = None
         """Host and port that `register` reported to the source."""
@@ -258,11 +259,13 @@ class SourceConnection:
     async def send(self, data: bytes) -> None:
         """Sends to the source during a dump; one caller at a time. Waits only if it has to.
 
-        Do not use the connection after a cancelled call, which may have sent only a part. Raises
-        SourceUnreachableError.
+        Raises SourceUnreachableError, also after a cancelled call that may have sent only a part.
         """
         assert self._socket is not None, "the dump was started"
         assert not isinstance(self._socket, CompressedSocket), "see unfit_config"
+        if self._is_sending:
+            raise SourceUnreachableError(f"{self.address}: an earlier packet is incomplete")
+        self._is_sending = True
         rest, deadline = memoryview(data), trio.current_time() + SILENCE_SECONDS_MAX
         while rest:
             try:
@@ -278,6 +281,7 @@ class SourceConnection:
                 raise SourceUnreachableError(
                     f"{self.address}: connection lost ({error})"
                 ) from error
+        self._is_sending = False
 
     def close(self) -> None:
         """Sends COM_QUIT unless a dump was started, as a real replica does, and closes."""

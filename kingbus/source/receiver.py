@@ -311,14 +311,19 @@ class Receiver:
 
     async def run(self) -> None:
         """Pulls whenever this node leads and the receiver is started."""
-        while True:
-            term = await self._node.leadership.wait_ready()
-            self._sessions.takes_first = False
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._lead)
-                await self._node.leadership.wait_lost(term)
-                nursery.cancel_scope.cancel()
-            self._show("stopped")
+        async with trio.open_nursery() as self._sessions.parting.nursery:
+            while True:
+                term = await self._node.leadership.wait_ready()
+                self._sessions.takes_first = False
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._lead)
+                    await self._node.leadership.wait_lost(term)
+                    nursery.cancel_scope.cancel()
+                self._show("stopped")
+
+    async def parted(self) -> None:
+        """After this node has led: wait until the source no longer needs its connection."""
+        await self._sessions.parting.ended()
 
     async def _lead(self) -> None:
         while True:

@@ -64,6 +64,7 @@ from kingbus.source.following import Following, choice
 from kingbus.source.group import Group, known_group, members_of, reason_to_leave, with_group
 from kingbus.source.history import WITHOUT_GTIDS, HistoryDiffersError, differing
 from kingbus.source.mode_change import kept_settings
+from kingbus.source.parting import Parting
 from kingbus.source.pump import Pump, SessionOverError
 from kingbus.source.watch import LeftGroupError, SourceWatch, beside
 from kingbus.state.changes import VisibleEnd
@@ -155,6 +156,7 @@ class Sessions:
         self._named = named
         self.retry = Retry()
         self.following = Following(relay=relay, candidates=candidates)
+        self.parting = Parting()
         self.takes_first = False
         """The first candidate was chosen by an operator."""
         self.left = ""
@@ -222,12 +224,20 @@ class Sessions:
             session = await self._begin_session(config, facts)
             await self._dump(config, connection, facts, session, first_file)
         finally:
-            connection.close()
+            self._close(connection)
             if self.pump is not None:
                 self.proposed += self.pump.proposed
                 self.pump = None
             self._metrics.open_transaction_bytes.set(0)
             self._metrics.semi_sync_active.set(0)
+
+    def _close(self, connection: SourceConnection) -> None:
+        acknowledger = self.pump.acknowledger if self.pump is not None else None
+        has_semi_sync = acknowledger is not None and acknowledger.is_active
+        if has_semi_sync and not self._node.leadership.is_ready:
+            self.parting.begin(connection)
+        else:
+            connection.close()
 
     def _is_chosen(self, config: SourceConfig, address: str) -> bool:
         """Whether an operator has just chosen this candidate."""

@@ -6,10 +6,12 @@ from dataclasses import dataclass
 import pymysql
 import pytest
 
+from kingbus.source.parting import NOTHING
 from tests.support import processes, servers, workload
 from tests.support.certificates import certificate
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_80, Installation
+from tests.support.proxy import Proxy
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -259,6 +261,26 @@ def test_a_source_that_waits_goes_on_with_the_next_leader(world: World, spelling
     wait_acknowledging(cluster, spelling, source)
 
 
+def test_a_leader_that_stops_wakes_the_source_for_the_next_one(world: World) -> None:
+    """MySQL would read the next one's acknowledgements only a second after the connection ended."""
+    spelling = new_names()
+    source = world.server(
+        spelling.installation, "source", server_id=1, extra=spelling.source_settings
+    )
+    cluster = world.cluster(count=3)
+    with Proxy(source.host, source.port) as proxy:
+        cluster.start_receiver(source, port=proxy.port, semi_sync=True, tls={"mode": "disabled"})
+        wait_acknowledging(cluster, spelling, source)
+        spelling.switch_on(source)
+        workload.make_tables(source)
+        proxy.hold()  # so the next leader does not get to replace this one's dump
+        assert cluster.leader().stop() == 0
+        assert b"".join(proxy.last_sent.copy()).count(NOTHING) > 3
+        proxy.release()
+        workload.small_transactions(source, 5)
+    assert spelling.of_source(source, "no_tx") == "0"
+
+
 def test_without_a_majority_nothing_is_acknowledged(world: World, spelling: Spelling) -> None:
     """The leader alone has the transaction: its commit does not return, as long as nobody else has
     it; it does once a majority is there again, and is in it."""
@@ -279,6 +301,7 @@ def test_without_a_majority_nothing_is_acknowledged(world: World, spelling: Spel
             explain=cluster.logs,
         )
         wait_for(lambda: not leader.is_leader(), what="the leader to find itself alone")
+        wait_for(lambda: spelling.of_source(source, "clients") == "0", what="it to hang up")
         assert writer.returned == []
         assert spelling.of_source(source, "wait_sessions") == "1"
         for follower in followers:

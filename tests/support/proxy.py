@@ -4,6 +4,7 @@ import contextlib
 import socket
 import threading
 import time
+from collections import deque
 from typing import Self
 
 _BLOCK_BYTES = 64 * 1024
@@ -18,6 +19,8 @@ class Proxy:
         self.rate = rate
         self.passed = 0
         """Bytes that came from the server, over all connections."""
+        self.last_sent: deque[bytes] = deque(maxlen=100)
+        """The newest pieces that clients sent."""
         self._flowing = threading.Event()
         self._flowing.set()
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -96,6 +99,8 @@ class Proxy:
             while data := one.recv(_BLOCK_BYTES):
                 if limited:
                     self._flowing.wait()
+                else:
+                    self.last_sent.append(data)
                 other.sendall(data)
                 if limited:
                     self.passed += len(data)
