@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
+import trio
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -32,6 +33,9 @@ from kingbus.transport.tls import client_context
 _log = log.get_logger("daemon")
 
 ANSWER_SECONDS_MAX: Final = 40.0  # the limit for all changes
+ROUNDS: Final = 3
+"""How often each member is asked if connections break."""
+PAUSE_SECONDS: Final = 0.1
 OWN_TOKEN_SECONDS: Final = 600
 _NO_TOKENS: Final = frozenset({404, 405, 409, 503})
 """Status codes of a member without TLS, of an earlier version, or led by an earlier version."""
@@ -123,7 +127,12 @@ async def ask_for_admission(
     body = json.dumps({"secret": token.secret.reveal(), "member": member}).encode()
     member_only = _dial_of(introduction)
     problem = "the cluster's answer contains no members"
-    for url in introduction.peer_urls:
+    give_up_at = trio.current_time() + ANSWER_SECONDS_MAX
+    for attempt, url in enumerate(introduction.peer_urls * ROUNDS):
+        if attempt >= len(introduction.peer_urls):
+            if trio.current_time() >= give_up_at:
+                break
+            await trio.sleep(PAUSE_SECONDS)
         try:
             reply = await call_url(
                 url, CALL_METHOD, body, timeout_seconds=ANSWER_SECONDS_MAX, dial=member_only
@@ -146,7 +155,7 @@ async def ask_for_admission(
         )
     raise AdmissionError(
         f"no member can be reached over TLS: {problem}",
-        hint="Check that this node can reach the members' peer URLs.",
+        hint="Check that this node can reach the members' peer URLs, and repeat the command.",
     )
 
 

@@ -36,6 +36,34 @@ async def test_the_secret_is_only_for_members_of_the_token_s_cluster(key: Cluste
     assert len(asked) == (key is KEY)
 
 
+async def test_a_member_is_asked_again_after_a_broken_connection() -> None:
+    """It may be the only one, and may have added this node already."""
+    authority = Authority.of(KEY)
+    token = TokenText(fingerprint=authority.fingerprint, secret=new_secret())
+    async with members(a=KEY) as (cluster, member):
+        accept, streams = member.transport._security.accept, []
+
+        async def breaks_twice(stream):
+            streams.append(stream)
+            if len(streams) <= 2:
+                raise ConnectionResetError
+            return await accept(stream)
+
+        async def join(_caller: int, _body: bytes) -> bytes:
+            return b'{"status": 409, "body": {"message": "full"}}'
+
+        member.transport._security.accept = breaks_twice
+        member.transport.register(CALL_METHOD, join, strangers=True)
+        told = Introduction(
+            cluster_id=cluster.cluster_id,
+            authority=authority.certificate(),
+            peer_urls=(member.url,),
+            address=None,
+        )
+        with pytest.raises(AdmissionError, match="full"):
+            await ask_for_admission(told, token, {})
+
+
 def test_only_the_authority_of_the_token_counts() -> None:
     """Whoever answers in the cluster's place does not get the secret."""
     token = TokenText(fingerprint=Authority.of(KEY).fingerprint, secret=new_secret())
