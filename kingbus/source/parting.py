@@ -1,6 +1,6 @@
 """Ends a semi-sync connection after leadership has moved, without delaying the source's commits.
 
-One thread of the source reads all acknowledgements. It notices a new replica only when its `poll`
+One thread of MySQL reads all acknowledgements. It notices a new replica only when its `poll`
 on the known ones returns, which takes a second if they are closed or silent. So the former leader
 keeps waking it until the source ends the connection, as it does once the next leader has connected.
 """
@@ -15,7 +15,8 @@ from kingbus.source.connection import SourceConnection
 from kingbus.source.facts import SourceUnreachableError
 
 WAKE_SECONDS: Final = 0.05
-"""Not shorter: a wake-up between the old dump's end and the new one's start is the last one."""
+"""Not shorter: a wake-up just before the new dump is registered would be the last, and the thread
+would then sleep for a second."""
 PARTING_SECONDS_MAX: Final = 1.5
 """There may be no next leader."""
 NOTHING: Final = acknowledgement("", 0)

@@ -234,7 +234,9 @@ class Sessions:
     def _close(self, connection: SourceConnection) -> None:
         acknowledger = self.pump.acknowledger if self.pump is not None else None
         has_semi_sync = acknowledger is not None and acknowledger.is_active
-        if has_semi_sync and not self._node.leadership.is_ready:
+        # MariaDB starts the next dump only after this one has ended.
+        is_mysql = self._relay.state.flavor != MARIADB
+        if has_semi_sync and is_mysql and not self._node.leadership.is_ready:
             self.parting.begin(connection)
         else:
             connection.close()
