@@ -34,7 +34,7 @@ _log = log.get_logger("daemon")
 
 ANSWER_SECONDS_MAX: Final = 40.0  # the limit for all changes
 ROUNDS: Final = 3
-"""How often each member is asked if connections break."""
+"""How often each member is asked until the cluster has answered."""
 PAUSE_SECONDS: Final = 0.1
 OWN_TOKEN_SECONDS: Final = 600
 _NO_TOKENS: Final = frozenset({404, 405, 409, 503})
