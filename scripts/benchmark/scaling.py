@@ -117,6 +117,10 @@ class Shape:
         """The nodes that have replicas: the followers, or the only node."""
         return max(1, self.nodes - 1)
 
+    def replicas_of_node(self, replicas: int) -> int:
+        """Replicas of the node with the most."""
+        return math.ceil(replicas / self.serving)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limit:
@@ -145,7 +149,7 @@ def leader_work(costs: Calibration, shape: Shape) -> Work:
 
 def serving_work(costs: Calibration, shape: Shape, replicas: int) -> Work:
     """Of the node that has the most of a tier's replicas."""
-    each = math.ceil(replicas / shape.serving)
+    each = shape.replicas_of_node(replicas)
     own = costs.pull_cpu_ms_per_mb if shape.nodes == 1 else costs.member_cpu_ms_per_mb / 2
     return Work(replicas=each, copies=each, cpu_ms_per_mb=own + each * costs.dump_cpu_ms_per_mb)
 
@@ -249,7 +253,7 @@ def trickle(
     costs: Calibration, shape: Shape, replicas: int, transactions_per_second: float
 ) -> Trickle:
     """The cost of the shared sender's pass over all replicas of a node for each transaction."""
-    each = math.ceil(replicas / shape.serving)
+    each = shape.replicas_of_node(replicas)
     spread_ms = each * costs.wake_cpu_us / 1000
     idle = each * costs.replica_idle_cpu_us_per_second
     return Trickle(
