@@ -1,8 +1,8 @@
 """The requests that the core sends only once: for a vote, and to take over leadership.
 
-A connection that is reopened loses what is on its way. Heartbeats and appends are repeated by the
-core, but the loss of one of these, or of the vote, would leave the cluster without a leader or
-without writes for an election timeout. To Raft a repeated request is a duplicate of the network.
+A connection that is reopened loses what is on its way. If such a request or its answer were lost,
+the cluster would be without a leader, or without writes, for an election timeout. Repeating is
+safe, because Raft tolerates duplicated messages.
 Pre-votes are not repeated: members whose leases end together would then split the vote.
 """
 

@@ -556,7 +556,7 @@ async def test_a_kept_connection_is_given_up_when_proof_is_demanded():
 
 
 async def test_a_stranger_is_answered_although_proof_is_demanded_just_then():
-    """A node that joins has no certificate, and asks each member only once."""
+    """A node that joins has no certificate yet."""
     async with members("a") as (_, a):
         a.transport.register("echo", echo, strangers=True)
         accept = a.transport._security.accept
