@@ -545,7 +545,7 @@ class Member:
         return self._relays.state.lowest_version(member.id for member in self._node.cluster)
 
     def _has_heard(self, member_id: int) -> bool:
-        return member_id == self._identity.member_id or self._node.peers.took_part(member_id)
+        return member_id == self._identity.member_id or self._node.peers.was_heard(member_id)
 
     async def _remember_certificates(self) -> None:
         if not (self._directory.path / REQUIRED_FILE).exists():

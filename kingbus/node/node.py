@@ -572,7 +572,7 @@ class Node:
             if message.type is MessageType.SNAP and not self._compaction.can_install(message):
                 continue  # the sender gets no answer and sends another one later
             if self._inbox.put(message):
-                self.peers.arrived(message.from_)
+                self.peers.arrived(message)
         if not all(map(self._waits_for_tick, messages)):
             self._round_now()
 

@@ -11,7 +11,19 @@ import trio
 
 from kingbus.node.status import NodeSettings
 from kingbus.raft.raw_node import RawNode
+from kingbus.raft.types import Message, MessageType
 from kingbus.transport.peer import PeerFacts
+
+_SENT_WITHOUT_A_LOG = frozenset(
+    (
+        MessageType.HEARTBEAT_RESP,
+        MessageType.PRE_VOTE_RESP,
+        MessageType.READ_INDEX,
+        MessageType.PROP,
+        MessageType.TRANSFER_LEADER,
+    )
+)
+"""These promise nothing, so a new member may send them before its first write is durable."""
 
 
 class Peers:
@@ -30,15 +42,18 @@ class Peers:
         self._settings = settings
         self._facts = facts
         self._ever_heard: set[int] = set()
+        self._took_part: set[int] = set()
         self._heard: dict[int, float] = {}
         self._acknowledged: dict[int, tuple[int, int]] = {}
         self._commits: deque[int] = deque(maxlen=settings.election_ticks + 1)
 
     # Called by the node
 
-    def arrived(self, member_id: int) -> None:
-        """A message from this member was queued for the loop."""
-        self._ever_heard.add(member_id)
+    def arrived(self, message: Message) -> None:
+        """A message was queued for the loop."""
+        self._ever_heard.add(message.from_)
+        if message.type not in _SENT_WITHOUT_A_LOG:
+            self._took_part.add(message.from_)
 
     def heard(self, member_id: int, now: float) -> None:
         """The loop processes a message from this member."""
@@ -59,9 +74,13 @@ class Peers:
 
     # Queries
 
-    def took_part(self, member_id: int) -> bool:
+    def was_heard(self, member_id: int) -> bool:
         """Whether this member has sent Raft messages since this node started."""
         return member_id in self._ever_heard
+
+    def took_part(self, member_id: int) -> bool:
+        """Whether one of these messages shows that the member has a log on its disk."""
+        return member_id in self._took_part
 
     def acknowledgement(self, member_id: int) -> tuple[int, int]:
         """The newest term and index that it acknowledged to this node as leader."""

@@ -144,8 +144,6 @@ class Member:
         self.is_new = is_new
         self.incarnation = 0
         self.is_up = self.is_removed = self.is_running = self.is_dead_machine = False
-        self.refusal = ""
-        """Why it does not start any more, whatever is tried."""
         self.slow_until = 0.0
         self.lost_leadership: dict[int, float] = {}
         self.terms_led: set[int] = set()
@@ -183,7 +181,7 @@ class Member:
 
     @property
     def may_start(self) -> bool:
-        return not (self.is_up or self.is_removed or self.refusal)
+        return not (self.is_up or self.is_removed)
 
     @property
     def listens(self) -> bool:
@@ -260,10 +258,12 @@ class Member:
         if isinstance(error, MemberRemovedError):
             self.is_removed = True
             return
-        if isinstance(error, BootstrapError) and not self.disk.durable.last_index():
-            # It has not begun: the operator looks at it and tries again, or gives it up.
-            if "has taken part in the cluster before" in str(error):
-                self.refusal = str(error)
+        if (
+            isinstance(error, BootstrapError)
+            and not self.disk.durable.last_index()
+            and "has taken part in the cluster before" not in str(error)  # no disk is ever emptied
+        ):
+            # It has not begun: the operator tries again.
             self.world.note("refused", self.name, str(error))
             return
         self.world.fail(error)

@@ -306,7 +306,7 @@ class World:
             await trio.sleep(0.05)
 
     async def _look_after_membership(self) -> None:
-        """Operators start members that were added, and remove those that cannot start any more."""
+        """Operators start members that were added."""
         while True:
             await trio.sleep(0.5)
             leader = self.leader()
@@ -318,8 +318,6 @@ class World:
                 if known is None:
                     initial = [(each.name, each.peer_urls) for each in cluster]
                     self._add(member.name, initial, is_new=False).start()
-                elif known.refusal:
-                    self._remove(leader, member.id)
                 elif not known.is_new and not known.disk.durable.last_index():
                     known.initial = tuple((each.name, each.peer_urls) for each in cluster)
 

@@ -1,0 +1,65 @@
+"""A member has taken part only once it has a log: without one it could never start again."""
+
+from dataclasses import replace
+
+import pytest
+from trio.testing import wait_all_tasks_blocked
+
+from kingbus.raft.types import Entry, MessageType
+from tests.unit.node.test_node import Bench
+
+NEWCOMER = 3
+
+
+async def newcomer_and_peer(nursery):
+    """A member with an empty log whose disk hangs, and another member."""
+    newcomer, peer = Bench(), Bench()
+    newcomer.runner.close()
+    nursery.start_soon(newcomer.node.run)
+    await wait_all_tasks_blocked()
+    return newcomer, peer.node
+
+
+async def pass_on(newcomer, peer):
+    """Give the peer what the newcomer has sent."""
+    await wait_all_tasks_blocked()
+    peer.receive([replace(each, from_=NEWCOMER) for each in newcomer.transport.sent])
+
+
+@pytest.mark.parametrize("kind", ["HEARTBEAT", "PRE_VOTE"])
+async def test_an_answer_without_a_log_is_not_taking_part(nursery, autojump_clock, kind):
+    newcomer, peer = await newcomer_and_peer(nursery)
+    newcomer.hear(MessageType[kind])
+    await pass_on(newcomer, peer)
+
+    assert newcomer.disk.hard_state.is_empty
+    assert peer.peers.was_heard(NEWCOMER)
+    assert not peer.peers.took_part(NEWCOMER)
+
+
+async def test_a_read_without_a_log_is_not_taking_part(nursery, autojump_clock):
+    """An original voter asks for a read index as soon as it knows a leader."""
+    newcomer, peer = await newcomer_and_peer(nursery)
+    newcomer.hear(MessageType.HEARTBEAT)
+    nursery.start_soon(newcomer.node.read_index)
+    await newcomer.transport.wait_for(MessageType.READ_INDEX)
+    await pass_on(newcomer, peer)
+
+    assert not peer.peers.took_part(NEWCOMER)
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [("VOTE", {}), ("APP", {"entries": [Entry(1, 1)]}), ("APP", {"index": 5, "log_term": 1})],
+    ids=["vote", "append", "rejected append"],
+)
+async def test_a_member_takes_part_once_it_has_written(nursery, autojump_clock, kind, fields):
+    newcomer, peer = await newcomer_and_peer(nursery)
+    newcomer.hear(MessageType[kind], **fields)
+    await pass_on(newcomer, peer)
+    assert not peer.peers.took_part(NEWCOMER)
+
+    newcomer.runner.opened.set()
+    await pass_on(newcomer, peer)
+    assert not newcomer.disk.hard_state.is_empty
+    assert peer.peers.took_part(NEWCOMER)
