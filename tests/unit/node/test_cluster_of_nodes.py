@@ -372,7 +372,9 @@ async def test_the_leader_hands_over_before_it_is_removed():
 
 async def test_a_voter_is_replaced_by_a_new_member():
     """A voter that is gone for good and its successor change places in one step, under load."""
-    async with loopback_cluster("a", "b", "c") as cluster:
+    # `replace` waits only an election timeout for the joint configuration to be left.
+    settings = NodeSettings(heartbeat_seconds=0.05, election_seconds=5.0)
+    async with loopback_cluster("a", "b", "c", settings=settings) as cluster:
         leader = await cluster.elect("a")
         await propose(leader, b"before")
         await eventually(lambda: len(leader.node.peers.active()) == 3)

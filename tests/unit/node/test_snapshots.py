@@ -97,6 +97,7 @@ async def test_a_purge_cuts_every_log_at_the_same_entry(open_stores):
         await feed.file()
         second = await feed.file()
         await feed.file()
+        await same(cluster, "b", "c")  # one that lags would get a snapshot, and cut nothing
         segments = {m.name: set(m.log._segments) for m in cluster.running()}
         await feed.purge(second)
         await same(cluster, "a", "b", "c")
@@ -116,10 +117,12 @@ async def test_a_purge_needs_what_follows_it_durable_first(open_stores):
         first = await feed.file()
         second = await feed.file()
         await feed.file()
+        await same(cluster, "b")  # if it lagged, it would get a snapshot, and cut nothing
         member = cluster.members["b"]
         member.stores.crash_at = "before the cut"
         await feed.purge(second)
-        await member.ended.wait()
+        with trio.fail_after(20):
+            await member.ended.wait()
         assert isinstance(member.result, CrashError)
 
         stores = open_stores("b")
@@ -168,6 +171,7 @@ async def test_a_full_disk_does_not_keep_the_log_from_being_cut(open_stores):
         await feed.file()
         second = await feed.file()
         await feed.file()
+        await same(cluster, "b")
         cluster.members["b"].stores.snapshots._keep = full
         await feed.purge(second)
         await same(cluster, "b", "c")

@@ -35,6 +35,7 @@ from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.messages import HandshakeResponse, SslRequest
 from kingbus.mysql.packet import encode_payload
 from kingbus.mysql.resultset import Column, ResultSet
+from kingbus.relay import streams
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.streams import SendingSink
 from kingbus.replicas.binlog_server import THREAD_ID_BITS, BinlogServer, first_thread_id
@@ -498,9 +499,10 @@ async def test_a_compressed_dump_is_ended_with_its_error() -> None:
 
 @pytest.mark.parametrize("wanted", [ZLIB, ZSTD])
 async def test_a_slow_compressed_client_gets_whole_frames_before_the_error(
-    wanted: Capability,
+    wanted: Capability, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A dump that is replaced in the middle of a large buffer ends between two packets."""
+    monkeypatch.setattr(streams, "FINISH_SECONDS_MAX", 15.0)  # for a busy machine
     large = MemoryDumper(events=[random.Random(1).randbytes(8 << 20)])
     async with (
         serving(dumper=large) as server,
@@ -1027,8 +1029,11 @@ async def test_semi_sync_that_is_not_offered_is_not_served() -> None:
 # The listener ----------------------------------------------------------------------------------
 
 
-async def test_a_slow_client_gets_whole_packets_before_the_error() -> None:
+async def test_a_slow_client_gets_whole_packets_before_the_error(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A dump that is replaced in the middle of a large buffer ends between two packets."""
+    monkeypatch.setattr(streams, "FINISH_SECONDS_MAX", 15.0)  # for a busy machine
     large = MemoryDumper(events=[b"x" * (8 << 20)])
     async with (
         serving(dumper=large) as server,

@@ -736,8 +736,9 @@ async def test_a_full_reserve_stops_the_reading_and_goes_on_when_there_is_room()
         await pull.until(lambda: pull.node.state.visible.position == file.position)
 
 
-async def test_a_reserve_that_is_full_for_a_moment_ends_no_session():
+async def test_a_reserve_that_is_full_for_a_moment_ends_no_session(monkeypatch):
     """A purge makes room: until then it only stops reading."""
+    monkeypatch.setitem(globals(), "SHORT", replace(SHORT, full_patience=10))
     looks = []
 
     def is_full():

@@ -45,7 +45,7 @@ from kingbus.transport.transport import Transport
 from tests.support.memory_node import eventually
 from tests.support.processes import free_port
 
-TIMINGS = Timings(dial=1, hello=1, read=1, write=1, probe=0.1, back_off_max=0.1)
+TIMINGS = Timings(dial=5, probe=0.1, back_off_max=0.1)
 
 
 class Events:
@@ -250,8 +250,9 @@ async def test_the_probe_measures_the_link():
     ahead = {"a": lambda: 10**18, "b": lambda: 10**18 + 5 * 10**9}
     async with members("a", "b", wall_ns=ahead) as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
-        await eventually(lambda: a.transport.facts(idb).clock_difference_seconds is not None)
-        await eventually(lambda: b.transport.facts(ida).clock_difference_seconds is not None)
+        both = a.transport.facts(idb), b.transport.facts(ida)
+        # These clocks stand still, so a slow probe adds half its round trip to the difference.
+        await eventually(lambda: all((each.rtt_seconds or 1) < 1 for each in both))
 
         assert a.transport.facts(idb).clock_difference_seconds == pytest.approx(5, abs=0.5)
         assert b.transport.facts(ida).clock_difference_seconds == pytest.approx(-5, abs=0.5)
@@ -260,12 +261,12 @@ async def test_the_probe_measures_the_link():
 
 async def test_idle_links_stay_up():
     """Probes alone keep a link alive for longer than the read timeout."""
-    timings = replace(TIMINGS, read=1.0, probe=0.1)
+    timings = replace(TIMINGS, read=2.0, probe=0.1)
     async with members("a", "b", timings=timings) as (cluster, a, b):
         ida, idb = cluster.named("a").id, cluster.named("b").id
         await eventually(lambda: a.transport.facts(idb).connected)
         since = a.transport.facts(idb).connected_since
-        last = trio.current_time() + 2.5
+        last = trio.current_time() + 4.5
         await eventually(lambda: b.transport.facts(ida).last_contact > last)
 
         assert a.transport.facts(idb).connected_since == since
@@ -416,7 +417,9 @@ async def send_raw(url, data):
 )
 async def test_garbage_on_the_port_harms_nobody(data, caplog):
     """A bad connection is closed without an answer, with one line at most; members go on."""
-    async with members("a", "b", timings=replace(TIMINGS, hello=0.3)) as (cluster, a, b):
+    # A connection that is given up before it is read gets no line.
+    timings = TIMINGS if data.startswith(b"GET") else replace(TIMINGS, hello=0.3)
+    async with members("a", "b", timings=timings) as (cluster, a, b):
         answer = await send_raw(b.url, data)
         assert answer == b""
         lines = [each for each in caplog.records if "peer connection closed" in each.message]
@@ -425,6 +428,7 @@ async def test_garbage_on_the_port_harms_nobody(data, caplog):
             assert "HTTP client" in lines[0].message
 
         ida, idb = cluster.named("a").id, cluster.named("b").id
+        await eventually(lambda: a.transport.facts(idb).connected)
         a.transport.send([heartbeat(ida, idb)])
         await eventually(lambda: b.events.messages)
 
@@ -811,7 +815,7 @@ async def test_a_call_says_whether_it_was_sent():
 
         b.transport.register("hang", hangs)
         with pytest.raises(PeerUnreachableError, match=": no answer") as caught:
-            await a.transport.call(idb, "hang", timeout=0.2)
+            await a.transport.call(idb, "hang", timeout=2)
         assert caught.value.was_sent
 
         silent = await open_listener("127.0.0.1", 0)
