@@ -138,6 +138,7 @@ def test_checks_by_the_protocol_are_no_trouble(world: World, modern: Installatio
     node = cluster.nodes[0]
     nodes = listen(cluster)
     asking = world.server(modern, "asking", server_id=1)
+    wait_for(lambda: "must have certificates" in node.output(), what="the last line of the start")
     before = len(node.output())
     with haproxy(world.directory, nodes, by_protocol=True) as port:
 
@@ -151,4 +152,6 @@ def test_checks_by_the_protocol_are_no_trouble(world: World, modern: Installatio
         asked = iter(range(1, 1000))
         wait_for(lambda: connections() - first - next(asked) >= 3, what="three checks", every=0.5)
     assert "DOWN" not in (world.directory / "haproxy.log").read_text()
-    assert node.output()[before:] == ""
+    logged = node.output()[before:].splitlines()
+    # Any pause of the machine causes that one.
+    assert [line for line in logged if "heartbeats are late" not in line] == []

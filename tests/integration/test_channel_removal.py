@@ -61,6 +61,7 @@ def test_a_removed_channel_is_gone_on_every_member(world: World, modern: Install
     channel = NamedChannel(cluster, "orders")
     channel.add()
     channel.start_receiver(source)
+    cluster.wait_equal()  # a member that lags does not know the channel
     for node in cluster:
         assert [node.request("GET", path).status for path in READY] == [200, 503]
         channel.start_listener(node)
@@ -157,6 +158,7 @@ def test_channels_come_and_go_while_nodes_die(
             change_while_one_dies(cluster, "POST", killed)
         else:
             channel.add()
+        cluster.wait_equal()  # a member that lags does not know the channel
         channel.start_receiver(source)
         channel.wait_for_gtids(source.gtid_executed(), source)
         if number % 2:

@@ -4,6 +4,7 @@ import contextlib
 
 import pytest
 
+from tests.integration.test_end_to_end import kill_leader
 from tests.integration.test_semi_sync import (
     Spelling,
     committing,
@@ -127,7 +128,7 @@ def test_another_source_takes_the_place_of_a_channels_source(
     workload.small_transactions(new, 20)
     new.execute("FLUSH BINARY LOGS")
     assert_equal([replica], new)
-    cluster.leader().kill9()
+    kill_leader(cluster, sparing=node)
     workload.small_transactions(new, 20)
     assert_equal([replica], new)
     status = channel.receiver_status()

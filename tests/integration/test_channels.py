@@ -109,8 +109,14 @@ def purge(cluster: KingbusCluster, channel: NamedChannel) -> None:
     last = leader.get("/binlog/files")[-1]["name"]
     leader.ask("POST", "/binlog/purge", {"to": last})
     last = channel.files(leader)[-1]["name"]
-    left = leader.ask("POST", "/binlog/purge", {"to": last, "channel": channel.name})
-    assert [file["name"] for file in left] == [last]
+
+    def is_purged() -> bool:
+        """A file stays for some seconds if the last report of a replica has it there."""
+        left = leader.ask("POST", "/binlog/purge", {"to": last, "channel": channel.name})
+        return [file["name"] for file in left] == [last]
+
+    wait_for(is_purged, what=f"only {last} to be left", explain=lambda: channel.files(leader))
+    left = channel.files(leader)
     firsts = [files[0]["first_index"] for files in (leader.get("/binlog/files"), left)]
     for node in cluster.running:
         wait_for(

@@ -36,12 +36,14 @@ def test_all_nodes_show_one_certificate(world: World) -> None:
     """Who joins, too, and a node that comes up again and finds no leader."""
     cluster = world.cluster(count=3)
     cluster.start_listeners()
-    (shown,) = {certificate_of(node) for node in cluster}
+    # A member shows one of its own until it has the cluster key.
+    wait_for(lambda: len({certificate_of(node) for node in cluster}) == 1, what="one certificate")
+    shown = certificate_of(cluster.nodes[0])
 
     joined = cluster.newcomer("n4")
     joined.start(via=cluster.leader().admin_url)
     joined.start_listener()
-    assert certificate_of(joined) == shown
+    wait_for(lambda: certificate_of(joined) == shown, what="the new member to show it")
 
     for node in cluster.running:
         node.kill9()

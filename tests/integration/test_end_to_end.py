@@ -8,6 +8,7 @@ from tests.support import workload
 from tests.support.cluster import (
     LISTENER_PASSWORD,
     LISTENER_USER,
+    KingbusCluster,
     KingbusNode,
 )
 from tests.support.installations import MYSQL_57, MYSQL_80, MYSQL_84, Installation
@@ -34,6 +35,21 @@ def attach(
     )
     replica.start_replica()
     return replica
+
+
+def kill_leader(cluster: KingbusCluster, *, sparing: KingbusNode) -> None:
+    """If an election has made the spared node the leader, another one takes over first."""
+
+    def other_leader() -> KingbusNode | None:
+        leader = cluster.leader()
+        if leader is not sparing:
+            return leader
+        leader.request("POST", "/leader/transfer", {})
+        return None
+
+    leader = wait_for(other_leader, what=f"another leader than {sparing.name}")
+    assert leader is not None
+    leader.kill9()
 
 
 def assert_equal(replica: MySQLServer, source: MySQLServer, *, seconds: float = 60.0) -> None:

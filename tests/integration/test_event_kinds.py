@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.integration.test_end_to_end import kill_leader
 from tests.support import processes
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
 from tests.support.event_kinds import an_incident, every_kind_of_transaction
@@ -83,7 +84,7 @@ def test_a_group_as_the_source(world: World, modern: Installation) -> None:
         source.execute("INSERT INTO t.i (x) VALUES ('x')")
     assert source.gtid_executed() == f"{GROUP}:1-22"
     replica.wait_for_gtids(source.gtid_executed())
-    cluster.leader().kill9()
+    kill_leader(cluster, sparing=node)
     source.execute("FLUSH BINARY LOGS")
     for _ in range(20):
         source.execute("INSERT INTO t.i (x) VALUES ('y')")

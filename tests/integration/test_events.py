@@ -93,6 +93,7 @@ def test_what_happens_is_told(world: World, taker: Taker) -> None:
     wait_for(lambda: set(ids) <= set(taker.ids), what="the events outside")
     assert taker.refused
     wait_for(lambda: f"{first.name} is down" in log.read_text(), what="the command that follows")
+    wait_for(lambda: log.read_text().count("\n") >= len(ids), what="its lines after that one")
     following.terminate()
     assert [json.loads(line)["id"] for line in log.read_text().splitlines()][: len(ids)] == ids
     assert f"{first.name} is down" in leader.command("events").stdout

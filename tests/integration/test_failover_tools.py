@@ -94,6 +94,7 @@ def test_a_relay_is_drawn_where_it_is_and_never_promoted(
     direct.change_source(host=source.host, port=source.port)
     direct.start_replica()
     attach(below, used)
+    cluster.wait_for_gtids(source.gtid_executed(), source)  # it registers before it is running
 
     def of_server(server: MySQLServer) -> Instance:
         return ask(source, server.host, server.port, ADMIN_USER, ADMIN_PASSWORD)

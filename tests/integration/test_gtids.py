@@ -8,6 +8,7 @@ from uuid import UUID
 import pymysql
 import pytest
 
+from tests.integration.test_end_to_end import kill_leader
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.installations import Installation
@@ -101,7 +102,7 @@ def test_a_source_that_begins_with_a_large_set(
     replica.wait_for_gtids(source.gtid_executed())
     source.execute("FLUSH BINARY LOGS")
     workload.small_transactions(source, 5)
-    cluster.leader().kill9()
+    kill_leader(cluster, sparing=node)
     workload.small_transactions(source, 5)
     replica.wait_for_gtids(source.gtid_executed())
     assert replica.checksums() == source.checksums()
