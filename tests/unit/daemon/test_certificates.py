@@ -133,7 +133,8 @@ def test_a_revoked_client_stays_out(node: KingbusNode, tmp_path: Path) -> None:
 
     metrics = f"https://127.0.0.1:{node.metrics_port}/metrics"
     with known_as("ana") as ana, known_as("stolen") as stolen:
-        wait_for(lambda: stolen.get("/status").json()["data"]["role"] == "leader", what="a leader")
+        wait_for(lambda: "key announced" in node.output(), what="the key to be announced")
+        assert stolen.get("/status").is_success
         assert stolen.get(metrics).is_success
         wanted = {"name": "stolen", "force": True}
         ana.request("DELETE", "/authority/certificates", json=wanted).raise_for_status()
@@ -191,7 +192,8 @@ def test_new_files_are_taken_without_a_restart(node: KingbusNode, tmp_path: Path
     first = shown()
     assert (first["file"], first["problem"]) == (str(cert), None)
     issue(tmp_path, names=names, shift=EXPIRED)
-    wait_for(lambda: shown()["problem"], what="the problem with the expired one")
+    # While only one of the two files is written, there may be another problem.
+    wait_for(lambda: "expired" in (shown()["problem"] or ""), what="the problem with its expiry")
     assert f"{cert} expired" in status(node, AUTHORITY)["warnings"][0]
     assert "certificate files cannot be used" in node.output()
     issue(tmp_path, names=names, shift=timedelta(minutes=-1))
@@ -229,6 +231,8 @@ def test_members_verify_each_other_by_the_cluster_key(node: KingbusNode, tmp_pat
             repaired = run_kingbus("storage", "repair", *words, "--from", node.admin_url)
             assert repaired.returncode == code, repaired
         second.start()
+        with client(second, authority) as api:
+            wait_for(lambda: api.get("/ready").is_success, what="n2 to know its leader")
         left = run_kingbus("leave", "--config", str(second.config_file))
         assert left.returncode == 0, left
         assert second.wait_end() == 0

@@ -115,10 +115,7 @@ def test_a_wrong_cluster_key_is_refused_at_the_start(node: KingbusNode, tmp_path
     ClusterSecret.generate().store(wrong)
     node.configure(cluster_key_file=str(right))
     node.start()
-    wait_for(
-        lambda: node.status()["applied_index"] >= 4 or "key announced" in node.output(),
-        what="the announcement",
-    )
+    wait_for(lambda: "key announced" in node.output(), what="the announcement")
     node.stop()
 
     node.configure(cluster_key_file=str(wrong))
@@ -138,7 +135,7 @@ def test_a_sealed_directory_needs_its_key_at_the_start(node: KingbusNode, tmp_pa
     sealed = {"compress": "zstd", "encrypt": "cluster-key"}
     node.configure(cluster_key_file=str(right), at_rest=sealed)
     node.start()
-    wait_for(lambda: node.status()["executed_gtid_set"] == "", what="an answer")
+    wait_for(lambda: node.status()["applied_index"] > 0, what="the first write")
     told = node.status()["at_rest"]
     assert (told["compress"], told["level"], told["encrypt"]) == ("zstd", 1, "cluster-key")
     assert (told["key_id"], told["segments"], told["sealed_segments"]) == (secret.key_id, 1, 1)
@@ -181,6 +178,7 @@ def test_a_node_without_a_peer_port_stays_alone(tmp_path: Path) -> None:
             explain=lambda: processes.tail(log),
         )
         with httpx.Client(base_url=found[1]) as admin:
+            wait_for(lambda: admin.get("/ready").is_success, what="a leader")
             name = wait_for(
                 lambda: next(each["name"] for each in admin.get("/members").json()["data"]),
                 what="the member itself",

@@ -18,11 +18,13 @@ from tests.support.waiting import wait_for
 pytestmark = pytest.mark.slow
 
 SMALL = {"reserve-data-size": "64MB", "segment-size": "16MB"}
+STEADY = {**SMALL, "election-timeout": "2s"}
+"""A member that stalls for a second must neither count as down nor lose its leadership."""
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[KingbusCluster]:
-    with KingbusCluster(tmp_path, settings=SMALL) as made:
+    with KingbusCluster(tmp_path, settings=STEADY) as made:
         yield made
 
 
@@ -66,6 +68,7 @@ def test_joining_with_a_wildcard_and_leaving(cluster: KingbusCluster, tmp_path: 
     assert "belongs to a member already" in node.output()
 
     cluster.leader()
+    cluster.wait_equal()  # it may have been killed before it applied its promotion
     moved = node.command("member", "transfer-leader", "n4")
     assert (moved.returncode, moved.stdout.strip()) == (0, "n4 leads"), moved.stderr
     assert cluster.leader() is node
@@ -109,7 +112,7 @@ def test_a_learner_is_promoted_when_it_has_caught_up(
 
     wait_for(promoted, what="the promotion", explain=cluster.logs)
     assert cluster.wait_member("n4")["isLearner"] is False
-    assert node.status()["role"] == "follower"
+    wait_for(lambda: node.status()["role"] == "follower", what="n4 to apply its promotion")
 
 
 def test_a_join_that_is_refused_changes_nothing(cluster: KingbusCluster, tmp_path: Path) -> None:
@@ -336,7 +339,7 @@ def test_changes_behind_each_other_are_not_refused(cluster: KingbusCluster) -> N
 
 def test_several_join_and_leave_at_once(tmp_path: Path) -> None:
     """One node becomes five, and is one again, without anybody waiting for anybody else."""
-    with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:
+    with KingbusCluster(tmp_path, count=1, settings=STEADY) as cluster:
         first = cluster.nodes[0]
         joining = [cluster.newcomer(f"x{number}") for number in range(4)]
         for node in joining:

@@ -27,7 +27,8 @@ class Guarded:
         self.file = directory / "admin.token"
         self.file.write_text(f"{ADMIN_TOKEN}\n")
         self.file.chmod(0o600)
-        settings = {**SMALL, "auth": {"token-file": str(self.file)}}
+        # Of two voters, one that stalls for an election timeout leaves no leader.
+        settings = {**SMALL, "election-timeout": "2s", "auth": {"token-file": str(self.file)}}
         self.nodes = [
             KingbusNode(name, directory / name, settings=settings) for name in ("n1", "n2")
         ]
@@ -39,6 +40,8 @@ class Guarded:
             node.wait_ready()
         self.via = self.nodes[1].admin_url
         wait_for(self.create, what="the first token")
+        for node in self.nodes:
+            wait_for((node.data_dir / "cluster.key").exists, what=f"the key on {node.name}")
 
     def command(self, *words: str) -> tuple[int, str]:
         """Exit code, and what was printed."""
@@ -60,6 +63,15 @@ class Guarded:
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
     made = Guarded(tmp_path_factory.mktemp("guarded"))
+    yield made
+    for node in made.nodes:
+        node.kill9()
+
+
+@pytest.fixture
+def unshared(tmp_path: Path) -> Iterator[Guarded]:
+    """For a test that leaves other keys and members behind."""
+    made = Guarded(tmp_path)
     yield made
     for node in made.nodes:
         node.kill9()
@@ -199,8 +211,9 @@ def test_what_is_refused_changes_nothing(guarded: Guarded, tmp_path: Path) -> No
     assert guarded.members() == before
 
 
-def test_a_token_of_before_the_keys_were_changed(guarded: Guarded, tmp_path: Path) -> None:
+def test_a_token_of_before_the_keys_were_changed(unshared: Guarded, tmp_path: Path) -> None:
     """It outlasts new certificates, but not a new cluster key."""
+    guarded = unshared
     node, token = KingbusNode("n8", tmp_path / "n8", settings=SMALL), guarded.create("--learner")
     headers = {"authorization": f"Bearer {ADMIN_TOKEN}"}
     with httpx.Client(base_url=guarded.via, headers=headers, trust_env=False) as api:
