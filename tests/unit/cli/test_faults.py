@@ -53,12 +53,16 @@ def none_attached(facts: Facts) -> None:
     facts["cluster_status"]["replicas"] = []
 
 
+def late_archive(facts: Facts) -> None:
+    """By two hours from now: a test may run long after it was collected."""
+    archive(files_behind=3, recoverable_until=status.schema.time_text(time.time() - 7200))(facts)
+
+
 REFUSED = "10.0.0.9:3306: Connection refused"
 FULL = source(status="error", error=RESERVE_FULL)
 NO_ROOM = warns("the disk is full: it has no room for another segment")
 USED_UP = warns("reserve-data-size is used up: the receiver is paused")
 AHEAD = member("n2", warnings=["its clock is 90 s ahead of that of the node asked"])
-LATE = {"files_behind": 3, "recoverable_until": status.schema.time_text(time.time() - 7200)}
 
 FAULTS: dict[str, Fault] = {
     "one member is dead": dead("n3", of=3),
@@ -74,7 +78,7 @@ FAULTS: dict[str, Fault] = {
     "a clock is wrong": AHEAD,
     "a certificate expires": warns("certificate (admin): admin.pem expires 2027-01-01"),
     "the archive cannot be written": warns("the archive is not written: no such bucket"),
-    "the archive is slow": archive(**LATE),
+    "the archive is slow": late_archive,
 }
 
 
