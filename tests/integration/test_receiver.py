@@ -20,6 +20,7 @@ from kingbus.source import commands
 from kingbus.source.candidates import SourceCheckError
 from kingbus.source.facts import SourceUnreachableError
 from kingbus.source.receiver import Receiver
+from tests.integration.test_source_failover import purge_closed_files
 from tests.support.event_kinds import every_kind_of_transaction
 from tests.support.events import BinlogFile, packets_of
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
@@ -252,8 +253,8 @@ async def test_what_an_operator_must_deal_with_is_said_in_one_sentence(modern, t
             await pull.has_all_of(source)
             pull.node.step_down()
             await in_thread(source.execute, "CREATE DATABASE lost")
-            for statement in ("FLUSH LOGS", "PURGE BINARY LOGS TO 'mysql-bin.000002'"):
-                await in_thread(source.execute, statement)
+            await in_thread(source.execute, "FLUSH LOGS")
+            await in_thread(purge_closed_files, source)
             pull.node.lead(2)
             await pull.until(lambda: pull.receiver.status().status == "error", "a gap")
             lost = str(GtidSet.parse(source.gtid_purged()).subtract(pull.node.state.executed))

@@ -94,6 +94,7 @@ def test_a_server_gets_all_before_the_mistake_and_nothing_after(
     assert restored.gtid_executed() == before
     assert restored.checksums() == wanted
     leader.start()
+    cluster.leader()
     leader.ask("DELETE", "/recoveries", {"name": recovery["name"]})
     wait_for(
         lambda: restored.replica_status()["Replica_IO_Running"] != "Yes",

@@ -6,6 +6,7 @@ from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusClust
 from tests.support.doctor import found
 from tests.support.installations import Installation
 from tests.support.proxy import Proxy
+from tests.support.relayed_files import wait_for_end
 from tests.support.reserve import (
     CHURN_SETTINGS,
     DiskWatch,
@@ -30,8 +31,11 @@ CHUNK = 4 * MIB
 
 def wait_for_one_first(cluster: KingbusCluster) -> tuple[str, str]:
     """First file and purged set, which all nodes come to have alike."""
-    wait_for(lambda: len(firsts(cluster)) == 1, what="the same first file", explain=cluster.states)
-    (found,) = firsts(cluster)
+    (found,) = wait_for(
+        lambda: seen if len(seen := firsts(cluster)) == 1 else set(),
+        what="the same first file",
+        explain=cluster.states,
+    )
     return found
 
 
@@ -170,7 +174,7 @@ def test_purging_by_hand(world: World, modern: Installation) -> None:
     for _ in range(6):
         churn(source, 1)
         source.execute("FLUSH BINARY LOGS")
-    cluster.wait_for_gtids(source.gtid_executed(), source)
+    wait_for_end(cluster, source)  # the last file has no transaction
     cluster.wait_equal()
     names = [each["name"] for each in follower.get("/binlog/files")]
     assert len(names) >= 7

@@ -9,6 +9,7 @@ import httpx
 import pymysql
 import pytest
 
+from tests.integration.test_member_tls import wait_required
 from tests.support import workload
 from tests.support.cluster import (
     LISTENER_PASSWORD,
@@ -82,7 +83,7 @@ def test_key_and_certificates_change_under_load(
     use_https(cluster, monkeypatch)
     cluster.start()
     cluster.start_receiver(source)
-    leader = cluster.leader()
+    wait_required(cluster)  # by then every member has the key, and its certificates
     home, away = cluster.followers()
     home.start_listener()
     reader = RawReader(port=home.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD)
@@ -115,7 +116,7 @@ def test_key_and_certificates_change_under_load(
     ):
         change("key", "rotate")
         wait_for(
-            lambda: "every member has the new cluster key" in leader.output(),
+            lambda: any("every member has the new cluster key" in n.output() for n in cluster),
             what="the end of the change",
             explain=cluster.logs,
         )
@@ -127,8 +128,9 @@ def test_key_and_certificates_change_under_load(
             explain=cluster.logs,
         )
         writer.wait_for_more(20)
+        written = writer.committed
         wait_for(
-            lambda: len(reader.seen.transactions) >= writer.committed or not reader.is_alive,
+            lambda: len(reader.seen.transactions) >= written or not reader.is_alive,
             what="the reader to go on",
         )
         assert reader.is_alive, reader.seen.end

@@ -255,7 +255,12 @@ def test_a_source_that_waits_goes_on_with_the_next_leader(world: World, spelling
             leader.start()
             writer.wait_for_more(20)
         other = cluster.followers()[0]
-        cluster.leader().ask("POST", "/leader/transfer", {"name": other.name})
+        transfer = "POST", "/leader/transfer", {"name": other.name}
+        wait_for(  # it may have just started, and not have caught up yet
+            lambda: cluster.leader().request(*transfer).status == 200,
+            what=f"{other.name} to lead",
+            explain=cluster.logs,
+        )
         writer.wait_for_more(50)
     assert spelling.of_source(source, "no_tx") == "0"
     wait_acknowledging(cluster, spelling, source)
@@ -284,7 +289,8 @@ def test_a_leader_that_stops_wakes_the_source_for_the_next_one(world: World) -> 
 def test_without_a_majority_nothing_is_acknowledged(world: World, spelling: Spelling) -> None:
     """The leader alone has the transaction: its commit does not return, as long as nobody else has
     it; it does once a majority is there again, and is in it."""
-    source, cluster = begin(world, spelling)
+    # The transaction must reach the leader within this time after the followers' end.
+    source, cluster = begin(world, spelling, election_timeout="3s")
     wait_acknowledging(cluster, spelling, source)
     leader = cluster.leader()
     followers = cluster.followers()

@@ -79,6 +79,7 @@ def test_members_behind_the_start_of_the_log(world: World, modern: Installation)
 
     write_files(source, 3)
     cluster.wait_for_gtids(source.gtid_executed(), source)
+    replica.wait_for_gtids(source.gtid_executed())  # this purge waits for nobody
     purged = purge_all_but(cluster, source, 2)
     assert cluster.leader().status()["first_index"] > ended_at + 1
     assert_equal(replica, source)

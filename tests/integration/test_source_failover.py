@@ -46,6 +46,16 @@ def promote(server: MySQLServer) -> None:
     server.execute("RESET REPLICA ALL")
 
 
+def purge_closed_files(source: MySQLServer) -> None:
+    """MySQL leaves a file while a dump reads it, also one whose client has just gone."""
+
+    def is_purged() -> bool:
+        source.execute(f"PURGE BINARY LOGS TO '{source.binlog_files()[-1]}'")
+        return len(source.binlog_files()) == 1
+
+    wait_for(is_purged, what="the source to purge its closed files", explain=source.binlog_files)
+
+
 def relayed(
     world: World, installation: Installation, *, count: int = 1, **receiver: str
 ) -> tuple[MySQLServer, KingbusCluster]:
@@ -209,6 +219,12 @@ def wait_told(server: MySQLServer, text: str) -> None:
         what=f"{text!r} to be told",
         explain=server.replica_status,
     )
+    # The error shows before the thread has ended, and until then START REPLICA does nothing.
+    wait_for(
+        lambda: server.replica_status()["Replica_IO_Running"] == "No",
+        what="the replica to stop",
+        explain=server.replica_status,
+    )
 
 
 def test_a_replica_with_the_server_id_of_a_source_is_told(
@@ -284,6 +300,7 @@ def test_a_failover_is_made_though_the_leader_dies_under_it(
         done = asked.result()
     if done.returncode:  # no leader was there in time
         assert "repeating is safe" in done.stderr, done.stderr
+        cluster.leader()
         done = node.command(*words)
     assert done.returncode == 0, done.stderr
     promote(new)
@@ -389,7 +406,12 @@ def test_nothing_that_returned_is_lost_by_a_failover(world: World) -> None:
         old.kill9()
         leader.kill9()
     returned = {number for writer in writers for number in writer.returned}
-    held = str(cluster.leader().status()["executed_gtid_set"])
+    # Unlike `/status`, this is answered only once the leader has applied what it inherited.
+    held = wait_for(
+        lambda: cluster.leader().request("GET", "/binlog/syncer/status").data,
+        what="the next leader to have applied its log",
+        explain=cluster.logs,
+    )["executed_gtid_set"]
     new.wait_for_gtids(held)
     promote(new)
     wait_pulling(cluster, new)
@@ -573,7 +595,7 @@ def begin_with_gap(
     workload.small_transactions(source, 5)
     gap = str(source.value("SELECT GTID_SUBTRACT(@@global.gtid_executed, %s)", before))
     source.execute("FLUSH BINARY LOGS")
-    source.execute(f"PURGE BINARY LOGS TO '{source.binlog_files()[-1]}'")
+    purge_closed_files(source)
     workload.small_transactions(source, 5)
     return source, cluster, [replica, by_position], gap
 

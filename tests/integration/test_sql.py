@@ -182,6 +182,12 @@ def test_users_at_a_prompt(world: World, modern: Installation) -> None:
         on.run("GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO reader")
         assert "REPLICATION SLAVE" in str(on.rows("SHOW GRANTS FOR reader"))
     wait_for(lambda: may_log_in(there, READER, READER_PASSWORD), what="the user elsewhere")
+
+    def may_replicate() -> bool:
+        with prompt(there, READER, READER_PASSWORD) as reader:
+            return "REPLICATION SLAVE" in str(reader.rows("SHOW GRANTS"))
+
+    wait_for(may_replicate, what="its rights elsewhere")
     with RawReader(port=there.listen_port, user=READER, password=READER_PASSWORD) as dump:
         last = f"{source.server_uuid()}:{source.gtid_executed().rpartition('-')[2]}"
         wait_for(lambda: last in dump.seen.transactions, what=last)

@@ -116,6 +116,11 @@ class Stored:
                 connection.ping(reconnect=False)
 
 
+def wait_leading(node: KingbusNode) -> None:
+    """Until it answers as the leader, which has applied its whole log then."""
+    wait_for(lambda: node.request("GET", "/binlog/syncer/status").status == 200, what="leadership")
+
+
 def successor(world: World, facts: dict[str, Any]) -> MySQLServer:
     """A new server that has, as if restored from a backup, all that the stored node has."""
     if facts["flavor"] == "mariadb":
@@ -187,7 +192,8 @@ def test_a_database_that_is_lost_behind_a_purge_is_made_anew(world: World, archi
     assert "rebuilding the database from the log" in node.output()
     stored.facts["files"].remove(first)
     stored.facts["purged"] = purged_set
-    wait_for(node.is_leader, what="leadership")
+    wait_leading(node)
+    wait_for(lambda: node.request("GET", "/ready").status == 200, what="the listener")
     stored.expect(node, executed=stored.facts["executed"])
     assert node.stop() == 0
     after = stored.exported("after")

@@ -123,6 +123,7 @@ def test_a_migration_from_version_to_version(world: World, flavor: str) -> None:
         successor = world.server(newer, name, server_id=number)
         attach(successor, node)
         workload.small_transactions(source, 50)
+        last.wait_for_gtids(source.gtid_executed())  # a failover leaves out what the relay lacks
         done = node.command("source", "failover", "--to", address(successor), "--wait", "60s")
         assert done.returncode == 0, done
         promote(successor)
