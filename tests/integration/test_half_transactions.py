@@ -124,19 +124,25 @@ class Scene:
 
     def wait_inside(self, at_least: int) -> KingbusNode:
         """Wait until the leader has a part of the giant transaction, and hold the rest back."""
-        leader = self.cluster.leader()
-        self.proxy.release()
-        wait_for(
-            lambda: leader.metric(_OPEN_BYTES) >= at_least,
-            what=f"{at_least} bytes of an open transaction",
-            seconds=60,
-            explain=lambda: (leader.receiver_status(), leader.metric(_OPEN_BYTES)),
-        )
-        self.proxy.hold()
-        # What was let through before may still be on its way; it is less than what is missing.
-        assert 0 < leader.metric(_OPEN_BYTES) < _GIANT_BYTES
-        assert self.cluster.leader() is leader
-        return leader
+
+        def held_inside() -> KingbusNode | None:
+            """None after an election: the next leader begins the transaction again."""
+            leader = self.cluster.leader()
+            self.proxy.release()
+            wait_for(
+                lambda: leader.metric(_OPEN_BYTES) >= at_least or not leader.is_leader(),
+                what=f"{at_least} bytes of an open transaction",
+                seconds=60,
+                explain=lambda: (leader.receiver_status(), leader.metric(_OPEN_BYTES)),
+            )
+            self.proxy.hold()
+            # What was let through before may still be on its way; it is less than what is missing.
+            is_inside = at_least <= leader.metric(_OPEN_BYTES) < _GIANT_BYTES
+            return leader if is_inside and self.cluster.leader() is leader else None
+
+        found = wait_for(held_inside, what="a leader inside the transaction", seconds=120)
+        assert found is not None
+        return found
 
     def assert_not_seen(self) -> None:
         """No node shows the giant transaction, and no reader has got any of it."""
@@ -164,6 +170,13 @@ class Scene:
         self.cluster.wait_for_gtids(executed, self.source, seconds=120)
         count = int(executed.rpartition("-")[2])
         uuid = self.source.server_uuid()
+        # Heartbeats also come right before a large transaction, so they do not prove the end.
+        last = f"{uuid}:{count}"
+        wait_for(
+            lambda: all(watch.has(last) for watch in self.watches.values()),
+            what=f"{last} at every reader",
+            seconds=60,
+        )
         assert self.complete() == [f"{uuid}:{number}" for number in range(1, count + 1)]
         self.cluster.wait_equal()
 

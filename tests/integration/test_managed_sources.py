@@ -62,8 +62,11 @@ def test_a_replica_follows_nodes_that_die_join_and_leave(
         return int(replica.replica_status()["Source_Port"])
 
     # It was told a follower, and stays away from the leader.
-    assert reads_from() != cluster.leader().listen_port
-    used = next(node for node in cluster if node.listen_port == reads_from())
+    used = wait_for(
+        lambda: {node.listen_port: node for node in cluster.followers()}.get(reads_from()),
+        what="the replica to read from a follower",
+    )
+    assert used is not None
     fixed = world.server(modern, "fixed", server_id=3)
     follow_fixed_list(fixed, cluster, used)
     fixed.wait_for_gtids(source.gtid_executed())
@@ -77,10 +80,22 @@ def test_a_replica_follows_nodes_that_die_join_and_leave(
     new.configure(server={"advertise": "localhost"})
     new.start(via=cluster.leader().admin_url)
     new.start_listener()
-    cluster.leader().ask("DELETE", "/members", {"name": used.name})
+
+    def is_removed() -> bool:
+        """With one voter dead, it is refused while another has been silent for a second."""
+        reply = cluster.leader().request("DELETE", "/members", {"name": used.name})
+        assert reply.status == 200 or "must be up" in reply.message, reply
+        return reply.status == 200
+
+    wait_for(is_removed, what=f"the removal of {used.name}", explain=cluster.logs)
     nodes = nodes - {(used.host, used.listen_port)} | {("localhost", new.listen_port)}
     wait_for(lambda: listed(replica) == nodes, what="the new list", explain=lambda: listed(replica))
-    assert replica.replica_errors() == []
+    # With the new list it may be sent to the new node.
+    wait_for(
+        lambda: replica.replica_errors() == [],
+        what="a status without errors",
+        explain=replica.replica_errors,
+    )
 
     # Whoever is no server is not told of a group, of which a tool might think that it can lead it.
     relay = {"host": new.host, "port": new.listen_port}

@@ -146,11 +146,18 @@ def test_many_replicas_get_what_the_source_sends(world: World, modern: Installat
                 each.connection.close()
             writer.wait_for_more(300)
         executed = source.gtid_executed()
-        wait_for(lambda: all_have(quick), what="everything at the quick ones", seconds=60)
-        waiting = [
-            each["lag_bytes"] for each in node.listener_status()["slaves"] if each["lag_bytes"]
-        ]
-        assert len(waiting) <= SLOW
+        cluster.wait_for_gtids(executed, source)
+
+        def waiting() -> list[int]:
+            lags = (each["lag_bytes"] for each in node.listener_status()["slaves"])
+            return [lag for lag in lags if lag]
+
+        wait_for(
+            lambda: all_have(quick) and len(waiting()) <= SLOW,
+            what="everything at all but the slow ones",
+            seconds=60,
+            explain=waiting,
+        )
         for each in slow:
             readers.add(each)
         wait_for(lambda: all_have(quick + slow), what="everything at all", seconds=60)

@@ -82,6 +82,22 @@ def assert_equal(replica: MySQLServer, source: MySQLServer) -> None:
     )
 
 
+def settled_end(source: MySQLServer) -> tuple[str, int]:
+    """The end of the log, once the source adds nothing by itself.
+
+    Up to a second after a rotation it writes a BINLOG_CHECKPOINT that names the new file.
+    """
+    file = source.binlog_files()[-1]
+    wait_for(
+        lambda: any(
+            (row[2], row[5]) == ("Binlog_checkpoint", file)
+            for row in source.execute(f"SHOW BINLOG EVENTS IN '{file}'")
+        ),
+        what=f"the checkpoint of {file}",
+    )
+    return source.binlog_position()
+
+
 def assert_same_files(directory: Path, node: KingbusNode, source: MySQLServer) -> None:
     """All files of the source, read from the node by MariaDB's own tool, are equal."""
     names = source.binlog_files()
@@ -117,6 +133,7 @@ def test_replicas_of_both_kinds_equal_the_source(world: World, mariadb: Installa
         writer.stop()
     assert_equal(by_gtid, source)
     assert_equal(by_position, source)
+    settled_end(source)
     wait_for_end(cluster, source)
     cluster.wait_equal()
     for node in cluster.running:
@@ -133,7 +150,10 @@ def test_replicas_of_both_kinds_equal_the_source(world: World, mariadb: Installa
     workload.small_transactions(source, 10)
     by_gtid.execute(f"START SLAVE UNTIL master_gtid_pos='{middle}'")
     wait_for(
-        lambda: by_gtid.replica_status()["Replica_SQL_Running"] == "No",
+        lambda: all(
+            by_gtid.replica_status()[f"Replica_{thread}_Running"] == "No"
+            for thread in ("SQL", "IO")
+        ),
         what="the replica to stop by itself",
         explain=by_gtid.replica_status,
     )
@@ -212,7 +232,7 @@ def every_kind_of_transaction(source: MySQLServer, directory: Path) -> None:
 async def has_all_of(pull: Pull, source: MySQLServer) -> None:
     """Until the node holds what the source has now."""
     executed = GtidSet.parse(await in_thread(source.value, "SELECT @@global.gtid_binlog_state"))
-    end = await in_thread(source.binlog_position)
+    end = await in_thread(settled_end, source)
     await pull.until(
         lambda: (pull.node.state.visible.file_name, pull.node.state.visible.position) == end,
         f"{end} with {executed}",
@@ -266,7 +286,7 @@ async def test_an_empty_relay_begins_where_it_is_told_to(
 
 async def has_last_of(pull: Pull, source: MySQLServer) -> None:
     """Until the node stands at the source's end."""
-    end = await in_thread(source.binlog_position)
+    end = await in_thread(settled_end, source)
     await pull.until(
         lambda: (pull.node.state.visible.file_name, pull.node.state.visible.position) == end,
         f"to stand at {end}",

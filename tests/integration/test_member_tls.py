@@ -140,8 +140,16 @@ def test_a_capture_holds_nothing_that_is_known(
                 port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD, tls=True
             )
             assert read.bytes > 21 * 10000 * len(ROW)
-        send_plainly(listener)
-        wait_for(lambda: capture.holds(CONTROL), what="the capture to see what is plain")
+
+        def sees_what_is_plain() -> bool:
+            """Sent anew each time: the kernel drops packets while the capture's buffer is full."""
+            for node in cluster:
+                node.metrics()
+            send_plainly(listener)
+            seen = {port for ends in list(capture.seen) for port in ends}
+            return capture.holds(CONTROL) and {node.metrics_port for node in cluster} <= seen
+
+        wait_for(sees_what_is_plain, what="the capture to see what is plain")
 
     key = (cluster.nodes[0].data_dir / "cluster.key").read_text().strip()
     assert ports <= {port for ends in capture.seen for port in ends}

@@ -4,7 +4,13 @@ import pymysql
 import pytest
 
 from tests.support import processes, workload
-from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
+from tests.support.cluster import (
+    LISTENER_PASSWORD,
+    LISTENER_USER,
+    KingbusCluster,
+    KingbusNode,
+    run_kingbus,
+)
 from tests.support.installations import Installation
 from tests.support.raw_reader import RawReader
 from tests.support.servers import (
@@ -34,6 +40,27 @@ def dumps_at(source: MySQLServer) -> int:
     return int(source.value(words))
 
 
+def wait_running(cluster: KingbusCluster) -> None:
+    """Until the receiver runs; after each election it connects anew."""
+    wait_for(
+        lambda: cluster.leader().receiver_status()["status"] == "running",
+        what="the receiver to run",
+        explain=cluster.logs,
+    )
+
+
+def hand_over(cluster: KingbusCluster, node: KingbusNode) -> None:
+    """Make a node the leader; again if it was silent for a second, or an election came between."""
+
+    def leads() -> bool:
+        reply = cluster.leader().request("POST", "/leader/transfer", {"name": node.name})
+        is_passing = "is not up" in reply.message or "did not move" in reply.message
+        assert reply.status == 200 or is_passing, reply
+        return reply.status == 200 and cluster.leader() is node
+
+    wait_for(leads, what=f"{node.name} to lead", explain=cluster.logs)
+
+
 def test_stopped_receiver_stays_stopped(world: World, modern: Installation) -> None:
     """A stop survives a change of the leader and a restart of all; a start then continues."""
     source = begin(world, modern)
@@ -41,7 +68,7 @@ def test_stopped_receiver_stays_stopped(world: World, modern: Installation) -> N
     assert cluster.leader().receiver_status()["status"] == "stopped"
     cluster.start_receiver(source)
     cluster.wait_for_gtids(source.gtid_executed(), source)
-    assert cluster.leader().receiver_status()["status"] == "running"
+    wait_running(cluster)
     # Any node may be asked; the leader acts.
     cluster.followers()[0].ask("PUT", "/binlog/syncer/stop")
     stopped_at = source.gtid_executed()
@@ -74,14 +101,11 @@ def test_new_leader_goes_on_by_itself(world: World, modern: Installation) -> Non
     cluster = world.cluster()
     cluster.start_receiver(source)
     for _ in range(3):
-        before = cluster.leader()
-        after = next(node for node in cluster.running if node is not before)
-        before.ask("POST", "/leader/transfer", {"name": after.name})
-        wait_for(lambda after=after: cluster.leader() is after, what=f"{after.name} to lead")
+        hand_over(cluster, cluster.followers()[0])
         workload.small_transactions(source, 10)
         cluster.wait_for_gtids(source.gtid_executed(), source)
         wait_for(lambda: dumps_at(source) == 1, what="one dump at the source")
-    assert cluster.leader().receiver_status()["status"] == "running"
+    wait_running(cluster)
 
 
 def test_listener_comes_back_as_it_was(world: World, modern: Installation) -> None:
@@ -125,7 +149,7 @@ def test_serving_without_a_majority(world: World, modern: Installation) -> None:
     cluster.start_listeners()
     cluster.wait_for_gtids(source.gtid_executed(), source)
     survivor = cluster.followers()[0]
-    assert survivor.request("GET", "/ready").status == 200
+    wait_for(lambda: survivor.request("GET", "/ready").status == 200, what="/ready to be 200")
     login = {
         "port": survivor.listen_port,
         "user": LISTENER_USER,

@@ -103,4 +103,5 @@ def test_changed_password_files_count_without_an_interruption(
     node.start()
     workload.small_transactions(source, 3)
     replica.wait_for_gtids(source.gtid_executed())
-    assert f"{of_source} differs from the one in the log, which has precedence" in warnings(node)
+    told = f"{of_source} differs from the one in the log, which has precedence"
+    wait_for(lambda: told in warnings(node), what="the warning", explain=lambda: warnings(node))

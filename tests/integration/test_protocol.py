@@ -127,9 +127,12 @@ def test_a_source_without_gtids_by_file_and_position(
     with workload.Writer(source) as writer:
         writer.wait_for_more(300)
         source.execute("FLUSH LOGS")
-        cluster.leader().kill9()
+        killed = cluster.leader()
+        killed.kill9()
         writer.wait_for_more(300)
         cluster.leader()
+        if killed is follower:  # it was elected meanwhile, and the replicas know no other
+            killed.start()
         writer.wait_for_more(300)
         writer.stop()
     workload.giant_row(source)

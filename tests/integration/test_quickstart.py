@@ -7,6 +7,7 @@ import pytest
 from tests.support import workload
 from tests.support.installations import Installation
 from tests.support.manual import PASSWORD, Machines, block, statements, text_of, three_nodes
+from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
@@ -54,4 +55,5 @@ def test_three_nodes_and_one_more(world: World, modern: Installation) -> None:
         assert "node4" in typed("kingbus member list")
         (leave,) = re.findall(r"`(kingbus leave [^`]+)`", page)
         typed(leave)
-        assert "node4" not in typed("kingbus member list")
+        # The list is that of node1, which may apply the removal later than the leader.
+        wait_for(lambda: "node4" not in typed("kingbus member list"), what="node4 to be gone")
