@@ -27,7 +27,7 @@ from kingbus.daemon.peer_tls import PeerTls
 from kingbus.errors import KingbusError
 from kingbus.listening import bind, listen
 from kingbus.membership.cluster import parse_initial_cluster
-from kingbus.node.bootstrap import check_owner, is_marked_removed
+from kingbus.node.bootstrap import JOINED_FILE, check_owner, is_marked_removed, joined_cluster
 from kingbus.node.joining import TOKEN_BYTES, answer_dial_back
 from kingbus.secrets import KeyNotKeptError
 from kingbus.storage.directory import DataDirectory, Identity, identity_in
@@ -67,12 +67,12 @@ async def joined(
     """Make this node a member if necessary; returns the configuration to run with.
 
     `listens` is where the peer port will listen; it is bound already. `key_id` identifies the
-    configured cluster key (empty: none). If the directory has a log, the node is already a member
-    and is not added again. Raises JoinRefusedError, RestartError, MemberRemovedError, and the
-    errors of the API and of listening.
+    configured cluster key (empty: none). If the directory has a log, or has joined before, the node
+    is already a member and is not added again. Raises JoinRefusedError, RestartError,
+    MemberRemovedError, and the errors of the API and of listening.
     """
     with joining.api:
-        if directory.has_log:
+        if directory.has_log or await _in_thread(joined_cluster, directory) is not None:
             _log.info(
                 "this data directory belongs to a member already; starting it without joining"
             )
@@ -169,16 +169,22 @@ async def _added(
         "dial_back": proof,
         "key_id": key_id,
     }
-    api, answering = joining.api, partial(_answering, config.name, listens, proof)
+
+    @asynccontextmanager
+    async def asking() -> AsyncIterator[None]:
+        async with _noting_request(directory), _answering(config.name, listens, proof):
+            yield
+
+    api = joining.api
     if joining.token is not None:
-        return await _admitted(api, joining.token, config, directory, body, answering)
+        return await _admitted(api, joining.token, config, directory, body, asking)
     check_same_cluster(config, directory.identity, await _in_thread(cluster_of, api))
     token = await _in_thread(create_own_token, api)
     if token is None:
-        async with answering():
+        async with asking():
             return list(await _in_thread(api.ask, "POST", "/members", body))
     try:
-        return await _admitted(api, token, config, directory, body, answering)
+        return await _admitted(api, token, config, directory, body, asking)
     except Exception:
         with suppress(AdminApiError):
             await _in_thread(api.ask, "DELETE", "/tokens", {"id": token.id})
@@ -191,7 +197,7 @@ async def _admitted(
     config: Config,
     directory: DataDirectory,
     body: Mapping[str, object],
-    answering: Callable[[], AbstractAsyncContextManager[None]],
+    asking: Callable[[], AbstractAsyncContextManager[None]],
 ) -> list[dict[str, Any]]:
     """Join with a token, and keep the cluster key; returns the members."""
     introduction = (await _in_thread(Introduction.ask, api, token)).verified(token)
@@ -200,7 +206,7 @@ async def _admitted(
         member = validated(AddMember, body).seen_from(introduction.address)
     except ValueError as error:
         raise JoinRefusedError(str(error)) from None
-    async with answering():
+    async with asking():
         admission = await ask_for_admission(introduction, token, member.model_dump(mode="json"))
     file = config.cluster_key_file or directory.path / KEY_FILE
     if config.cluster_key_file is None or not file.exists():
@@ -212,6 +218,24 @@ async def _admitted(
                 hint="fix this and repeat the command",
             ) from error
     return admission.members
+
+
+@asynccontextmanager
+async def _noting_request(directory: DataDirectory) -> AsyncIterator[None]:
+    """Mark the directory, so that `run` starts no second cluster in it if this join is cut short.
+
+    The mark is removed if the first request fails, which leaves the directory unused.
+    """
+    mark = directory.path / JOINED_FILE
+    is_first = not mark.exists()
+    if is_first:
+        await trio.to_thread.run_sync(directory.write_file, JOINED_FILE, b"")
+    try:
+        yield
+    except Exception:
+        if is_first:
+            mark.unlink()
+        raise
 
 
 @asynccontextmanager

@@ -40,6 +40,12 @@ def repaired(data_dir: Path, api: AdminClient, *, key_file: Path | None = None) 
     with DataDirectory.open_existing(data_dir) as directory:
         if directory.identity is None:
             raise RepairRefusedError(f"{data_dir} holds no member")
+        if not directory.log_path.is_dir():
+            raise RepairRefusedError(
+                f"{data_dir} has no log",
+                hint="If the member never ran, start it. Otherwise remove it and add it again"
+                " with an empty data directory.",
+            )
         theirs = int(api.ask("GET", "/status")["cluster_id"], 16)
         if theirs != directory.identity.cluster_id:
             raise RepairRefusedError(

@@ -85,9 +85,10 @@ async def open_node(options: Options, runner: Threads, stack: ExitStack) -> Open
 
 
 def _put_aside(data_dir: Path, problem: str) -> bool:
-    """Whether the next start can rebuild the database from the log."""
+    """Whether the next start can rebuild the database from the log, or needs nothing from it."""
     with DataDirectory.open_existing(data_dir) as directory:
-        if not can_rebuild_database(directory):
+        is_unused = directory.identity is None and not directory.log_path.exists()
+        if not (is_unused or can_rebuild_database(directory)):
             return False
         aside = directory.put_state_aside()
     _log.warning("rebuilding the database from the log", reason=problem, damaged=str(aside))

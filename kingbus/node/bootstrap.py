@@ -35,6 +35,7 @@ from kingbus.transport.errors import TransportError
 
 REMOVED_FILE = "removed.json"
 JOINED_FILE = "joined.members"
+"""The membership that a node joined. It is empty while the cluster may have added the node."""
 FORGOT_FILE = "forgot.json"
 JOIN_SECONDS_MAX = 10.0
 """How long a joining node searches for a peer that knows it. A follower may not have applied the
@@ -118,12 +119,14 @@ def decide(
     has_log: bool,
     is_removed: bool = False,
     joined: Cluster | None = None,
+    asked_to_join: bool = False,
 ) -> Start | Join | Restart:
     """Choose one of the three.
 
     `identity` and `has_log` describe the directory, `is_removed` says that its member was removed,
     and `joined` is the cluster that it joined: a member that stopped before it received anything
-    joins again. Raises RestartError, BootstrapError, MemberRemovedError and MembershipError.
+    joins again. One that `asked_to_join` never starts a new cluster. Raises RestartError,
+    BootstrapError, MemberRemovedError and MembershipError.
     """
     check_owner(config.name, identity, is_removed=is_removed)
     if has_log:
@@ -142,6 +145,12 @@ def decide(
                 hint="List the members of the cluster, this one included.",
             )
         return Join(via=tuple(config.others))
+    if asked_to_join:
+        raise BootstrapError(
+            f"a join was interrupted in this data directory, so a cluster may have added"
+            f" {config.name}",
+            hint="Repeat kingbus join. To start a new cluster instead, use an empty data-dir.",
+        )
     decision = _decide_start(config)
     if identity is not None and identity.member_id != decision.member.id:
         raise RestartError(
@@ -200,7 +209,7 @@ async def prepare(
     if (directory.path / FORGOT_FILE).exists():
         raise forgotten(config.name, "the log", took_part_again=True)
     torn, identity = directory.has_torn_log, directory.identity
-    joined = _read_joined(directory, identity) if identity is not None else None
+    joined = joined_cluster(directory)
     decision = decide(
         config,
         identity=identity,
@@ -209,6 +218,7 @@ async def prepare(
         has_log=directory.has_log or (torn and (joined is not None or not config.is_new)),
         is_removed=is_marked_removed(directory),
         joined=joined,
+        asked_to_join=(directory.path / JOINED_FILE).exists(),
     )
     if members is not None and not isinstance(decision, Restart):
         raise RestartError(
@@ -221,12 +231,12 @@ async def prepare(
         case Join():
             if joined is not None:  # with a token, initial-cluster may lack this node
                 config = replace(config, lists_all=False)
-            prepared = await _join(config, decision, ask)
+            prepared = await _join(config, decision, ask, identity)
             assert prepared.foreseen is not None
             await admit(prepared)
             await runner(_write_joined, directory, prepared.foreseen)
         case Restart():
-            return await _restart(config, directory, decision, members, ask)
+            return await _restart(config, decision, members, joined, ask)
     await runner(directory.set_identity, prepared.identity)
     return prepared
 
@@ -262,8 +272,7 @@ async def _start(
                 hint="initial-cluster must be the same on all members of a new cluster; to add a "
                 "member to an existing one, use `kingbus join`.",
             )
-        if member.id in theirs.removed:
-            raise MemberRemovedError(f"{url} says that {config.name} was removed from the cluster")
+        _check_not_removed(config.name, member.id, url, answer)
         if member.id in answer.bootstrapped and not torn:
             raise forgotten(config.name, url)
     return Prepared(
@@ -276,13 +285,18 @@ async def _start(
     )
 
 
-async def _join(config: BootstrapConfig, decision: Join, ask: Ask) -> Prepared:
+async def _join(
+    config: BootstrapConfig, decision: Join, ask: Ask, identity: Identity | None
+) -> Prepared:
+    """`identity` is that of an earlier start which wrote no log."""
     problem = "no member of initial-cluster answers"
     with trio.move_on_after(JOIN_SECONDS_MAX):
         while True:
             answers = await _ask_all(decision.via, ask)
             for url, answer in answers.items():
                 _check_key(config, url, answer)
+                if identity is not None:
+                    _check_not_removed(identity.name, identity.member_id, url, answer)
             if answers:
                 clusters = {answer.cluster.cluster_id for answer in answers.values()}
                 if len(clusters) > 1:
@@ -327,6 +341,11 @@ def _check_key(config: BootstrapConfig, url: str, answer: ClusterAnswer) -> None
             f" {answer.key_id}",
             hint="Every member must have the same cluster-key-file, or none at all.",
         )
+
+
+def _check_not_removed(name: str, member_id: int, url: str, answer: ClusterAnswer) -> None:
+    if member_id in answer.cluster.removed:
+        raise MemberRemovedError(f"{url} says that {name} was removed from the cluster")
 
 
 def _check_memory(member: Member, answers: Mapping[str, ClusterAnswer]) -> None:
@@ -382,9 +401,9 @@ def _differences(config: BootstrapConfig, cluster: Cluster) -> list[str]:
 
 async def _restart(
     config: BootstrapConfig,
-    directory: DataDirectory,
     decision: Restart,
     members: record_pb2.Members | None,
+    joined: Cluster | None,
     ask: Ask,
 ) -> Prepared:
     identity = decision.identity
@@ -413,7 +432,7 @@ async def _restart(
         path="restart",
         identity=identity,
         cluster=cluster,
-        foreseen=_read_joined(directory, identity) if members is None else None,
+        foreseen=joined if joined is not None and joined.index > cluster.index else None,
         notes=tuple(notes),
     )
 
@@ -423,12 +442,15 @@ def _write_joined(directory: DataDirectory, cluster: Cluster) -> None:
     directory.write_file(JOINED_FILE, cluster.to_record().SerializeToString())
 
 
-def _read_joined(directory: DataDirectory, identity: Identity) -> Cluster | None:
-    """The stored membership; None if there is none, or this member is not in it.
+def joined_cluster(directory: DataDirectory) -> Cluster | None:
+    """The stored membership; None if there is none, or the directory's member is not in it.
 
     It is not essential, because the leader contacts its members. But no member contacts a removed
     one, which must ask by itself.
     """
+    identity = directory.identity
+    if identity is None:
+        return None
     try:
         record = record_pb2.Members.FromString((directory.path / JOINED_FILE).read_bytes())
         cluster = Cluster.from_record(record)

@@ -121,6 +121,8 @@ def _kept_start(directory: DataDirectory) -> Snapshot | None:
 
 def can_rebuild_database(directory: DataDirectory) -> bool:
     """Whether the directory has enough to rebuild the database. Blocks."""
+    if not directory.log_path.is_dir():
+        return False
     found, identity = find_log(LocalFileSystem(), directory.log_path), directory.identity
     if found is None or identity is None:
         return False

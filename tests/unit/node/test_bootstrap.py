@@ -383,6 +383,14 @@ async def test_a_joiner_remembers_whom_it_joined(directory):
     assert found.foreseen is None, "what is applied counts"
 
 
+async def test_a_joiner_knows_after_a_restart_that_its_log_is_behind(directory):
+    """Otherwise it would take the cluster's former key, which its log names, for the right one."""
+    await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
+    write_something(directory)
+    found = await prepared(directory, JOINING, members=CLUSTER.to_record())
+    assert (found.cluster, found.foreseen) == (CLUSTER, GROWN)
+
+
 async def test_a_joiner_that_got_nothing_joins_again(directory):
     """As itself, whatever initial-cluster says; not if it took part and has lost its log."""
     await prepared(directory, JOINING, ask=answers(h1=answer_of(GROWN)))
