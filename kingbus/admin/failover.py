@@ -42,7 +42,12 @@ together must be shorter than the time that another member waits for the leader'
 LOOK_BACK_SECONDS_MAX: Final = 2.0
 HALT_SECONDS_MAX: Final = 2.0
 """The limit until the receiver has closed its connection to a source."""
+TAKE_SECONDS_MAX: Final = 5.0
+"""How long the answer waits for the first session with the new source."""
+ANSWER_SECONDS_MAX: Final = 18.0
+"""It does not wait beyond this time after the request, because the member that asked gives up."""
 _POLL_SECONDS: Final = 0.3
+_TAKEN_POLL_SECONDS: Final = 0.02
 
 
 class SourceFailover:
@@ -75,6 +80,7 @@ class SourceFailover:
                 "without GTIDs it is unknown where to continue at another server",
                 hint="start again with an empty relay",
             )
+        answer_at = trio.current_time() + ANSWER_SECONDS_MAX
         known = candidates_of(stored, self._relay.state.source)
         is_refused = self._receiver.status().status in {"connecting", "error"}
         address = _chosen(known, present or stored.addresses[0], to, is_refused=is_refused)
@@ -95,7 +101,23 @@ class SourceFailover:
         notes = _promotion(address, facts)
         if present and present != address:
             notes += await self._only_in_old_source(with_addresses(stored, [present]), password)
-        return address, notes
+        return address, notes + await self._wait_until_taken(address, answer_at)
+
+    async def _wait_until_taken(self, address: str, answer_at: float) -> list[str]:
+        """Wait until the log has a session with this source; returns a note if it has none.
+
+        Until then only this process knows the choice, and another leader would return to the former
+        source.
+        """
+        with trio.move_on_at(min(answer_at, trio.current_time() + TAKE_SECONDS_MAX)):
+            while (source := self._relay.state.source) is None or source.source_address != address:
+                await trio.sleep(_TAKEN_POLL_SECONDS)
+            return []
+        note = (
+            f"the relay has not begun to pull from {address} yet. Check kingbus source status, and"
+            " repeat the failover if it shows another source"
+        )
+        return [note]
 
     async def _only_in_old_source(self, old: SourceConfig, password: str) -> list[str]:
         """The transactions that only the old source has, if it can still be queried."""

@@ -27,7 +27,7 @@ from kingbus.membership.member import Member, derive_member_id
 from kingbus.mysql.errors import MySQLError
 from kingbus.node.errors import DialBackError, NotLeaderError
 from kingbus.node.status import CatchUpProgress, NodeStatus, PeerStatus
-from kingbus.pb.command_pb2 import ServerConfig, SourceConfig, User
+from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig, User
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.file_content import PastEndError
 from kingbus.relay.purger import SeenReplica, UnknownFileError
@@ -37,6 +37,7 @@ from kingbus.source.candidates import SourceCheckError
 from kingbus.source.comparing import Compared
 from kingbus.source.facts import SourceFacts
 from kingbus.state import command as codec
+from kingbus.state.contents import copy_of
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.at_rest import AtRestStatus
 from kingbus.transport.call import BODY_BYTES_MAX
@@ -278,7 +279,10 @@ class FakeComparison:
 
 
 class FakeReceiver:
-    def __init__(self) -> None:
+    def __init__(self, node: FakeNode) -> None:
+        self._node = node
+        self.connects = True
+        """Whether a session with a chosen source begins at once."""
         self.comparison = FakeComparison()
         self.now = FakeReceiverStatus()
         self.refusal = ""
@@ -322,6 +326,14 @@ class FakeReceiver:
 
     def take_first(self) -> None:
         self.takes_first = True
+        if self.connects:
+            self.begin_session()
+
+    def begin_session(self) -> None:
+        state = self._node.shared.state
+        session = ReceiverSession() if state.source is None else copy_of(state.source)
+        session.source_address = state.source_config.addresses[0]
+        state.source = session
 
     async def check_source(self, config: SourceConfig, password: str) -> SourceFacts:
         self.checked.append((config.addresses[0], password))
@@ -600,7 +612,8 @@ class Pair:
             raise DialBackError(f"{name} cannot be reached from here: {url}")
 
     def _member(self, name: str) -> Member1:
-        node, receiver, purger = FakeNode(self.shared, name), FakeReceiver(), FakePurger()
+        node = FakeNode(self.shared, name)
+        receiver, purger = FakeReceiver(node), FakePurger()
         listener = FakeListener(node)
         identity = FakeIdentity()
         keys = FakeKeys(self.secret)

@@ -62,6 +62,25 @@ async def test_the_next_candidate_or_any_address_becomes_the_source(pair: Pair, 
     assert stored(pair).server_id == before.server_id
 
 
+async def test_the_answer_waits_until_the_log_has_the_new_source(
+    pair: Pair, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
+) -> None:
+    """Before that, the next leader would return to the former one."""
+    browser, receiver = await started(pair), pair.n1.receiver
+    receiver.connects = False
+
+    async def connect_slowly() -> None:
+        await trio.sleep(3)
+        receiver.begin_session()
+
+    nursery.start_soon(connect_slowly)
+    assert (await browser.data("PUT", FAILOVER, {"to": SECOND}))["notes"] == []
+    assert pair.shared.state.source.source_address == SECOND
+
+    (note,) = (await browser.data("PUT", FAILOVER, {"to": THIRD}))["notes"]
+    assert f"has not begun to pull from {THIRD}" in note
+
+
 async def test_a_read_only_source_is_to_be_promoted(pair: Pair) -> None:
     """That is for the operator to do; the answer says how."""
     browser = await started(pair)
