@@ -219,8 +219,10 @@ async def _note_leaving(operations: Operations, request: Request) -> None:
 def key_routes(operations: Operations) -> APIRouter:
     routes = APIRouter(tags=["keys"])
 
-    # The request names what it replaces, so that a repeated request replaces nothing twice.
+    # The request names what it replaces, so that a repeated request replaces nothing twice. A
+    # member that lags would name something that is replaced already, and change nothing.
     async def rotate_key(request: Request, body: schema.RotateKey | None = None) -> Response:
+        await operations.catch_up()
         wanted, key = body or schema.RotateKey(), operations.cluster_key
         if key is not None and not wanted.key_id:
             wanted = wanted.model_copy(update={"key_id": key.key_id})
@@ -229,6 +231,7 @@ def key_routes(operations: Operations) -> APIRouter:
     async def rotate_authority(
         request: Request, body: schema.RotateAuthority | None = None
     ) -> Response:
+        await operations.catch_up()
         wanted, key = body or schema.RotateAuthority(), operations.cluster_key
         if key is not None and not wanted.generation:
             wanted = wanted.model_copy(update={"generation": max(key.generation, 1)})

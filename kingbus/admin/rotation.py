@@ -124,13 +124,12 @@ class Rotation:
         Does nothing if it has already started.
         """
         async with self._lock:
-            announced = copy_of(self._settled())
+            secret, announced = await self.keys.wait(), copy_of(self._settled())
             present = max(announced.generation, 1)
             if wanted and wanted.generation and present != wanted.generation:
                 return _begun(announced)
             _check_clients(announced, wanted)
             announced.generation = present + 1
-            secret = await self.keys.wait()
             former, coming = (Authority.of(secret, each) for each in (present, present + 1))
             _note_former(announced, former, coming)
             await self._propose(announced)
@@ -158,6 +157,7 @@ class Rotation:
         Raises NotFoundError if there are none, unless forced: another cluster may have had the key.
         """
         async with self._lock:
+            await self.keys.wait()  # a new cluster announces its key after its first election
             announced = copy_of(self._announced())
             known = {each.name for each in announced.issued}
             known.update(each.name for each in announced.revoked)

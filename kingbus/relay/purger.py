@@ -51,7 +51,8 @@ from kingbus.state.retention import (
 _log = log.get_logger("purger")
 
 CALL_METHOD: Final = "retention"
-CALL_SECONDS_MAX: Final = 2.0
+CALL_SECONDS_MAX: Final = 5.0
+"""For an answer on which it depends whether a channel is removed."""
 LOOK_SECONDS: Final = 1.0
 """Between two checks of usage, and of whether something has to be purged."""
 IDLE_CHECK_SECONDS: Final = 5.0
@@ -336,13 +337,13 @@ class Purger:
 
     # -- what the members tell each other ---------------------------------------------------
 
-    async def _ask_all(self) -> None:
-        """Ask all members, but wait no longer than until the next check."""
+    async def _ask_all(self, seconds_max: float = LOOK_SECONDS) -> None:
+        """Ask all members; by default wait no longer than until the next check."""
         others = self._others()
         if not others:
             return
         body = json.dumps({"replicas": encode_needs(self._needs.table())}).encode()
-        with trio.move_on_after(LOOK_SECONDS):
+        with trio.move_on_after(seconds_max):
             async with trio.open_nursery() as nursery:
                 for member_id in others:
                     nursery.start_soon(self._ask, member_id, body)
@@ -666,7 +667,7 @@ class Purger:
         """The uuids of the replicas that are attached to a channel now, on any member."""
         began = trio.current_time()
         self._note_attached()
-        await self._ask_all()
+        await self._ask_all(CALL_SECONDS_MAX)
         needs = self._needs.all()
         seconds = trio.current_time() - began
         return [

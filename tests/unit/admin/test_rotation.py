@@ -7,10 +7,12 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from trio.testing import wait_all_tasks_blocked
 
 from kingbus.admin.cluster_key import KeyDistribution
 from kingbus.admin.errors import ConflictError, UnavailableError
 from kingbus.admin.issuing import client_certificates
+from kingbus.admin.present import LaggingError
 from kingbus.admin.rotation import Rotation
 from kingbus.admin.schema import IssueCertificate, RevokeCertificate, RotateAuthority, RotateKey
 from kingbus.authority import Authority, Trust, is_or_follows
@@ -18,6 +20,7 @@ from kingbus.pb.command_pb2 import Command, JoinToken, MemberAttributes, SourceC
 from kingbus.secrets import SOURCE_PASSWORD, ClusterSecret, KeyNotKeptError, WrongKeyError
 from kingbus.state.command import COMMAND_VERSION
 from tests.unit.admin.fakes import Member1, Pair
+from tests.unit.admin.test_app import Browser
 
 
 class Member:
@@ -102,6 +105,40 @@ async def with_created_key(directory: Path) -> Rig:
     await rig.other.keys.load()
     await rig.settle()
     return rig
+
+
+@pytest.mark.parametrize("change", ["revoke", "rotate_authority"])
+async def test_a_new_cluster_waits_for_its_key(tmp_path: Path, nursery, change: str) -> None:
+    """Its first leader takes requests before it has announced one."""
+    rig = Rig(tmp_path)
+
+    async def announce_later() -> None:
+        await wait_all_tasks_blocked()
+        await rig.settle(rig.leader)
+
+    for member in (rig.leader, rig.other):
+        told = MemberAttributes(member_id=member.made.node.id, command_version=COMMAND_VERSION)
+        rig.apply(Command(member_attributes=told))
+    nursery.start_soon(announce_later)
+    if change == "revoke":
+        await rig.leader.rotation.revoke(RevokeCertificate(name="ana", force=True))
+        assert [each.name for each in rig.state.cluster_key.revoked] == ["ana"]
+    else:
+        await rig.leader.rotation.rotate_authority(None)
+        assert rig.state.cluster_key.generation == 2
+
+
+@pytest.mark.parametrize("what", ["key", "ca"])
+async def test_a_member_that_lags_asks_for_no_change(what: str) -> None:
+    """It would name what was replaced before, and report a change that was not made."""
+    pair = Pair()
+
+    async def catch_up() -> None:
+        raise LaggingError("this node lags behind the others")
+
+    pair.n2.operations.catch_up = catch_up
+    answer = await Browser(pair.n2).ask("POST", f"/cluster/{what}/rotate", json={})
+    assert (answer.status_code, "lags behind" in answer.text) == (503, True)
 
 
 async def test_a_member_that_was_down_takes_the_new_key_from_the_log(tmp_path: Path) -> None:

@@ -65,9 +65,10 @@ class Members:
 
     answers: dict[int, Callable[[], Answer]] = field(default_factory=dict)
     told: list[object] = field(default_factory=list)
+    answer_seconds: float = 0.0
 
     async def call(self, target: int, _method: str, body: bytes = b"", **_: float) -> Answer:
-        await trio.lowlevel.checkpoint()
+        await trio.sleep(self.answer_seconds)
         self.told.append(json.loads(body))
         return self.answers[target]()
 
@@ -407,6 +408,13 @@ async def test_who_is_attached_now_is_asked_of_every_member(autojump_clock) -> N
     await trio.sleep(1)
     rig.members.says(2, replicas=[["there", index, 1.0]])
     assert await rig.purger.replicas_now(0) == []
+
+
+async def test_a_slow_member_is_waited_for_before_a_channel_goes(autojump_clock) -> None:
+    rig = Rig(others=(2,))
+    rig.members.says(2, replicas=[["there", rig.index_of(1), 0.0]])
+    rig.members.answer_seconds = 3
+    assert await rig.purger.replicas_now(0) == ["there"]
 
 
 async def test_who_is_remembered_as_refused() -> None:
