@@ -59,7 +59,7 @@ class Function:
 
 
 def _moment(session: Session, arguments: list[Value], form: str) -> str:
-    now = session.clock()
+    now = session.statement_time
     digits = arguments[0] if arguments else 0
     if not isinstance(digits, int) or not 0 <= digits <= _FRACTION_DIGITS_MAX:
         raise wrong_precision(str(digits))
@@ -121,7 +121,7 @@ def _time_to_sec(_session: Session, arguments: list[Value]) -> Value:
 
 def _unix_timestamp(session: Session, arguments: list[Value]) -> Value:
     if not arguments:
-        return int(session.clock())
+        return int(session.statement_time)
     moment = _datetime(arguments[0])
     return 0 if moment is None else max(0, int(moment.timestamp()))
 

@@ -69,6 +69,7 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
         if isinstance(statement, Show) and statement.what in {"warnings", "errors"}:
             return warnings(statement, session)
         session.notes, session.error = (), None
+        session.statement_time = session.clock()
         session.system_variables.switched_off = switched_off(sql)
         scope = Scope(session=session, connections=connections, budget=Budget())
         if len(sql) > _LONG_STATEMENT:

@@ -201,6 +201,8 @@ class Session:
     keeps_list: bool = False
     """Whether it has requested the cluster's nodes, as for a managed source list."""
     clock: Callable[[], float] = time.time
+    statement_time: float = 0.0
+    """When the present statement began: NOW() is the same in all of it, as in MySQL."""
     check_login: Callable[[], None] = lambda: None
     """Updates the user's rights. Raises 1045 if the login is no longer valid."""
     user_variables: UserVariables = field(default_factory=UserVariables)

@@ -1,5 +1,7 @@
 """What each client asks, and what it is answered."""
 
+import itertools
+
 import pytest
 
 from kingbus.mysql.constants import ServerStatus
@@ -408,6 +410,14 @@ async def test_a_statement_may_be_as_deep_as_the_parser_allows() -> None:
 async def test_a_result_with_too_many_digits_is_an_error(sql: str) -> None:
     """The connection stays open."""
     assert await error(sql) == 1690
+
+
+async def test_a_statement_has_one_time() -> None:
+    """Connectors find the server's time zone with this difference."""
+    on = session()
+    on.clock = itertools.count(NOW).__next__
+    assert await ask("SELECT TIMEDIFF(NOW(), UTC_TIMESTAMP())", on) == [["00:00:00"]]
+    assert await ask("SELECT UNIX_TIMESTAMP()", on) == [[int(NOW) + 1]]
 
 
 async def test_a_time_before_all_times_is_no_time() -> None:
