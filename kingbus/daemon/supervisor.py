@@ -28,10 +28,12 @@ async def keep_informed(stopping: trio.Event) -> None:
         return
     address = "\0" + path[1:] if path.startswith("@") else path  # an abstract socket
     await _tell(address, READY)
-    while not stopping.is_set():
+    while True:
         with trio.move_on_after(_watchdog_seconds() / 3):
             await stopping.wait()
-        await _tell(address, STOPPING if stopping.is_set() else ALIVE)
+            break
+        await _tell(address, ALIVE)
+    await _tell(address, STOPPING)
 
 
 def _watchdog_seconds() -> float:
