@@ -99,13 +99,7 @@ def test_source_that_has_purged_what_is_missing(world: World, modern: Installati
     source.execute("FLUSH BINARY LOGS")
     lost = source.gtid_executed()
     workload.small_transactions(source, 5)
-
-    def is_purged() -> bool:
-        """The source keeps a file until the dump of the stopped node has ended or left it."""
-        source.execute(f"PURGE BINARY LOGS TO '{source.binlog_files()[-1]}'")
-        return len(source.binlog_files()) == 1
-
-    wait_for(is_purged, what="the source to purge", explain=source.binlog_files)
+    source.purge_closed_files()
     cluster.start()
     node = cluster.nodes[0]
     wait_for(lambda: node.receiver_status()["status"] == "error", what="state `error`")

@@ -59,14 +59,7 @@ def test_each_domain_has_an_end_of_its_own(world: World, mariadb: Installation) 
     source.execute("FLUSH BINARY LOGS")
     source.execute("FLUSH BINARY LOGS")
     follows()
-
-    def purged() -> bool:
-        """Refused for as long as the relay reads an older file."""
-        last = source.binlog_files()[-1]
-        source.execute(f"PURGE BINARY LOGS TO '{last}'")
-        return source.binlog_files() == [last]
-
-    wait_for(purged, what="the source to purge its files", seconds=20)
+    source.purge_closed_files()
     source.execute("FLUSH BINARY LOGS DELETE_DOMAIN_ID = (7)")
     assert "7-1" not in source.gtid_executed()
     source.restart()

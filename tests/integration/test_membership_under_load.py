@@ -123,7 +123,8 @@ class Scene:
             answer = (at or self.home).command(*words)
             if answer.returncode == 0:
                 return True
-            assert any(reason in answer.stderr for reason in PASSING), (words, answer.stderr)
+            said = answer.stderr.lower()
+            assert any(reason in said for reason in PASSING), (words, answer.stderr)
             self.refused.append(f"{' '.join(words[1:])}: {answer.stderr.strip()}")
             return False
 

@@ -366,7 +366,7 @@ def lose_transactions(reader: Reader, machines: Machines, source: MySQLServer) -
     workload.small_transactions(source, 3)
     gap = source.value("SELECT GTID_SUBTRACT(@@global.gtid_executed, %s)", before)
     source.execute("FLUSH BINARY LOGS")
-    source.execute(f"PURGE BINARY LOGS TO '{source.binlog_files()[-1]}'")
+    source.purge_closed_files()
     workload.small_transactions(source, 3)
     machines.typed("kingbus source start", codes=(1,))
     reader.typed("source-failover.md", {"3e11fa47-…:1001-1200": gap})

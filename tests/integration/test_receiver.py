@@ -20,7 +20,6 @@ from kingbus.source import commands
 from kingbus.source.candidates import SourceCheckError
 from kingbus.source.facts import SourceUnreachableError
 from kingbus.source.receiver import Receiver
-from tests.integration.test_source_failover import purge_closed_files
 from tests.support.event_kinds import every_kind_of_transaction
 from tests.support.events import BinlogFile, packets_of
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
@@ -254,7 +253,7 @@ async def test_what_an_operator_must_deal_with_is_said_in_one_sentence(modern, t
             pull.node.step_down()
             await in_thread(source.execute, "CREATE DATABASE lost")
             await in_thread(source.execute, "FLUSH LOGS")
-            await in_thread(purge_closed_files, source)
+            await in_thread(source.purge_closed_files)
             pull.node.lead(2)
             await pull.until(lambda: pull.receiver.status().status == "error", "a gap")
             lost = str(GtidSet.parse(source.gtid_purged()).subtract(pull.node.state.executed))

@@ -2,6 +2,7 @@
 
 import json
 import re
+import secrets
 import signal
 import socket
 import sys
@@ -14,13 +15,13 @@ from tests.support.waiting import wait_for
 
 
 def three_free_ports() -> int:
-    """The first of three free ports in a row."""
+    """The first of three free ports in a row, above those that other tests are given."""
     while True:
-        port = processes.free_port()
+        port = 32_000 + secrets.randbelow(700)
         try:
-            for following in (port + 1, port + 2):
+            for each in range(port, port + 3):
                 with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", following))
+                    probe.bind(("127.0.0.1", each))
         except OSError:
             continue
         return port

@@ -46,16 +46,6 @@ def promote(server: MySQLServer) -> None:
     server.execute("RESET REPLICA ALL")
 
 
-def purge_closed_files(source: MySQLServer) -> None:
-    """MySQL leaves a file while a dump reads it, also one whose client has just gone."""
-
-    def is_purged() -> bool:
-        source.execute(f"PURGE BINARY LOGS TO '{source.binlog_files()[-1]}'")
-        return len(source.binlog_files()) == 1
-
-    wait_for(is_purged, what="the source to purge its closed files", explain=source.binlog_files)
-
-
 def relayed(
     world: World, installation: Installation, *, count: int = 1, **receiver: str
 ) -> tuple[MySQLServer, KingbusCluster]:
@@ -595,7 +585,7 @@ def begin_with_gap(
     workload.small_transactions(source, 5)
     gap = str(source.value("SELECT GTID_SUBTRACT(@@global.gtid_executed, %s)", before))
     source.execute("FLUSH BINARY LOGS")
-    purge_closed_files(source)
+    source.purge_closed_files()
     workload.small_transactions(source, 5)
     return source, cluster, [replica, by_position], gap
 

@@ -176,7 +176,7 @@ def test_transactions_without_gtids_are_not_passed_over(world: World) -> None:
 
     for mode in ("ON_PERMISSIVE", "ON"):
         story.source.execute(f"SET GLOBAL gtid_mode = {mode}")
-    story.source.execute(f"PURGE BINARY LOGS TO '{story.source.binlog_files()[-1]}'")
+    story.source.purge_closed_files()
     story.node.stop()
     story.node.start()
     assert story.wait_told() == error
@@ -195,7 +195,7 @@ def test_a_source_that_is_past_the_old_numbers_is_found_out(world: World, flavor
     story.source.start()
     story.write(2)
     story.source.execute("FLUSH BINARY LOGS")
-    story.source.execute(f"PURGE BINARY LOGS TO '{story.source.binlog_files()[-1]}'")
+    story.source.purge_closed_files()
     story.write(20)
     answer = story.node.request("PUT", "/binlog/syncer/start", {})
     assert answer.status == 502, answer.message

@@ -76,14 +76,14 @@ class Stored:
         node.start()
 
     def wait_for_port(self) -> None:
-        """Until no outgoing connection happens to have the port for peers."""
+        """Until neither an outgoing connection nor another test has the port for peers."""
         address = ("127.0.0.1", int(self.settings["peer-url"].rpartition(":")[2]))
 
         def is_free() -> bool:
             with socket.create_server(address):
                 return True
 
-        wait_for(is_free, what=f"port {address[1]}", tolerate=(OSError,))
+        wait_for(is_free, what=f"port {address[1]}", seconds=120, tolerate=(OSError,))
 
     def exported(self, name: str) -> dict[str, str]:
         """SHA-256 of what `binlog export` writes of the stopped node's files."""

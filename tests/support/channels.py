@@ -89,6 +89,6 @@ class NamedChannel:
             what=f"channel {self.name} to have {gtids}",
             seconds=60,
             every=0.2,
-            tolerate=(httpx.HTTPError,),
+            tolerate=(httpx.HTTPError, AssertionError),  # a member that lags answers 404
             explain=self.cluster.logs,
         )

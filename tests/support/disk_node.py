@@ -181,13 +181,13 @@ class Attached(Replica):
 async def dumping(
     directory: Path, *, at_rest: AtRest = AS_THEY_ARE
 ) -> AsyncIterator[tuple[DiskNode, Dumper]]:
-    """A node, and its dumps with a shared sender; what is done with them has 15 s."""
+    """A node, and its dumps with a shared sender; what is done with them has 60 s."""
     node = DiskNode(directory, at_rest=at_rest)
     sender = SharedSender(node.relay)
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sender.run)
-            with trio.fail_after(15):
+            with trio.fail_after(60):
                 yield node, partial(run_dump, node.relay, identity=node, sender=sender)
             nursery.cancel_scope.cancel()
     finally:

@@ -6,7 +6,7 @@ transport is the real one over loopback sockets.
 
 import random
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from threading import Lock
 from typing import Any, Protocol
@@ -14,6 +14,7 @@ from typing import Any, Protocol
 import trio
 
 from kingbus.membership.cluster import Cluster
+from kingbus.node.errors import NodeError
 from kingbus.node.machine import AppliedBatch, Log, Snapshots, StateMachine
 from kingbus.node.node import Node, NodeSettings, Removed
 from kingbus.pb import record_pb2
@@ -317,8 +318,15 @@ class LoopbackCluster:
                 node._wake()
             return node.leadership.is_ready
 
-        await eventually(leads, f"{name} leads")
-        return process
+        for _ in range(10):
+            await eventually(lambda: leads() or self.leader(), f"{name} leads")
+            other = self.leader()
+            if other is process:
+                return process
+            if other is not None:  # its timeout came first, because this one's disk was slow
+                with suppress(NodeError):
+                    await other.node.handover.transfer(node.member_id)
+        raise AssertionError(f"{name} does not become the leader")
 
     async def until(self, condition: Callable[[], object], what: str = "") -> object:
         """Wait for a condition with a deadline."""

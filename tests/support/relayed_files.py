@@ -9,9 +9,9 @@ from tests.support.waiting import wait_for
 
 def wait_for_end(cluster: KingbusCluster, source: MySQLServer) -> None:
     """Wait until every node's last file and position are the source's."""
-    end = source.binlog_position()
 
     def at_end() -> bool:
+        end = source.binlog_position()  # MariaDB adds a checkpoint some time after a rotation
         return all(
             (status["last_binlog_file"], status["last_file_position"]) == end
             for status in (node.listener_status() for node in cluster.running)
@@ -19,9 +19,9 @@ def wait_for_end(cluster: KingbusCluster, source: MySQLServer) -> None:
 
     wait_for(
         at_end,
-        what=f"every node to stand at {end}",
+        what="every node to stand at the source's end",
         seconds=60,
-        explain=lambda: [node.listener_status() for node in cluster.running],
+        explain=lambda: (source.binlog_position(), [n.listener_status() for n in cluster.running]),
     )
 
 

@@ -226,6 +226,15 @@ class MySQLServer:
         """Whether every transaction of `gtids` is in `@@gtid_executed`."""
         return bool(self.value("SELECT GTID_SUBSET(%s, @@global.gtid_executed)", gtids))
 
+    def purge_closed_files(self) -> None:
+        """Purge all files but the last. One stays until the dump that reads it has ended."""
+
+        def is_purged() -> bool:
+            self.execute(f"PURGE BINARY LOGS TO '{self.binlog_files()[-1]}'")
+            return len(self.binlog_files()) == 1
+
+        wait_for(is_purged, what="the closed files to be purged", explain=self.binlog_files)
+
     def binlog_files(self) -> list[str]:
         """The names of the binary logs, oldest first."""
         return [str(row[0]) for row in self.execute("SHOW BINARY LOGS")]
