@@ -5,7 +5,6 @@ The more wrong tokens and passwords come from an address, the more slowly they a
 
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
@@ -27,7 +26,6 @@ _NO_ADMINISTRATOR_HINT: Final = (
     "that token: kingbus user create"
 )
 _NAME_CHARACTERS_MAX: Final = 64
-_CATCH_UP_SECONDS_MAX: Final = 2.0
 
 _log = get_logger("admin")
 
@@ -89,10 +87,10 @@ class Callers:
                 return certified
         is_open = self._access.needs_nobody
         name, password = _name_and_password(scheme, given)
-        caller = self._access.holder(given) if scheme == b"bearer" else None
-        if caller is None and name:
-            caller = await self._account(name, password, host=host, client=client)
         is_account = name and self._logins and (not is_open or self._logins.knows(name))
+        caller = self._access.holder(given) if scheme == b"bearer" else None
+        if caller is None and self._logins is not None and is_account:
+            caller = await self._logins.check(name, password, host=host, client=client)
         if caller is not None:
             await trio.sleep(self._failed.succeeded(host))
             return caller
@@ -110,25 +108,6 @@ class Callers:
         if scheme == b"bearer" and given:
             raise UnauthorizedError("the token is wrong", hint=hint)
         raise UnauthorizedError("this needs a bearer token, or a name and a password", hint=hint)
-
-    async def _account(
-        self, name: str, password: str, *, host: str, client: Secured
-    ) -> Caller | None:
-        """The account, also if it got this password a moment ago, through another member."""
-        logins = self._logins
-        if logins is None:
-            return None
-
-        async def check() -> Caller | None:
-            if self._access.needs_nobody and not logins.knows(name):
-                return None
-            return await logins.check(name, password, host=host, client=client)
-
-        if caller := await check():
-            return caller
-        with trio.move_on_after(_CATCH_UP_SECONDS_MAX), suppress(KingbusError):
-            await logins.catch_up()
-        return await check()
 
 
 def _name_and_password(scheme: bytes, given: bytes) -> tuple[str, str]:

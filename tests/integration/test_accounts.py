@@ -30,6 +30,7 @@ def test_an_account_counts_everywhere_and_is_in_the_audit(world: World, tmp_path
     made = one.command("user", "create", "ana", "--role", "operate", "--to", str(file))
     assert made.returncode == 0, made.stderr
     account = file.read_text().strip()
+    cluster.wait_equal()  # a member knows an account once it has applied it
 
     assert other.command("source", "stop", "--token-file", str(file)).returncode == 0
     sql(other, account, "STOP REPLICA")

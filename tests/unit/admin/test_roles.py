@@ -232,22 +232,6 @@ async def test_a_dropped_account_is_of_no_use_at_a_member_that_lags(
     assert not pair.shared.state.users
 
 
-@pytest.mark.parametrize("has_tokens", [True, False])
-async def test_a_new_account_is_known_at_a_member_that_lags(has_tokens: bool) -> None:
-    """It is neither refused nor, where the API is open, taken for anybody."""
-    pair = await with_users()
-    browser = Browser(pair.n2, TOKENS) if has_tokens else Browser(pair.n2)
-    headers = {"authorization": f"Bearer ana:{PASSWORD}"}
-    made = await with_users(new_user("ana", PASSWORD, ("replication",)))
-
-    async def catch_up() -> None:
-        pair.shared.state.users = made.shared.state.users
-
-    pair.n2.operations.logins.catch_up = catch_up
-    answer = await browser.ask("POST", "/tokens", json={}, headers=headers)
-    assert answer.status_code == 403, answer.text
-
-
 async def test_rows_are_read_without_a_leader_but_not_behind_one() -> None:
     """What is left of a cluster can still be searched by its accounts."""
     pair = await with_users(new_user("ana", PASSWORD, ("admin",)))
