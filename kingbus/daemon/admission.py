@@ -42,7 +42,11 @@ _NO_TOKENS: Final = frozenset({404, 405, 409, 503})
 
 
 class AdmissionError(KingbusError):
-    """The cluster did not add this node."""
+    """This node was not admitted; `status` is that of the cluster's answer, 0 without one."""
+
+    def __init__(self, message: str, *, status: int = 0, hint: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.status = status
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,7 +152,9 @@ async def ask_for_admission(
         answer = json.loads(reply.body)
         if answer["status"] != 200:
             told = answer["body"]
-            raise AdmissionError(told["message"], hint=told.get("hint", ""))
+            raise AdmissionError(
+                told["message"], status=answer["status"], hint=told.get("hint", "")
+            )
         return Admission(
             members=answer["body"]["members"],
             secret=ClusterSecret.received(bytes.fromhex(answer["body"]["cluster_key"])),

@@ -22,7 +22,12 @@ from kingbus.admin.schema import AddMember
 from kingbus.admin.token_text import TokenText
 from kingbus.admin.validation import validated
 from kingbus.config import Config
-from kingbus.daemon.admission import Introduction, ask_for_admission, create_own_token
+from kingbus.daemon.admission import (
+    AdmissionError,
+    Introduction,
+    ask_for_admission,
+    create_own_token,
+)
 from kingbus.daemon.peer_tls import PeerTls
 from kingbus.errors import KingbusError
 from kingbus.listening import bind, listen
@@ -172,7 +177,7 @@ async def _added(
 
     @asynccontextmanager
     async def asking() -> AsyncIterator[None]:
-        async with _noting_request(directory), _answering(config.name, listens, proof):
+        async with _answering(config.name, listens, proof), _noting_request(directory):
             yield
 
     api = joining.api
@@ -224,7 +229,8 @@ async def _admitted(
 async def _noting_request(directory: DataDirectory) -> AsyncIterator[None]:
     """Mark the directory, so that `run` starts no second cluster in it if this join is cut short.
 
-    The mark is removed if the first request fails, which leaves the directory unused.
+    The mark is removed only if the first request is refused. Without an answer, and after a server
+    error, the node may have been added.
     """
     mark = directory.path / JOINED_FILE
     is_first = not mark.exists()
@@ -232,8 +238,8 @@ async def _noting_request(directory: DataDirectory) -> AsyncIterator[None]:
         await trio.to_thread.run_sync(directory.write_file, JOINED_FILE, b"")
     try:
         yield
-    except Exception:
-        if is_first:
+    except (AdminApiError, AdmissionError) as error:
+        if is_first and 400 <= error.status < 500:
             mark.unlink()
         raise
 

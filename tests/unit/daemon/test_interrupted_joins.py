@@ -1,6 +1,9 @@
 """Real processes whose join ends after the cluster has added them, before they have a log."""
 
+import json
+import threading
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -13,6 +16,7 @@ from tests.unit.daemon.test_joining import SMALL, member_names, refused
 
 pytestmark = pytest.mark.slow
 
+BEFORE_THE_KEY = "cluster.key.new"
 BEFORE_THE_IDENTITY = "identity.json.new"
 BEFORE_THE_LOG = "log"
 
@@ -43,8 +47,9 @@ def interrupted(cluster: KingbusCluster, where: str, *, token: str = "") -> King
     return node
 
 
-def test_run_starts_no_second_cluster(cluster: KingbusCluster) -> None:
-    node = interrupted(cluster, BEFORE_THE_IDENTITY)
+@pytest.mark.parametrize("where", [BEFORE_THE_KEY, BEFORE_THE_IDENTITY])
+def test_run_starts_no_second_cluster(cluster: KingbusCluster, where: str) -> None:
+    node = interrupted(cluster, where)
     assert "Repeat kingbus join" in refused(node, via="")
 
     node.start(via=cluster.nodes[0].admin_url, learner=True)
@@ -52,7 +57,7 @@ def test_run_starts_no_second_cluster(cluster: KingbusCluster) -> None:
 
 
 def test_a_refused_repetition_does_not_free_the_directory(cluster: KingbusCluster) -> None:
-    node = interrupted(cluster, BEFORE_THE_IDENTITY)
+    node = interrupted(cluster, BEFORE_THE_KEY)
     assert "is already a learner" in refused(node, via=cluster.nodes[0].admin_url)
     assert "Repeat kingbus join" in refused(node, via="")
 
@@ -61,6 +66,36 @@ def test_a_refused_join_leaves_no_directory(cluster: KingbusCluster) -> None:
     node = KingbusNode("n1", cluster.nodes[0].directory.parent / "namesake", settings=SMALL)
     assert "n1" in refused(node, via=cluster.nodes[0].admin_url)
     assert not node.data_dir.exists()
+
+
+class Vanishing(BaseHTTPRequestHandler):
+    """The admin API of a member without join tokens, which dies while it adds a node."""
+
+    def do_GET(self) -> None:
+        self.answer(200, {"message": "success", "data": {"cluster_id": "7"}})
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["content-length"]))
+        if self.path != "/members":
+            self.answer(404, {"message": "no such route"})
+
+    def answer(self, status: int, content: object) -> None:
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(json.dumps(content).encode())
+
+
+def test_a_join_without_an_answer_keeps_the_directory(tmp_path: Path) -> None:
+    """The node cannot know whether it was added."""
+    node = KingbusNode("n2", tmp_path / "n2", settings=SMALL)
+    with HTTPServer(("127.0.0.1", 0), Vanishing) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            refused(node, via=f"http://127.0.0.1:{server.server_port}")
+            assert "Repeat kingbus join" in refused(node, via="")
+        finally:
+            server.shutdown()
+            node.kill9()
 
 
 def test_an_admitted_node_needs_its_token_no_more(cluster: KingbusCluster) -> None:
