@@ -136,8 +136,9 @@ class ClusterSettings:
         return self._channels()
 
     async def _check_unread(self, name: str, number: int) -> None:
+        attached = await self._attached(number)  # this takes seconds if a member hangs
         deadline = trio.current_time() + DETACHING_SECONDS
-        while attached := await self._attached(number):
+        while attached:
             if trio.current_time() >= deadline:
                 more = len(attached) - NAMED_MAX
                 shown = ", ".join(attached[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
@@ -147,6 +148,7 @@ class ClusterSettings:
                     f"kingbus channel remove {name} --force",
                 )
             await trio.sleep(DETACHING_SECONDS / 10)
+            attached = await self._attached(number)
 
     async def note_backup(self, wanted: schema.NoteBackup) -> str:
         """Register a backup with its GTID set. Raises BadRequestError and ConflictError."""
