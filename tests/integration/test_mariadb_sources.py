@@ -69,7 +69,7 @@ def test_each_domain_has_an_end_of_its_own(world: World, mariadb: Installation) 
     node.command("source", "stop")
     lost = insert(source, 11, 0)
     source.execute("FLUSH BINARY LOGS")
-    wait_for(purged, what="the source to purge its files", seconds=20)
+    source.purge_closed_files()
     refusal = node.command("source", "start")
     assert refusal.returncode == 1
     assert f"accept-gap {lost.rpartition('-')[0]}" in refusal.stderr
