@@ -110,12 +110,14 @@ class SourceFailover:
         source.
         """
         with trio.move_on_at(min(answer_at, trio.current_time() + TAKE_SECONDS_MAX)):
-            while (source := self._relay.state.source) is None or source.source_address != address:
+            while True:
+                source = self._relay.state.source
+                if source is not None and source.source_address == address:
+                    return []
                 await trio.sleep(_TAKEN_POLL_SECONDS)
-            return []
         note = (
-            f"the relay has not begun to pull from {address} yet. Check kingbus source status, and"
-            " repeat the failover if it shows another source"
+            f"no session with {address} has begun yet. If kingbus source status shows another"
+            f" source later, repeat the failover with --to {address}"
         )
         return [note]
 

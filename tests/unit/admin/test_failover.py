@@ -78,7 +78,7 @@ async def test_the_answer_waits_until_the_log_has_the_new_source(
     assert pair.shared.state.source.source_address == SECOND
 
     (note,) = (await browser.data("PUT", FAILOVER, {"to": THIRD}))["notes"]
-    assert f"has not begun to pull from {THIRD}" in note
+    assert f"no session with {THIRD} has begun" in note
 
 
 async def test_a_read_only_source_is_to_be_promoted(pair: Pair) -> None:
