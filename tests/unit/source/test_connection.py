@@ -1,5 +1,8 @@
 """Connections to sources that are slow or silent, or no sources at all."""
 
+import socket
+
+import pymysql
 import pytest
 import trio
 import trio.testing
@@ -131,3 +134,18 @@ def test_over_tls_it_is_sent() -> None:
     driver = Driver()
     assert PLUGINS["mysql_clear_password"](driver).authenticate(None) == "OK"  # type: ignore[attr-defined]
     assert driver.sent == [b"sesame\0"]
+
+
+async def test_nothing_follows_half_a_packet() -> None:
+    """The source would read the next acknowledgement as the rest of it, with a wrong position."""
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.setblocking(False)
+        connection = SourceConnection(pymysql.Connection(defer_connect=True), "source:3306", "u")
+        connection._socket = ours
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(connection.send, bytes(16 << 20))
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+        with trio.fail_after(20), pytest.raises(SourceUnreachableError, match="is incomplete"):
+            await connection.send(b"next")
