@@ -74,6 +74,7 @@ class Room:
         """Check for space until cancelled; call `changed` when `reason` appears or disappears."""
         pause = HANDOVER_SECONDS_MIN
         next_handover = trio.current_time()
+        tried: set[int] = set()
         while True:
             if not self._ballast.is_held:
                 await self._look_for_ballast()
@@ -83,8 +84,9 @@ class Room:
                 changed()
             if not self.reason:
                 pause = HANDOVER_SECONDS_MIN
+                tried.clear()
             elif _can_hand_over(node) and trio.current_time() >= next_handover:
-                await _hand_over(node)
+                await _hand_over(node, tried)
                 next_handover = trio.current_time() + pause
                 pause = min(2 * pause, HANDOVER_SECONDS_MAX)
             await trio.sleep(LOOK_SECONDS)
@@ -112,12 +114,14 @@ class Room:
 
 
 def _can_hand_over(node: Node) -> bool:
-    return node.leadership.is_ready and len(node.cluster.voters) > 1
+    # Not `leadership.is_ready`: a member that was elected with a full disk applies nothing.
+    return node.role == "leader" and len(node.cluster.voters) > 1
 
 
-async def _hand_over(node: Node) -> None:
+async def _hand_over(node: Node, tried: set[int]) -> None:
+    """`tried` are the members that took over before: their disks may be full as well."""
     try:
-        await node.handover.transfer(None)
+        tried.add(await node.handover.transfer(None, rather_not=tried))
         _log.info("leadership was transferred: the disk is full")
     except KingbusError as error:
         _log.warning("leadership was not transferred", reason=error.explain())

@@ -3,7 +3,7 @@
 Must not know why leadership is transferred.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 import trio
@@ -33,11 +33,14 @@ class Handover:
         self._retry = retry
         self._facts = facts
 
-    async def transfer(self, member_id: int | None = None) -> int:
+    async def transfer(
+        self, member_id: int | None = None, *, rather_not: Collection[int] = ()
+    ) -> int:
         """Transfer leadership to a voter, by default the most up-to-date one; the new leader's id.
 
         Raises TransferError when no voter can take over, or none did within two election timeouts.
-        A voter that is down is not tried, because nothing can be proposed during a transfer.
+        A voter that is down is not tried, because nothing can be proposed during a transfer. One in
+        `rather_not` is chosen only if no other is up.
         """
         driver = self._driver
         driver.check_leader()
@@ -47,7 +50,7 @@ class Handover:
         if member_id == driver.member_id:
             return member_id
         target = await self._retry.until_possible(
-            lambda: self._successor() if member_id is None else self._present(member_id)
+            lambda: self._successor(rather_not) if member_id is None else self._present(member_id)
         )
         member = driver.cluster.require(target)
         driver.begin_transfer(target)
@@ -70,9 +73,9 @@ class Handover:
             raise TransferError(f"{member.name} is not up")
         return member_id
 
-    def _successor(self) -> int:
+    def _successor(self, rather_not: Collection[int] = ()) -> int:
         active = self._peers.active()
-        best: tuple[int, float, int] | None = None
+        best: tuple[bool, int, float, int] | None = None
         for member_id in self._driver.cluster.voters:
             progress = self._raw.progress(member_id)
             if member_id == self._driver.member_id or member_id not in active or progress is None:
@@ -80,11 +83,12 @@ class Handover:
             facts = self._facts(member_id)
             since = facts.connected_since if facts is not None else None
             # The most up-to-date member first, then the one connected longest, as in swarmkit.
-            rank = (progress.match, -(since if since is not None else float("inf")), member_id)
+            age = -(since if since is not None else float("inf"))
+            rank = (member_id not in rather_not, progress.match, age, member_id)
             if best is None or rank > best:
                 best = rank
         if best is None:
             raise TransferError(
                 "no other voter is up to take over", hint="Bring another voter up, or add one."
             )
-        return best[2]
+        return best[-1]

@@ -113,6 +113,16 @@ def fill_and_empty(
     wait_for(lambda: is_told(full), what="it to be told again", explain=cluster.logs)
     assert full.is_running
 
+    # It can still be elected, and never becomes ready to pull then.
+    cluster.leader().request("POST", "/leader/transfer", {"name": full.name})
+    workload.small_transactions(source, 5)
+    for node in others:
+        wait_for(
+            functools.partial(goes_on, node, source),
+            what=f"{node.name} to go on again",
+            explain=cluster.logs,
+        )
+
     disk.empty()
     wait_for(
         lambda: full.request("GET", "/ready").status == 200, what="/ready", explain=cluster.logs

@@ -21,22 +21,25 @@ class Node:
 
     def __init__(self, *, voters=(1, 2, 3)):
         self.cluster = SimpleNamespace(voters=voters)
-        self.leadership = SimpleNamespace(is_ready=True)
+        self.role = "leader"
         self.handover = self
         self.transfers = []
+        self.successors = []
         self.looks = 0
         self.takes_over = True
 
     def look_for_room(self):
         self.looks += 1
 
-    async def transfer(self, member_id):
+    async def transfer(self, member_id, *, rather_not):
         assert member_id is None
         await trio.lowlevel.checkpoint()
         self.transfers.append(trio.current_time())
         if not self.takes_over:
             raise TransferError("nobody")
-        self.leadership.is_ready = False
+        self.role = "follower"
+        self.successors.append(min(self.cluster.voters[1:], key=lambda each: each in rather_not))
+        return self.successors[-1]
 
 
 class World:
@@ -95,6 +98,17 @@ async def test_leadership_does_not_go_round(autojump_clock):
     assert gaps == sorted(gaps)
     assert gaps[-1] >= HANDOVER_SECONDS_MAX
     assert len(gaps) < 25
+
+
+async def test_leadership_that_comes_back_goes_to_another_member(nursery, autojump_clock):
+    """Two members with full disks would pass it between them for ever."""
+    world, node = World(), Node()
+    world.store.is_out_of_room = True
+    nursery.start_soon(world.room.run, node, world.changed)
+    await trio.sleep(3)
+    node.role = "leader"
+    await trio.sleep(3)
+    assert node.successors == [2, 3]
 
 
 async def test_nothing_is_applied_while_the_ballast_is_spent(autojump_clock):

@@ -790,3 +790,12 @@ async def test_a_leader_without_followers_cannot_be_removed():
         with pytest.raises(UnhealthyClusterError):
             await leader.node.membership.remove(cluster.ids["a"])
         assert leader.node.leadership.is_ready
+
+
+@pytest.mark.parametrize("avoided", ["b", "c"])
+async def test_a_transfer_avoids_a_member_if_it_can(avoided):
+    async with loopback_cluster("a", "b", "c") as cluster:
+        node = (await cluster.elect("a")).node
+        await eventually(lambda: len(node.peers.active()) == 3)
+        successor = await node.handover.transfer(rather_not={cluster.ids[avoided]})
+        assert cluster.of(successor).name not in {"a", avoided}
