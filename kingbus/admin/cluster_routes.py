@@ -20,9 +20,10 @@ from kingbus.admin.answers import (
     success_of_much,
 )
 from kingbus.admin.audit import STARTED, without_secrets
-from kingbus.admin.errors import BadRequestError
+from kingbus.admin.errors import BadRequestError, UnavailableError
 from kingbus.admin.issuing import client_certificates
 from kingbus.admin.operations import Operations
+from kingbus.admin.present import LaggingError
 from kingbus.admin.replies import Reply
 from kingbus.admin.roles import Role
 from kingbus.admin.routes import (
@@ -35,6 +36,7 @@ from kingbus.admin.routes import (
     TOKENS,
 )
 from kingbus.admin.rules import needs
+from kingbus.pb.command_pb2 import ClusterKey
 from kingbus.state.audit import LINES_MAX as AUDIT_MAX
 from kingbus.state.journal import LINES_MAX as JOURNAL_MAX
 
@@ -219,11 +221,19 @@ async def _note_leaving(operations: Operations, request: Request) -> None:
 def key_routes(operations: Operations) -> APIRouter:
     routes = APIRouter(tags=["keys"])
 
-    # The request names what it replaces, so that a repeated request replaces nothing twice. A
-    # member that lags would name something that is replaced already, and change nothing.
+    async def present_key() -> ClusterKey | None:
+        """A member that lags would name a key that is replaced already, and change nothing."""
+        try:
+            await operations.catch_up()
+        except LaggingError:
+            raise
+        except UnavailableError:  # replacing a leader that hangs can take longer than one attempt
+            await operations.catch_up()
+        return operations.cluster_key
+
+    # The request names what it replaces, so that a repeated request replaces nothing twice.
     async def rotate_key(request: Request, body: schema.RotateKey | None = None) -> Response:
-        await operations.catch_up()
-        wanted, key = body or schema.RotateKey(), operations.cluster_key
+        wanted, key = body or schema.RotateKey(), await present_key()
         if key is not None and not wanted.key_id:
             wanted = wanted.model_copy(update={"key_id": key.key_id})
         return await forward(operations, request, wanted)
@@ -231,8 +241,7 @@ def key_routes(operations: Operations) -> APIRouter:
     async def rotate_authority(
         request: Request, body: schema.RotateAuthority | None = None
     ) -> Response:
-        await operations.catch_up()
-        wanted, key = body or schema.RotateAuthority(), operations.cluster_key
+        wanted, key = body or schema.RotateAuthority(), await present_key()
         if key is not None and not wanted.generation:
             wanted = wanted.model_copy(update={"generation": max(key.generation, 1)})
         return await forward(operations, request, wanted)

@@ -141,6 +141,19 @@ async def test_a_member_that_lags_asks_for_no_change(what: str) -> None:
     assert (answer.status_code, "lags behind" in answer.text) == (503, True)
 
 
+async def test_a_change_outlasts_a_slow_election() -> None:
+    pair, failures = Pair(), [UnavailableError("no leader")]
+
+    async def catch_up() -> None:
+        if failures:
+            raise failures.pop()
+
+    pair.n2.operations.catch_up = catch_up
+    answer = await Browser(pair.n2).ask("POST", "/cluster/ca/rotate", json={})
+    assert not failures
+    assert "no leader" not in answer.text
+
+
 async def test_a_member_that_was_down_takes_the_new_key_from_the_log(tmp_path: Path) -> None:
     """Until then members show certificates of the former one, and no other change begins."""
     rig = await with_created_key(tmp_path)
