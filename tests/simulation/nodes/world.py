@@ -568,17 +568,22 @@ class World:
         had_leader = False
         what = ""
         marker = _Marker(self)
-        while trio.current_time() < started + CALM_SECONDS_MAX:
+        most, give_up_at = 0, started + CALM_SECONDS_MAX
+        while trio.current_time() < give_up_at:
+            # With one small message in flight on a slow network, a backlog takes minutes.
+            leader = self.leader()
+            if leader is not None and (count := leader.relay.state.executed.count()) > most:
+                most, give_up_at = count, trio.current_time() + CALM_SECONDS_MAX
             # Members begin again within two seconds; then the clock of the election counts.
             late = started + 2 * max(RESTART_SECONDS) + ELECTION_TIMEOUTS_MAX * 2 * election
-            had_leader = had_leader or self.leader() is not None
+            had_leader = had_leader or leader is not None
             assert had_leader or trio.current_time() < late, "no leader, and nothing is wrong"
             what = self._missing(marker)
             if not what:
                 self.checks_at_end()
                 return
             await trio.sleep(CHECK_SECONDS)
-        raise AssertionError(f"after {CALM_SECONDS_MAX:g} s without faults still missing: {what}")
+        raise AssertionError(f"after {CALM_SECONDS_MAX:g} s without progress still missing: {what}")
 
     def _missing(self, marker: "_Marker") -> str:
         leader = self.leader()
