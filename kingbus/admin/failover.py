@@ -116,8 +116,8 @@ class SourceFailover:
                     return []
                 await trio.sleep(_TAKEN_POLL_SECONDS)
         note = (
-            f"no session with {address} has begun yet. If kingbus source status shows another"
-            f" source later, repeat the failover with --to {address}"
+            f"no session with {address} has begun yet. If the relay pulls from another source"
+            f" later, repeat the failover with --to {address}"
         )
         return [note]
 
