@@ -45,8 +45,9 @@ class Command(_message.Message):
     AUDIT_FIELD_NUMBER: _builtins.int
     CHANNEL_REMOVAL_FIELD_NUMBER: _builtins.int
     JOURNAL_FIELD_NUMBER: _builtins.int
+    SOURCE_CHOICE_FIELD_NUMBER: _builtins.int
     version: _builtins.int
-    """1 to 9; state/command.py says which command needs which. A node stops with an error at a larger one."""
+    """1 to 11; state/command.py says which command needs which. A node stops with an error at a larger one."""
     @_builtins.property
     def event_batch(self) -> Global___EventBatch: ...
     @_builtins.property
@@ -85,6 +86,8 @@ class Command(_message.Message):
     def channel_removal(self) -> Global___Channel: ...
     @_builtins.property
     def journal(self) -> Global___JournalLines: ...
+    @_builtins.property
+    def source_choice(self) -> Global___SourceChoice: ...
     def __init__(
         self,
         *,
@@ -108,12 +111,13 @@ class Command(_message.Message):
         audit: Global___AuditLines | None = ...,
         channel_removal: Global___Channel | None = ...,
         journal: Global___JournalLines | None = ...,
+        source_choice: Global___SourceChoice | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_gap", b"accept_gap", "audit", b"audit", "backup_note", b"backup_note", "channel", b"channel", "channel_removal", b"channel_removal", "cluster_key", b"cluster_key", "event_batch", b"event_batch", "history_differs", b"history_differs", "join_token", b"join_token", "journal", b"journal", "kind", b"kind", "member_attributes", b"member_attributes", "peer_tls", b"peer_tls", "purge", b"purge", "receiver_session", b"receiver_session", "server_certificate", b"server_certificate", "server_config", b"server_config", "source_config", b"source_config", "source_settings", b"source_settings", "user_changes", b"user_changes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_gap", b"accept_gap", "audit", b"audit", "backup_note", b"backup_note", "channel", b"channel", "channel_removal", b"channel_removal", "cluster_key", b"cluster_key", "event_batch", b"event_batch", "history_differs", b"history_differs", "join_token", b"join_token", "journal", b"journal", "kind", b"kind", "member_attributes", b"member_attributes", "peer_tls", b"peer_tls", "purge", b"purge", "receiver_session", b"receiver_session", "server_certificate", b"server_certificate", "server_config", b"server_config", "source_choice", b"source_choice", "source_config", b"source_config", "source_settings", b"source_settings", "user_changes", b"user_changes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_gap", b"accept_gap", "audit", b"audit", "backup_note", b"backup_note", "channel", b"channel", "channel_removal", b"channel_removal", "cluster_key", b"cluster_key", "event_batch", b"event_batch", "history_differs", b"history_differs", "join_token", b"join_token", "journal", b"journal", "kind", b"kind", "member_attributes", b"member_attributes", "peer_tls", b"peer_tls", "purge", b"purge", "receiver_session", b"receiver_session", "server_certificate", b"server_certificate", "server_config", b"server_config", "source_config", b"source_config", "source_settings", b"source_settings", "user_changes", b"user_changes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_gap", b"accept_gap", "audit", b"audit", "backup_note", b"backup_note", "channel", b"channel", "channel_removal", b"channel_removal", "cluster_key", b"cluster_key", "event_batch", b"event_batch", "history_differs", b"history_differs", "join_token", b"join_token", "journal", b"journal", "kind", b"kind", "member_attributes", b"member_attributes", "peer_tls", b"peer_tls", "purge", b"purge", "receiver_session", b"receiver_session", "server_certificate", b"server_certificate", "server_config", b"server_config", "source_choice", b"source_choice", "source_config", b"source_config", "source_settings", b"source_settings", "user_changes", b"user_changes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["event_batch", "receiver_session", "source_config", "server_config", "member_attributes", "purge", "cluster_key", "user_changes", "accept_gap", "channel", "history_differs", "server_certificate", "source_settings", "backup_note", "join_token", "peer_tls", "audit", "channel_removal", "journal"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["event_batch", "receiver_session", "source_config", "server_config", "member_attributes", "purge", "cluster_key", "user_changes", "accept_gap", "channel", "history_differs", "server_certificate", "source_settings", "backup_note", "join_token", "peer_tls", "audit", "channel_removal", "journal", "source_choice"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -561,6 +565,143 @@ class SourceConfig(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SourceConfig: _TypeAlias = SourceConfig  # noqa: Y015
+
+@_typing.final
+class SourceChoice(_message.Message):
+    """Who the source is. Sessions with any other server are ignored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class SemiSyncEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    CHANNEL_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    SERVER_UUID_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    IS_REPLICA_FIELD_NUMBER: _builtins.int
+    RETIRED_FIELD_NUMBER: _builtins.int
+    GIVEN_UP_FIELD_NUMBER: _builtins.int
+    ACCEPTED_ERRANT_FIELD_NUMBER: _builtins.int
+    ACCEPTED_UNPROVEN_FIELD_NUMBER: _builtins.int
+    SEMI_SYNC_FIELD_NUMBER: _builtins.int
+    channel: _builtins.int
+    number: _builtins.int
+    """1, then one more than that of the choice which it follows"""
+    address: _builtins.str
+    server_uuid: _builtins.str
+    """in lower case; empty until a server has answered there"""
+    reason: _builtins.str
+    """named, failover, promoted, moved or peer"""
+    is_replica: _builtins.bool
+    """it has never been seen to take writes: it is a replica on purpose"""
+    given_up: _builtins.bytes
+    """encoded set: transactions that are held, and that no source needs to have"""
+    accepted_errant: _builtins.bytes
+    """encoded set: errant transactions of this server that an operator has accepted"""
+    accepted_unproven: _builtins.bool
+    """an operator has accepted this server without a comparison"""
+    @_builtins.property
+    def retired(self) -> _containers.RepeatedCompositeFieldContainer[Global___RetiredServer]:
+        """newest first"""
+
+    @_builtins.property
+    def semi_sync(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """its last known settings, for the server that replaces it"""
+
+    def __init__(
+        self,
+        *,
+        channel: _builtins.int = ...,
+        number: _builtins.int = ...,
+        address: _builtins.str = ...,
+        server_uuid: _builtins.str = ...,
+        reason: _builtins.str = ...,
+        is_replica: _builtins.bool = ...,
+        retired: _abc.Iterable[Global___RetiredServer] | None = ...,
+        given_up: _builtins.bytes = ...,
+        accepted_errant: _builtins.bytes = ...,
+        accepted_unproven: _builtins.bool = ...,
+        semi_sync: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_errant", b"accepted_errant", "accepted_unproven", b"accepted_unproven", "address", b"address", "channel", b"channel", "given_up", b"given_up", "is_replica", b"is_replica", "number", b"number", "reason", b"reason", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SourceChoice: _TypeAlias = SourceChoice  # noqa: Y015
+
+@_typing.final
+class RetiredServer(_message.Message):
+    """A former source. It is not taken again merely because it answers."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class SemiSyncEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    SERVER_UUID_FIELD_NUMBER: _builtins.int
+    OF_OTHERS_FIELD_NUMBER: _builtins.int
+    SEMI_SYNC_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    """empty: its address leads to its successor"""
+    server_uuid: _builtins.str
+    of_others: _builtins.int
+    """how many transactions of other servers the relay had when it was replaced"""
+    @_builtins.property
+    def semi_sync(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        server_uuid: _builtins.str = ...,
+        of_others: _builtins.int = ...,
+        semi_sync: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "of_others", b"of_others", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RetiredServer: _TypeAlias = RetiredServer  # noqa: Y015
 
 @_typing.final
 class TlsOptions(_message.Message):

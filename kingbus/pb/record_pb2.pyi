@@ -283,6 +283,7 @@ class RelayState(_message.Message):
     PEER_TLS_FIELD_NUMBER: _builtins.int
     AUDIT_FIELD_NUMBER: _builtins.int
     JOURNAL_FIELD_NUMBER: _builtins.int
+    CHOICE_FIELD_NUMBER: _builtins.int
     REMOVED_CHANNELS_FIELD_NUMBER: _builtins.int
     LIST_CHANGES_FIELD_NUMBER: _builtins.int
     version: _builtins.int
@@ -381,6 +382,8 @@ class RelayState(_message.Message):
         """only in the state of channel 0"""
 
     @_builtins.property
+    def choice(self) -> _command_pb2.SourceChoice: ...
+    @_builtins.property
     def removed_channels(self) -> Global___RemovedChannels:
         """only in the state of channel 0"""
 
@@ -430,12 +433,13 @@ class RelayState(_message.Message):
         peer_tls: _command_pb2.PeerTls | None = ...,
         audit: _abc.Iterable[_command_pb2.AuditLine] | None = ...,
         journal: _abc.Iterable[_command_pb2.JournalLine] | None = ...,
+        choice: _command_pb2.SourceChoice | None = ...,
         removed_channels: Global___RemovedChannels | None = ...,
         list_changes: _abc.Iterable[Global___ListChange] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_key", b"cluster_key", "file", b"file", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "mark", b"mark", "open_transaction", b"open_transaction", "peer_tls", b"peer_tls", "removed_channels", b"removed_channels", "server_certificate", b"server_certificate", "source", b"source", "source_config", b"source_config"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["choice", b"choice", "cluster_key", b"cluster_key", "file", b"file", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "mark", b"mark", "open_transaction", b"open_transaction", "peer_tls", b"peer_tls", "removed_channels", b"removed_channels", "server_certificate", b"server_certificate", "source", b"source", "source_config", b"source_config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gap", b"accepted_gap", "applied", b"applied", "audit", b"audit", "backups", b"backups", "channel", b"channel", "channels", b"channels", "cluster_key", b"cluster_key", "ends_in_event", b"ends_in_event", "epoch", b"epoch", "executed", b"executed", "file", b"file", "first_file", b"first_file", "index", b"index", "join_tokens", b"join_tokens", "journal", b"journal", "last_event_time", b"last_event_time", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "list_changes", b"list_changes", "mark", b"mark", "members", b"members", "name_epochs", b"name_epochs", "names_used", b"names_used", "next_sequence", b"next_sequence", "open_transaction", b"open_transaction", "others", b"others", "peer_tls", b"peer_tls", "purged", b"purged", "removed_channels", b"removed_channels", "server_certificate", b"server_certificate", "servers", b"servers", "session", b"session", "source", b"source", "source_config", b"source_config", "source_uuids", b"source_uuids", "users", b"users", "version", b"version", "visible_index", b"visible_index", "visible_packets", b"visible_packets", "visible_position", b"visible_position", "whole_version", b"whole_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gap", b"accepted_gap", "applied", b"applied", "audit", b"audit", "backups", b"backups", "channel", b"channel", "channels", b"channels", "choice", b"choice", "cluster_key", b"cluster_key", "ends_in_event", b"ends_in_event", "epoch", b"epoch", "executed", b"executed", "file", b"file", "first_file", b"first_file", "index", b"index", "join_tokens", b"join_tokens", "journal", b"journal", "last_event_time", b"last_event_time", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "list_changes", b"list_changes", "mark", b"mark", "members", b"members", "name_epochs", b"name_epochs", "names_used", b"names_used", "next_sequence", b"next_sequence", "open_transaction", b"open_transaction", "others", b"others", "peer_tls", b"peer_tls", "purged", b"purged", "removed_channels", b"removed_channels", "server_certificate", b"server_certificate", "servers", b"servers", "session", b"session", "source", b"source", "source_config", b"source_config", "source_uuids", b"source_uuids", "users", b"users", "version", b"version", "visible_index", b"visible_index", "visible_packets", b"visible_packets", "visible_position", b"visible_position", "whole_version", b"whole_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

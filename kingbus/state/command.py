@@ -16,15 +16,17 @@ from kingbus.pb.command_pb2 import Command, ReceiverSession, User
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
-COMMAND_VERSION: Final = 10
+COMMAND_VERSION: Final = 11
 """The highest version that this program understands. Version 2 added users of all listeners,
 accepted gaps, sources by position, MariaDB sources, compressed connections and the source's
-settings in a session; version 3 named channels; versions 4 to 10 what `version_needed` lists.
+settings in a session; version 3 named channels; versions 4 to 11 what `version_needed` lists.
 """
 ADVERTISED_VERSION: Final = 7
 """The first version that knows the addresses at which replicas reach members."""
 FOLLOW_VERSION: Final = 10
 """The first version that knows which member of a replication group to pull from."""
+CHOICE_VERSION: Final = 11
+"""The first version that keeps in the log who the source is."""
 LENGTH_BYTES: Final = 4
 # The meta of a 16 MiB batch of the smallest events (about 30 bytes) is a little over 2 MiB of
 # packet offsets; a GTID run is at most about 80 bytes. Anything larger is damage, not a command.
@@ -57,6 +59,8 @@ def version_needed(command: Command) -> int:
 
 def _version_of_kind(command: Command) -> int:
     match command.WhichOneof("kind"):
+        case "source_choice":
+            return CHOICE_VERSION
         case "journal":
             return 9
         case "channel_removal":
@@ -158,6 +162,8 @@ def channel_of(command: Command) -> int:
             return command.history_differs.channel
         case "source_settings":
             return command.source_settings.channel
+        case "source_choice":
+            return command.source_choice.channel
         case _:
             return 0
 

@@ -24,6 +24,7 @@ from kingbus.pb.command_pb2 import (
     ReceiverSession,
     ServerCertificate,
     ServerConfig,
+    SourceChoice,
     SourceConfig,
     User,
 )
@@ -31,6 +32,7 @@ from kingbus.pb.record_pb2 import FileRow, OpenTransaction, RemovedChannels
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.backups import Backup
 from kingbus.state.changes import VisibleEnd
+from kingbus.state.choice import decoded
 from kingbus.state.command import COMMAND_VERSION
 from kingbus.state.differing import DifferingSources
 from kingbus.state.packed_sets import PackedSets
@@ -60,6 +62,8 @@ class RelayContents:
         self.epoch = 0
         self.source: ReceiverSession | None = None
         self.source_config: SourceConfig | None = None
+        self.choice: SourceChoice | None = None
+        """Who the source is; replaced by another object at each change."""
         self.source_uuids: list[str] = []
         self.servers: dict[int, ServerConfig] = {}
         self.members: dict[int, MemberAttributes] = {}
@@ -112,6 +116,11 @@ class RelayContents:
         if self.is_empty:
             return ""
         return (self.source.flavor if self.source is not None else "") or MYSQL
+
+    @property
+    def given_up(self) -> GtidSet:
+        """Transactions that are held, but that the source lacks and an operator has given up."""
+        return GtidSet() if self.choice is None else decoded(self.choice.given_up)
 
     @property
     def last_channel(self) -> int:

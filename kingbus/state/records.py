@@ -24,14 +24,14 @@ from kingbus.state.accounts import key_of
 from kingbus.state.audit import AUDIT_VERSION
 from kingbus.state.backups import Backup
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.command import version_needed, version_of_user
+from kingbus.state.command import CHOICE_VERSION, version_needed, version_of_user
 from kingbus.state.contents import RelayContents, copy_of
 from kingbus.state.differing import DifferingSources
 from kingbus.state.journal import JOURNAL_VERSION
 from kingbus.state.packed_sets import row_bytes
 from kingbus.state.start_lists import ListChanges, leave_out_lists
 
-STATE_VERSION: Final = 10
+STATE_VERSION: Final = 11
 """The highest version that this program reads. A record has the lowest version that describes its
 content, so that older programs can read what they know.
 """
@@ -93,6 +93,7 @@ def _record_of_start(state: RelayContents) -> StateRecord:
         epoch=state.epoch,
         source=_source_to_store(state),
         source_config=state.source_config,
+        choice=state.choice,
         servers=[state.servers[key] for key in sorted(state.servers)],
         members=[state.members[key] for key in sorted(state.members)],
         users=[state.users[key] for key in sorted(state.users)],
@@ -139,6 +140,8 @@ def _version_needed(state: RelayContents) -> int:
     needed += map(version_of_user, state.users.values())
     if state.differing:
         needed.append(4)
+    if state.choice is not None:
+        needed.append(CHOICE_VERSION)
     if state.backups:
         needed.append(BACKUPS_VERSION)
     if state.join_tokens:
@@ -240,6 +243,7 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     state.source = copy_of(record.source) if record.HasField("source") else None
     if record.HasField("source_config"):
         state.source_config = copy_of(record.source_config)
+    state.choice = copy_of(record.choice) if record.HasField("choice") else None
     state.servers = {server.member_id: copy_of(server) for server in record.servers}
     state.members = {member.member_id: copy_of(member) for member in record.members}
     state.users = {key_of(user): copy_of(user) for user in record.users}

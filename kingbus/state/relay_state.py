@@ -52,6 +52,7 @@ from kingbus.state.sessions import (
     apply_accept_gap,
     apply_history_differs,
     apply_session,
+    apply_source_choice,
     apply_source_config,
     apply_source_settings,
 )
@@ -81,6 +82,8 @@ class RelayState(RelayContents):
                 reason = apply_source_settings(self, command.source_settings)
             case "source_config":
                 reason = apply_source_config(self, changes, command.source_config)
+            case "source_choice":
+                reason = apply_source_choice(self, changes, command.source_choice)
             case "purge":
                 reason = apply_purge(self, changes, command.purge)
             case "server_config" if command.server_config.channel == self.channel:

@@ -1,4 +1,4 @@
-"""Commands about the source: its configuration, sessions, accepted gaps and differing history.
+"""Commands about the source: its configuration and choice, sessions, accepted gaps and differing history.
 
 Each function returns why the command is ignored, or "" if it was applied.
 """
@@ -9,10 +9,12 @@ from kingbus.pb.command_pb2 import (
     AcceptGap,
     HistoryDiffers,
     ReceiverSession,
+    SourceChoice,
     SourceConfig,
     SourceSettings,
 )
 from kingbus.state.changes import Changes
+from kingbus.state.choice import NAMED, fault_in_choice, names_another, replaced
 from kingbus.state.contents import RelayContents, copy_of
 
 
@@ -21,8 +23,31 @@ def apply_source_config(state: RelayContents, changes: Changes, config: SourceCo
         return f"channel {config.channel} is not served"
     if not config.started or _source_of(config) != _source_of(state.source_config):
         end_session(state, changes)
+    if state.choice is not None and names_another(state.choice, state.source_config, config):
+        state.choice = replaced(
+            state.choice, state.executed, address=config.addresses[0], server_uuid="", reason=NAMED
+        )
     state.source_config = copy_of(config)
     return ""
+
+
+def apply_source_choice(state: RelayContents, changes: Changes, choice: SourceChoice) -> str:
+    """Choose the source. That ends a session with another server, or at another address."""
+    if choice.channel != state.channel:
+        return f"channel {choice.channel} is not served"
+    if reason := fault_in_choice(state.choice, choice):
+        return reason
+    state.choice = copy_of(choice)
+    if state.source is not None and not _is_chosen(state, state.source):
+        end_session(state, changes)
+    return ""
+
+
+def _is_chosen(state: RelayContents, session: ReceiverSession) -> bool:
+    choice = state.choice
+    return choice is None or (
+        (choice.address, choice.server_uuid) == (session.source_address, session.source_uuid)
+    )
 
 
 def _source_of(config: SourceConfig | None) -> bytes:
@@ -43,6 +68,8 @@ def apply_session(state: RelayContents, changes: Changes, session: ReceiverSessi
         return f"the log comes from a {state.flavor} source, the session from a {flavor} source"
     if state.differing.against(session.source_uuid) is not None:
         return f"the history of source {session.source_uuid} differs from what is stored"
+    if not _is_chosen(state, session):
+        return f"{session.source_uuid} at {session.source_address} is not the chosen source"
     if session.epoch < state.epoch:
         return f"epoch {session.epoch} is over, the current one is {state.epoch}"
     holds_epoch = bool(state.files) and state.files[-1].epoch == session.epoch

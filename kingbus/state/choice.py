@@ -1,0 +1,120 @@
+"""Who the source is: the chosen server, why it was chosen, and the servers that it has replaced.
+
+The choice is an entry of the log, so every leader pulls from the same server, and a session with
+any other is ignored. `source/decision.py` decides when it changes. The list of addresses in the
+source's configuration only says where candidates are found.
+"""
+
+import re
+from typing import Final
+from uuid import UUID
+
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.binlog.mariadb_gtid import is_key, split_key
+from kingbus.pb.command_pb2 import ReceiverSession, RetiredServer, SourceChoice, SourceConfig
+
+NAMED: Final = "named"
+"""An operator has stored it as the first address."""
+FAILOVER: Final = "failover"
+"""An operator has failed over to it."""
+PROMOTED: Final = "promoted"
+"""It was promoted while the source was lost or read-only."""
+MOVED: Final = "moved"
+"""The source's address leads to it now."""
+PEER: Final = "peer"
+"""It stands in for an equal server: a member of the same group, or another replica."""
+
+RETIRED_MAX: Final = 32
+"""Older ones are forgotten; they lack so much that no rule would take them."""
+
+_MARIADB_UUID: Final = re.compile(r"mariadb-server-(\d+)")
+
+
+def written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
+    """The transactions of a set that a server wrote itself, by their GTIDs."""
+    if found := _MARIADB_UUID.match(source_uuid):
+        server_id = int(found[1])
+        return gtids.only({k for k in gtids.uuids() if is_key(k) and split_key(k)[1] == server_id})
+    try:
+        return gtids.only({UUID(source_uuid).bytes})
+    except ValueError:
+        return GtidSet()
+
+
+def written_by_others(source_uuid: str, gtids: GtidSet) -> int:
+    """How many transactions of a set another server wrote."""
+    return gtids.count() - written_by(source_uuid, gtids).count()
+
+
+def implied_choice(config: SourceConfig, source: ReceiverSession | None) -> SourceChoice:
+    """The choice of a log that has none, because it is new or was written by version 0.2.0."""
+    choice = SourceChoice(channel=config.channel, reason=NAMED)
+    if source is not None and source.source_address in config.addresses:
+        choice.address, choice.server_uuid = source.source_address, source.source_uuid
+    elif config.addresses:
+        choice.address = config.addresses[0]
+    return choice
+
+
+def amended(choice: SourceChoice) -> SourceChoice:
+    """A copy that can be changed, and then proposed to follow this choice."""
+    following = SourceChoice()
+    following.CopyFrom(choice)
+    following.number += 1
+    return following
+
+
+def replaced(
+    choice: SourceChoice, executed: GtidSet, *, address: str, server_uuid: str, reason: str
+) -> SourceChoice:
+    """The choice of another server, which retires the present one unless it is only a peer.
+
+    `executed` is what the relay has. What an operator accepted of the present server ends here.
+    """
+    retired = [each for each in choice.retired if each.server_uuid != server_uuid]
+    if reason != PEER and choice.server_uuid not in {"", server_uuid}:
+        former = RetiredServer(
+            address=choice.address if choice.address != address else "",
+            server_uuid=choice.server_uuid,
+            of_others=written_by_others(choice.server_uuid, executed),
+            semi_sync=choice.semi_sync,
+        )
+        retired.insert(0, former)
+    return SourceChoice(
+        channel=choice.channel,
+        number=choice.number + 1,
+        address=address,
+        server_uuid=server_uuid,
+        reason=reason,
+        retired=retired[:RETIRED_MAX],
+        given_up=choice.given_up,
+    )
+
+
+def names_another(choice: SourceChoice, before: SourceConfig | None, now: SourceConfig) -> bool:
+    """Whether an operator who stores these addresses chooses the first of them."""
+    old, new = list(before.addresses) if before is not None else [], list(now.addresses)
+    if not new or new == old or new[0] == choice.address:
+        return False
+    return new[:1] != old[:1] or choice.address not in new
+
+
+def decoded(gtids: bytes) -> GtidSet:
+    """One of a choice's sets, which is empty if it is absent."""
+    return GtidSet.decode(gtids) if gtids else GtidSet()
+
+
+def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
+    """Why a proposed choice is ignored; "" if it is valid."""
+    number = 1 if present is None else present.number + 1
+    if choice.number != number:
+        # It was decided before another one was applied.
+        return f"choice {choice.number} is not the next one, {number}"
+    if not choice.address or len(choice.retired) > RETIRED_MAX:
+        return "a choice without an address, or with too many retired servers"
+    try:
+        decoded(choice.given_up)
+        decoded(choice.accepted_errant)
+    except MalformedGtidSetError as error:
+        return str(error)
+    return ""
