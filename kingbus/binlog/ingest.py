@@ -53,7 +53,7 @@ from kingbus.binlog.large_event import LargeEvent
 from kingbus.binlog.mariadb import decode_gtid_list
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX, ReceiveBuffer
-from kingbus.binlog.resume import HeldTail, ResumePoint
+from kingbus.binlog.resume import HeldPart, ResumePoint
 from kingbus.binlog.transactions import Transactions
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import EventBatch, FileStart, LastTransaction
@@ -161,7 +161,7 @@ class IngestStream:
         self._known = FIRST_POSITION  # the stored end of the current file
         self._cursor = 0  # the next event's position in the current file
         self._stored = 0  # the end of the batches so far, or of what was stored before
-        self._tail = HeldTail(resume)
+        self._held = HeldPart(resume)
         self._transactions = Transactions(resume.executed, gtid_mode=resume.gtid_mode)
         self._large: LargeEvent | None = None
         self._builder = BatchBuilder(0)
@@ -254,9 +254,24 @@ class IngestStream:
             if idle:
                 self._emit_visible()
         except SourceError as error:
-            self._fail(error)
+            self._fail(self._explained(error))
         except MalformedEventError as error:
-            self._fail(MalformedStreamError(f"{error}, {self._place()}"))
+            self._fail(self._explained(MalformedStreamError(f"{error}, {self._place()}")))
+
+    def _explained(self, error: SourceError) -> SourceError:
+        """Asked for a position at which no event begins, a source may send any bytes as one."""
+        resume = self._resume
+        is_first = self._is_held_file and self._cursor == resume.dump_position > FIRST_POSITION
+        if (
+            isinstance(error, MalformedStreamError)
+            and resume.by_position
+            and resume.gtid_mode
+            and is_first
+            and self._cursor < self._known
+            and not self._wants_description
+        ):
+            return self._held.differs(f"the relay's last transaction is not there: {error}")
+        return error
 
     def _fail(self, error: SourceError) -> None:
         """Returns what was complete before the error; the next session asks for the rest again."""
@@ -447,9 +462,9 @@ class IngestStream:
                 f"an artificial {name_of(header.type)} event, {self._place()}"
             )
         else:
-            if header.type == EventType.PREVIOUS_GTIDS and self._cursor >= self._known:
+            if header.type == EventType.PREVIOUS_GTIDS:
                 self._previous_gtids(event)
-            elif header.type == EventType.GTID_LIST and self._cursor >= self._known:
+            elif header.type == EventType.GTID_LIST:
                 self._gtid_list(event)
             self._ordinary(np.array([at]), np.array([stop]))
             if self._head_only and header.type in {EventType.PREVIOUS_GTIDS, EventType.GTID_LIST}:
@@ -512,7 +527,7 @@ class IngestStream:
         if self._wants_description:
             raise MalformedStreamError(f"{self._file} has no FORMAT_DESCRIPTION event")
         if self._cursor < self._known:
-            raise SourceLostTailError(
+            raise self._held.differs(
                 f"{self._file} ends at position {self._cursor} at the source, "
                 f"but the relay has it up to {self._known}"
             )
@@ -543,6 +558,7 @@ class IngestStream:
                 f"{held if self._created_expected else 'and the relay has purged one of that name'}"
             )
         if self._rotated_to != FIRST_POSITION:
+            self._held.check_skip(self._rotated_to)
             self._drop(stop)  # a copy, sent before the requested position
             return
         if header.log_pos != FIRST_POSITION + header.size:
@@ -572,6 +588,10 @@ class IngestStream:
 
     def _previous_gtids(self, event: memoryview) -> None:
         self._check_crc(event, EventType.PREVIOUS_GTIDS)
+        body = previous_gtids_body(event, crc_bytes=self._reader.crc_bytes)
+        if self._cursor < self._known:
+            self._held.check_head(body)
+            return
         if not self._wants_previous_gtids:
             raise MalformedStreamError(f"a PREVIOUS_GTIDS event, {self._place()}")
         previous = decode_previous_gtids(event, crc_bytes=self._reader.crc_bytes)
@@ -580,15 +600,18 @@ class IngestStream:
             raise GapError(previous.subtract(self._executed))
         start = self._builder.file_start
         assert start is not None
-        start.previous_gtids = previous_gtids_body(event, crc_bytes=self._reader.crc_bytes)
+        start.previous_gtids = body
         self._wants_previous_gtids = False
 
     def _gtid_list(self, event: memoryview) -> None:
         """MariaDB's equivalent of PREVIOUS_GTIDS, which is stored in the same form."""
         self._check_crc(event, EventType.GTID_LIST)
+        previous = decode_gtid_list(event, crc_bytes=self._reader.crc_bytes)
+        if self._cursor < self._known:
+            self._held.check_head(previous.encode())
+            return
         if not self._wants_previous_gtids:
             raise MalformedStreamError(f"a GTID_LIST event, {self._place()}")
-        previous = decode_gtid_list(event, crc_bytes=self._reader.crc_bytes)
         if not Position.of(self._executed).covers(Position.of(previous)):
             raise GapError(previous.subtract(self._executed))
         start = self._builder.file_start
@@ -634,6 +657,8 @@ class IngestStream:
             raise MalformedStreamError(
                 f"the source skips to {position} in a dump by position, {self._place()}"
             )
+        if self._is_held_file and self._cursor <= self._known:
+            self._held.check_skip(position)
         if self._builder.packets:
             self._wants_previous_gtids = False
             self._emit_all()
@@ -660,6 +685,8 @@ class IngestStream:
                 f"{self._place()}"
             )
         large = LargeEvent(header=header, start=self._cursor)
+        if self._cursor == self._known:
+            self._held.check_next(header.type)
         if self._cursor >= self._known:
             self._begin_batch()
             large.split = self._transactions.begin_large(
@@ -669,6 +696,9 @@ class IngestStream:
                 end=self._cursor + header.size,
                 file=self._file,
             )
+        else:
+            types, starts = np.array([header.type], dtype=np.uint8), np.array([self._cursor])
+            self._held.check_events(types, starts, starts + header.size)
         large.take(event, crc_bytes=self._reader.crc_bytes)
         self._keep_large(large, at, stop)
         self._large = large
@@ -713,7 +743,7 @@ class IngestStream:
         self._large = None
         self._cursor = end
         if large.split is None:
-            self._tail.compare(np.array([large.start]), np.array([end]), lambda _event: crc)
+            self._held.compare(np.array([large.start]), np.array([end]), lambda _event: crc)
             self._drop(stop)
             return
         self._keep_large(large, at, stop)
@@ -754,6 +784,8 @@ class IngestStream:
             count = self._leave_out_known(offsets, stops, sizes, ends)
             offsets, stops, ends = offsets[count:], stops[count:], ends[count:]
         if len(offsets):
+            if self._cursor == self._known:
+                self._held.check_next(self._buffer.data[int(offsets[0]) + _TYPE])
             self._store(offsets, stops, ends)
         return taken
 
@@ -816,15 +848,19 @@ class IngestStream:
     def _leave_out_known(
         self, offsets: Indexes, stops: Indexes, sizes: Indexes, ends: Indexes
     ) -> int:
-        """Skips events up to the stored end, and compares the last stored transaction."""
-        count = int(np.searchsorted(ends, self._known, side="right"))
-        if count < len(ends) and int(ends[count] - sizes[count]) != self._known:
-            raise SourceLostTailError(
-                f"at the source, position {self._known} of {self._file} lies inside an event, "
-                "and the relay's last event ends there"
+        """Skips events up to the stored end, if they are held; returns how many."""
+        starts = ends - sizes
+        count = int(np.searchsorted(starts, self._known))
+        types = self._buffer.bytes8[offsets[:count] + _TYPE]
+        gtids: list[Run] = []
+        if not self._resume.by_position:
+            at = np.flatnonzero(CLASS_OF_TYPE[types] == EventClass.GTID)
+            _, gtids = self._reader.gtids(
+                offsets[at] + _EVENT, stops[at], types[at], allow_anonymous=False
             )
-        self._tail.compare(
-            (ends - sizes)[:count],
+        self._held.check_events(types, starts[:count], ends[:count], gtids)
+        self._held.compare(
+            starts[:count],
             ends[:count],
             lambda event: self._event_crc(int(offsets[event]), int(stops[event])),
         )

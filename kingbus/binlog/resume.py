@@ -1,16 +1,18 @@
 """Where a session resumes, and whether the source still has what the relay stored there.
 
-The last stored transaction is compared with what the source sends again.
+A file's name and start time do not prove that it is the one that the relay holds: Galera nodes
+share both. So an event before the stored end is left out only if it is shown to be held.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import numpy as np
 
-from kingbus.binlog.boundary import Indexes
-from kingbus.binlog.errors import SourceLostTailError
-from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.batch import Run
+from kingbus.binlog.boundary import CLASS_OF_TYPE, Codes, EventClass, Indexes
+from kingbus.binlog.errors import DifferentFileError, SourceError, SourceLostTailError
+from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.pb.command_pb2 import FileStart, LastTransaction
 
 
@@ -40,12 +42,18 @@ class ResumePoint:
     """Every transaction must have a GTID."""
     held_files: Mapping[str, int] = field(default_factory=dict)
     """Names of the epoch's files and the timestamps of their FORMAT_DESCRIPTION; 0 if purged."""
+    may_repeat: bool = True
+    """Whether held transactions may follow `position` in the source's file, which it then skips."""
 
 
-class HeldTail:
-    """Compares the last stored transaction with what the source sends again."""
+class HeldPart:
+    """Checks what the source sends of the held file before the stored end.
 
-    __slots__ = ("_has_first", "_has_last", "_last", "_resume")
+    By position, the last stored transaction comes again and is compared. By GTID the source may
+    send any transaction there, which is held only if the relay has its GTID.
+    """
+
+    __slots__ = ("_has_first", "_has_gtid", "_has_last", "_last", "_resume")
 
     def __init__(self, resume: ResumePoint) -> None:
         last = resume.last_transaction
@@ -55,6 +63,79 @@ class HeldTail:
         self._resume = resume
         self._last = last if is_sent_again else None
         self._has_first = self._has_last = False
+        self._has_gtid = False  # a transaction was left out because of its GTID
+
+    def differs(self, text: str) -> SourceError:
+        """The error for a file that is not the held one. By GTID, a new epoch gets past it."""
+        return SourceLostTailError(text) if self._resume.by_position else DifferentFileError(text)
+
+    def check_head(self, previous_gtids: bytes) -> None:
+        """Raises SourceError unless the file begins after the same transactions as the held one."""
+        start = self._resume.file_start
+        if start is not None and start.previous_gtids not in {b"", previous_gtids}:
+            raise self.differs(
+                f"the source's {self._resume.file_name} begins after other transactions than the "
+                "relay's"
+            )
+
+    def check_skip(self, position: int) -> None:
+        """Raises SourceError if the source skips to where the held file cannot go on."""
+        resume = self._resume
+        if position > resume.position and not resume.may_repeat:
+            raise self.differs(
+                f"the relay's transactions end at position {position} of the source's "
+                f"{resume.file_name}, and at {resume.position} of the relay's"
+            )
+
+    def check_events(
+        self, types: Codes, starts: Indexes, ends: Indexes, gtids: Sequence[Run] = ()
+    ) -> None:
+        """Raises SourceError unless these events, which begin before the stored end, are held.
+
+        `gtids` are those of the GTID events among them.
+        """
+        resume, classes = self._resume, CLASS_OF_TYPE[types]
+        if ends[-1] > resume.position:
+            raise self.differs(
+                f"at the source, position {resume.position} of {resume.file_name} lies inside an "
+                "event, and the relay's last event ends there"
+            )
+        unproven = (classes != EventClass.FILE) & (classes != EventClass.IGNORE)
+        is_incident = classes == EventClass.INCIDENT  # it may stand alone, without a GTID
+        if resume.by_position:
+            unproven &= ~is_incident
+            if self._last is not None:
+                unproven &= ends > self._last.end_position  # `compare` decides about the others
+        else:
+            self._check_gtids(gtids)
+            follows_gtid = np.logical_or.accumulate(classes == EventClass.GTID) | self._has_gtid
+            unproven &= ~follows_gtid | is_incident
+            self._has_gtid |= bool(gtids)
+        if unproven.any():
+            raise self.differs(
+                f"the source has an event that the relay lacks at position "
+                f"{starts[unproven.argmax()]} of {resume.file_name}, which the relay has up to "
+                f"{resume.position}"
+            )
+
+    def _check_gtids(self, gtids: Sequence[Run]) -> None:
+        resume = self._resume
+        for run in gtids:
+            if not resume.executed.contains_run(run.uuid, run.tag, run.first, run.last):
+                raise self.differs(
+                    f"the relay has {resume.file_name} up to {resume.position}, but lacks "
+                    f"{format_gtid(run.uuid, run.tag, run.last)}, which begins before that at the "
+                    "source"
+                )
+
+    def check_next(self, type_: int) -> None:
+        """Raises SourceError if the event at the stored end continues what was left out."""
+        resume = self._resume
+        if self._has_gtid and CLASS_OF_TYPE[type_] not in {EventClass.GTID, EventClass.FILE}:
+            raise self.differs(
+                f"at the source, position {resume.position} of {resume.file_name} lies inside a "
+                "transaction, and the relay's last one ends there"
+            )
 
     def compare(self, starts: Indexes, ends: Indexes, crc_of: Callable[[int], int]) -> None:
         """Compare events before the stored end: their starts and ends, and the CRC of one of them.

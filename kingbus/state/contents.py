@@ -253,6 +253,7 @@ class RelayContents:
             last_transaction=None if last is None else copy_of(last),
             dump_position=position if last is None else last.start_position,
             gtid_mode=gtid_mode,
+            may_repeat=not by_position,
             held_files={
                 **dict.fromkeys(self._names_of_epoch(), 0),
                 **{row.name: row.start.created for row in self.files if row.epoch == self.epoch},

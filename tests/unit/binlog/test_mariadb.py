@@ -8,6 +8,7 @@ from kingbus.binlog import artificial
 from kingbus.binlog.checksum import is_intact
 from kingbus.binlog.errors import (
     BeginsInsideError,
+    DifferentFileError,
     FatalSourceErrorPacket,
     GapError,
     HeadReceivedError,
@@ -27,9 +28,10 @@ from kingbus.binlog.mariadb_compat import replacement, types_to_change
 from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position, key_of, split_key
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, ReceiverSession
+from kingbus.source.commands import by_gtid
 from kingbus.state.relay_state import RelayState
 from tests.support.events import packets_of
-from tests.support.mariadb_events import MariaDBFile, some_of_everything
+from tests.support.mariadb_events import ROWS, XID, MariaDBFile, some_of_everything
 
 NUMBERS = st.integers(1, 60)
 SERVERS = st.tuples(st.integers(0, 3), st.integers(1, 3))
@@ -238,6 +240,55 @@ def test_a_resume_by_position_goes_on_in_the_same_file():
         batches = ingest(point, file.sent_from(point.dump_position))
         state = applied(batches, state=state)
         assert (str(state.executed), state.visible.position) == ("0-1-7", file.position)
+
+
+def resumed(file):
+    """Where a relay that holds this file resumes."""
+    state = applied(ingest(fresh(), file.sent_from(4)))
+    return applied([], state=state).resume_point()
+
+
+def padded(*sizes, gtids_before=None):
+    """A file with a transaction for each size, which is that of its rows."""
+    file = MariaDBFile().begin(gtids_before)
+    for number, size in enumerate(sizes, 1):
+        file.group(0, 1, number, [(ROWS[0], bytes(size)), XID])
+    return file
+
+
+@pytest.mark.parametrize("length_max", [0xFFFFFF, 300])
+def test_another_nodes_file_is_never_taken_for_the_held_one(length_max):
+    """Its name and start time are equal. Wherever its next transaction lies, before the stored end,
+    exactly up to it, across it or after it, none of it is left out or joined to the held file."""
+    held = padded(40, 900)
+    point = by_gtid(resumed(held))
+    for size in (*range(0, 920, 23), 402, 404, 406, 898, 902, 931):
+        other = padded(40, size, 400, 40)
+        # The second is a source that does not leave out what the relay has.
+        for sent in (other.sent_to(point.executed), other.sent_from(4)):
+            stream = IngestStream(point, packet_length_max=length_max)
+            stream.receive(b"".join(packets_of(sent, length_max=length_max)))
+            with pytest.raises(DifferentFileError):
+                stream.take(idle=True)
+    assert padded(40, 404, 400).position == held.position, "one of them ends exactly at the stored end"
+    assert ingest(point, padded(40, 900, 400).sent_to(point.executed))
+
+
+def test_another_nodes_file_shows_by_its_head_its_end_or_its_bytes():
+    """It begins after other GTIDs, is closed earlier, or has no event where the relay asks."""
+    point = resumed(padded(40, 900))
+    other_head = padded(40, 900, gtids_before=gtids("7-1-1"))
+    closed = padded(40, 40).rotate("mdb-bin.000002")
+    following = MariaDBFile("mdb-bin.000002").begin(point.executed)
+    for sent in (
+        list(other_head.sent_to(point.executed))[:3],
+        [*closed.sent_to(point.executed), *following.sent_from(4)],
+    ):
+        with pytest.raises(DifferentFileError):
+            ingest(by_gtid(point), sent)
+    *head, event = list(padded(40, 900).sent_from(point.dump_position))[:3]
+    with pytest.raises(SourceLostTailError):
+        ingest(point, [*head, event[2:]])
 
 
 def test_a_start_in_the_middle_leaves_a_gap_and_resumes_by_gtid():
