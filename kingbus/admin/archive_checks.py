@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 
 async def files_to_verify(checks: "ArchiveChecks | None") -> replies.ArchiveToVerifyData:
     """The archived files, and faults found without reading them. Raises UnavailableError."""
+    from kingbus.archive.verify import accepted_gaps
+
     try:
         files, faults = await _configured(checks).files()
     except ArchiveError as error:
@@ -22,6 +24,10 @@ async def files_to_verify(checks: "ArchiveChecks | None") -> replies.ArchiveToVe
         ],
         faults=[
             replies.ArchiveFaultData(file=fault.file, problem=fault.problem) for fault in faults
+        ],
+        gaps=[
+            replies.AcceptedGapData(file=name, missing_before=gtids)
+            for name, gtids in accepted_gaps(files)
         ],
     )
 

@@ -31,6 +31,7 @@ from kingbus.source.following import better_members, fixed_role
 from kingbus.source.group import OUTSIDE, candidates_of
 from kingbus.source.history import HistoryDiffersError, gap_behind, lost_in
 from kingbus.source.receiver import Receiver
+from kingbus.state.command import KEPT_FILES_VERSION
 from kingbus.state.contents import copy_of
 
 _log = get_logger("admin")
@@ -271,7 +272,10 @@ class SourceFailover:
                 f"the gap at {facts.address} is {missing}, and not {wanted or 'empty'}",
                 hint="accept exactly that set, or pull from a source that still has it",
             )
-        await self._propose(Command(accept_gap=AcceptGap(gtids=missing.encode())))
+        keeps = state.lowest_version(state.members) >= KEPT_FILES_VERSION
+        await self._propose(
+            Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps))
+        )
         _log.warning("a gap was accepted", gtids=str(missing), source=facts.address)
         if stored.started:
             # The receiver waits for an operator, who has now said to try again.

@@ -219,6 +219,7 @@ class Operations:
         """The registered backups by name, read in parts because their sets may be long."""
         noted, checks = sorted(self._relays.state.backups.items()), self.archive_checks
         purged = self._relays.state.purged if checks is None else checks.purged()
+        purged = purged.subtract(self._relays.state.given_up)
         for at in range(0, len(noted), BACKUPS_AT_ONCE):
             some = noted[at : at + BACKUPS_AT_ONCE]
             yield await trio.to_thread.run_sync(views.backups, some, purged)

@@ -4,6 +4,7 @@ The node that receives the request reads its own log and the archive.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from operator import itemgetter
 from typing import Annotated, Final, Self
 
@@ -22,8 +23,10 @@ from kingbus.recovery.plan_later import later_changes
 from kingbus.recovery.plan_start import contained_at
 from kingbus.recovery.plan_statements import LEFT_OUT_MAX, Dialect, by_hand, each_gtid
 from kingbus.recovery.whole_log import whole_log
+from kingbus.relay.ended_log import EndedState
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import Readable
+from kingbus.state.gaps import before_files
 from kingbus.units import parse_time
 
 _GTID_CHARACTERS_MAX: Final = 100
@@ -95,6 +98,8 @@ class RecoveryPlanData(Data):
 
     complete: bool
     missing: str
+    given_up: str
+    """Transactions before the end that were given up, and are not applied."""
     from_: str = Field(serialization_alias="from")
     end: str
     time: str | None
@@ -130,13 +135,16 @@ async def plan(
     log = await whole_log(channel.relay, served)
     left_out = [_one("without", text) for text in wanted.without]
     found = await _end(log, wanted, received_until)
-    end = found.end
     backup = await _backup(log, wanted)
+    # The dump does not send these, so they are only part of the end if the backup has them.
+    given_up = EndedState(lambda: log.state, found.end).given_up.intersect(found.end.executed)
+    given_up = given_up.subtract(backup)
+    end = replace(found.end, executed=found.end.executed.subtract(given_up))
     all_left_out = GtidSet()
     for gtid in left_out:
         all_left_out.update(gtid)
     made = await log.in_thread(lambda: plan_recovery(log.state, backup, end, left_out=all_left_out))
-    stops = await _stops(log, left_out)
+    stops = [(before.subtract(given_up), gtid) for before, gtid in await _stops(log, left_out)]
     source = state.source
     statements: list[str] = []
     if not made.missing:
@@ -151,6 +159,7 @@ async def plan(
     return RecoveryPlanData(
         complete=not made.missing,
         missing=str(made.missing),
+        given_up=str(given_up),
         from_=text_of(made.start),
         end=text_of(end.executed),
         time=time_text(end.time),
@@ -209,7 +218,7 @@ async def _stops(log: Readable, left_out: list[GtidSet]) -> list[tuple[GtidSet, 
             end = await find_end(log, before=gtid)
             found.append(((end.ordinal, end.position), end.executed, gtid))
         except NothingBeforeError:
-            found.append(((0, 0), log.state.purged, gtid))
+            found.append(((0, 0), before_files(log.state), gtid))
     found.sort(key=itemgetter(0))
     return [(before, gtid) for _, before, gtid in found]
 

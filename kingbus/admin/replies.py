@@ -369,6 +369,8 @@ class FileData(Data):
     last_received: str | None
     closed: bool
     gaps: list[tuple[int, int]]
+    missing_before: str | None
+    """An accepted gap between the previous file and this one."""
     archived: bool | None
 
 
@@ -382,6 +384,7 @@ class ArchivedFileData(Data):
     first_index: int
     previous_gtids: str
     gtids: str
+    missing_before: str | None
     first_time: str | None
     last_time: str | None
     object: str
@@ -422,11 +425,19 @@ class ArchiveFaultData(Data):
     problem: str
 
 
+class AcceptedGapData(Data):
+    """Transactions that were never received, and the file after them."""
+
+    file: str
+    missing_before: str
+
+
 class ArchiveToVerifyData(Data):
     """The archived files, and the faults that were found without reading them."""
 
     files: list[ArchivedSizeData]
     faults: list[ArchiveFaultData]
+    gaps: list[AcceptedGapData]
 
 
 class VerifiedPartData(Data):

@@ -17,6 +17,7 @@ from kingbus.relay.file_content import gaps_of
 from kingbus.source.following import wanted_role
 from kingbus.state.backups import Backup
 from kingbus.state.contents import FIRST_POSITION
+from kingbus.state.gaps import missing_before
 from kingbus.state.relay_state import RelayState
 
 if TYPE_CHECKING:
@@ -294,6 +295,7 @@ def archived_file(
         first_index=file.row.first_index,
         previous_gtids=previous_gtids,
         gtids=gtids,
+        missing_before=str(missing_before(file.row)) or None,
         first_time=schema.time_text(file.row.first_time),
         last_time=schema.time_text(file.row.last_time),
         object=file.key,
@@ -323,6 +325,7 @@ def file_data(
         last_received=schema.time_text(row.last_received),
         closed=row.closed,
         gaps=list(gaps_of(row)),
+        missing_before=str(missing_before(row)) or None,
         archived=archived,
     )
 

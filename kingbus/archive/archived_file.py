@@ -27,6 +27,7 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.state.gaps import missing_before
 from kingbus.texts import unreadable
 
 VERSION: Final = 1
@@ -69,6 +70,12 @@ class ArchivedFile:
     @property
     def complete(self) -> bool:
         return not self.row.gaps
+
+    def is_before(self, following: FileRow, before: GtidSet) -> bool:
+        """Whether a file that began with `before` continues this one, or an accepted gap does."""
+        if following.missing_before:
+            before = before.subtract(missing_before(following))
+        return self.after == before
 
     @property
     def key(self) -> str:
@@ -151,6 +158,7 @@ class ArchivedFile:
             "chunk_bytes": CHUNK_BYTES,
             "chunks": list(self.chunks),
             "chunk_crc32": list(self.crcs),
+            **({"gtids_missing_before": str(missing_before(row))} if row.missing_before else {}),
             **self.origin.encode(),
         }
 
@@ -282,6 +290,8 @@ def _row(fields: Mapping[str, Any]) -> FileRow:
             event_types=fields["event_types"],
         ),
     )
+    if missing := GtidSet.parse(fields.get("gtids_missing_before", "")):
+        row.missing_before = missing.encode()
     for start, end in fields["gaps"]:
         row.gaps.add(start=start, end=end)
     return row

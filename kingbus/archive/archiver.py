@@ -29,6 +29,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.file_content import content_bytes, read_chunk
 from kingbus.relay.served_rows import PurgedWhileReadingError
+from kingbus.state.gaps import executed_after
 
 LOOK_SECONDS: Final = 1.0
 """Between checks for closed files; files are closed every few minutes at most."""
@@ -308,9 +309,7 @@ class Archiver:
         readings = self._readings_ended
         held = FileRow()
         held.CopyFrom(self._log.state.whole_row(row))
-        following = self._log.state.file(row.ordinal + 1)
-        assert following is not None, "a closed file is followed by another"
-        after = GtidSet.decode(self._log.state.previous_gtids(following))
+        after = executed_after(self._log.state, row)
         known = self._catalogue.entry(row.ordinal)
         if known is not None:
             raise ConflictError(

@@ -179,13 +179,11 @@ class Catalogue:
         )
 
     def before(self, row: FileRow) -> Iterator[ArchivedFile]:
-        """The files right before this one, newest first, up to the first gap."""
+        """The files right before this one, newest first, up to one that is missing."""
         previous = GtidSet.decode(row.previous_gtids) if row.previous_gtids else GtidSet()
-        first_index = row.first_index
-        ordinal = row.ordinal - 1
-        while (file := self.file(ordinal)) is not None:
+        while (file := self.file(row.ordinal - 1)) is not None:
             # It may be another cluster's.
-            if file.after != previous or file.row.last_index >= first_index:
+            if not file.is_before(row, previous) or file.row.last_index >= row.first_index:
                 return
             yield file
-            previous, first_index, ordinal = file.before, file.row.first_index, ordinal - 1
+            row, previous = file.row, file.before

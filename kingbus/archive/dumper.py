@@ -31,6 +31,7 @@ from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRe
 from kingbus.replicas.dump_session import DumpSession
 from kingbus.replicas.dump_start import Begin
 from kingbus.replicas.start_search import ServedIdentity
+from kingbus.state.gaps import before_files
 
 DUMPS_MAX: Final = 16
 """The limit of simultaneous dumps. Each holds a chunk and a few batches, 20 MB, and uses the node's
@@ -163,7 +164,9 @@ class ArchiveDumper:
             return state.file_named(request.file_name) is None
         if request.gtid_set is None:
             return True  # from the oldest file on
-        return not request.gtid_set.contains(state.purged)
+        # A recovery may need transactions that were given up after its end.
+        given_up = state.given_up if request.end is None else GtidSet()
+        return not request.gtid_set.contains(before_files(state).subtract(given_up))
 
     def _is_fresh(self) -> bool:
         at = self._catalogue.read_at
@@ -176,8 +179,9 @@ class ArchiveDumper:
             found = session.start(
                 self.state if end is None else EndedState(lambda: self.state, end)
             )
-        except DumpRefusedError:
-            return False
+        except DumpRefusedError as error:
+            # The log alone may not know of this gap, and would not name it.
+            return errors.GAP_REACHED in error.message
         held = self._log.state.files
         return isinstance(found, Begin) and found.file.ordinal < held[0].ordinal
 

@@ -39,6 +39,7 @@ from kingbus.relay.served_rows import (
 from kingbus.relay.streams import PacketFile
 from kingbus.state.by_position import has_only_gtids
 from kingbus.state.changes import VisibleEnd
+from kingbus.state.gaps import missing_before
 
 ROWS_MIN: Final = 2
 """The minimum number of rows returned, if there are that many, because a dump reads its present row
@@ -71,8 +72,19 @@ class ExtendedState:
     @property
     def purged(self) -> GtidSet:
         """The GTIDs that are neither in the archive nor in the log."""
-        archived = self.archived()
-        return archived[0].before if archived else self._live().purged
+        live, archived = self._live(), self.archived()
+        if not archived:
+            return live.purged
+        purged = live.purged.subtract(archived[-1].after)  # the gaps from there on
+        purged.update(archived[0].before)
+        for file in archived:
+            if file.row.missing_before:
+                purged.update(missing_before(file.row))
+        return purged
+
+    @property
+    def given_up(self) -> GtidSet:
+        return self._live().given_up
 
     @property
     def visible(self) -> VisibleEnd:
@@ -214,7 +226,7 @@ class ExtendedLog:
             if fresh:
                 await self._refresh()
             found = self._catalogue.file(ordinal)
-            if found is not None and found.before == self._file.after:
+            if found is not None and self._file.is_before(found.row, found.before):
                 return found
         raise PurgedWhileReadingError(f"file {ordinal} is neither in the log nor in the archive")
 

@@ -124,7 +124,7 @@ class Housekeeping:
 
     async def _outdated(self, now: float, read: Collection[str] = ()) -> list[ArchivedFile]:
         state, files = self._log.state, self._catalogue.entries()
-        first_held, backups = state.files[0].ordinal, dict(state.backups)
+        first_held, backups, given_up = state.files[0].ordinal, dict(state.backups), state.given_up
         if any(needs_of_recoveries(state.users, [each.row for each in files[:1]], 0)):
             return []
 
@@ -135,12 +135,18 @@ class Housekeeping:
                 first_held=first_held,
                 read=read,
                 backups=backups.values(),
+                given_up=given_up,
                 now=now,
             )
             if found:
                 return found, ""
             return found, kept_for(
-                files, self._keep, first_held=first_held, backups=backups, now=now
+                files,
+                self._keep,
+                first_held=first_held,
+                backups=backups,
+                given_up=given_up,
+                now=now,
             )
 
         found, backup = await self._runner(decide)

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from kingbus.archive.archived_file import ArchivedFile
+from kingbus.binlog.gtid import GtidSet
 from kingbus.state.backups import Backup
 from kingbus.state.retention import received_by
 
@@ -34,6 +35,7 @@ def outdated(
     first_held: int,
     read: Collection[str] = (),
     backups: Iterable[Backup] = (),
+    given_up: GtidSet | None = None,
     now: float,
 ) -> list[ArchivedFile]:
     """The files that may be deleted, oldest first.
@@ -50,7 +52,7 @@ def outdated(
         is_too_much = keep.size is not None and size > keep.size
         if not (is_old or is_too_much) or file.row.ordinal >= first_held:
             break
-        if file.row.served_name in read or not _is_in_all(file, backups):
+        if file.row.served_name in read or not _is_in_all(file, backups, given_up):
             break
         size -= stored_bytes(file)
         found.append(file)
@@ -63,20 +65,22 @@ def kept_for(
     *,
     first_held: int,
     backups: Mapping[str, Backup],
+    given_up: GtidSet | None = None,
     now: float,
 ) -> str:
     """The name of a backup without which the oldest file could be deleted; "" if there is none."""
     free = outdated(files, keep, first_held=first_held, now=now) if backups else []
     if not free:
         return ""
-    return next((name for name, each in backups.items() if not _is_in_all(free[0], [each])), "")
+    needing = (name for name, each in backups.items() if not _is_in_all(free[0], [each], given_up))
+    return next(needing, "")
 
 
 def stored_bytes(file: ArchivedFile) -> int:
     return sum(file.chunks)
 
 
-def _is_in_all(file: ArchivedFile, backups: Iterable[Backup]) -> bool:
+def _is_in_all(file: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None) -> bool:
     """Whether every backup has all transactions of the file, and so does not need it."""
-    own = file.after.subtract(file.before)
+    own = file.after.subtract(file.before).subtract(given_up or GtidSet())
     return all(backup.contains(own) for backup in backups)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, Self
 
+from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.relay_state import RelayState
@@ -24,11 +25,13 @@ Names = tuple[str, int, int]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
-    """Both parts are missing in entries of earlier versions."""
+    """The parts are missing in entries of earlier versions."""
 
     source: ReceiverSession | None = None
     """The facts about the source, without those of a session; None if another source followed."""
     names: tuple[Names, ...] = ()
+    given_up: str = ""
+    """The GTID set that had been given up when the entry was written."""
 
     @classmethod
     def of(cls, state: RelayState, row: FileRow, known: tuple[Names, ...] = ()) -> Self:
@@ -42,11 +45,14 @@ class Origin:
         begin, end = sum(count for _, count, _ in known), row.ordinal - 1
         if begin > end:
             begin, known = 0, ()
-        return cls(source=source, names=packed(islice(state.names_used.items(), begin, end), known))
+        names = packed(islice(state.names_used.items(), begin, end), known)
+        return cls(source=source, names=names, given_up=str(state.given_up))
 
     def encode(self) -> dict[str, Any]:
         """The fields for the entry."""
         fields: dict[str, Any] = {"names_before": [list(each) for each in self.names]}
+        if self.given_up:
+            fields["gtids_given_up"] = self.given_up
         if self.source is not None:
             fields["source"] = {
                 "uuid": self.source.source_uuid,
@@ -62,7 +68,7 @@ class Origin:
 
     @classmethod
     def decode(cls, fields: Mapping[str, Any]) -> Self:
-        """Decode an entry's fields. Raises ValueError, KeyError or TypeError if damaged."""
+        """Decode an entry's fields. Raises one of `archived_file.NOT_AN_ENTRY` if damaged."""
         names = tuple(
             (str(n), int(count), int(e)) for n, count, e in fields.get("names_before", ())
         )
@@ -80,7 +86,8 @@ class Origin:
                 gtid_mode=told["gtid_mode"],
                 variables=dict(told["variables"]),
             )
-        return cls(source=source, names=names)
+        given_up = str(GtidSet.parse(fields.get("gtids_given_up", "")))
+        return cls(source=source, names=names, given_up=given_up)
 
 
 def _without_session(session: ReceiverSession) -> ReceiverSession:

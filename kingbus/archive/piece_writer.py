@@ -37,6 +37,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.file_content import content_bytes, read_chunk
 from kingbus.relay.served_rows import PurgedWhileReadingError
+from kingbus.state.gaps import executed_after
 from kingbus.state.relay_state import RelayState
 
 AT_ONCE_BYTES: Final = 16 << 20
@@ -68,14 +69,11 @@ class _Held:
             held.previous_gtids = known.row.previous_gtids  # the log has the set as of the cut
             for field in ("cut_position", "description", "repeats"):
                 held.ClearField(field)
-        following = state.file(row.ordinal + 1)
         return cls(
             row=held,
             size=content_bytes(held),
             before=GtidSet.decode(held.previous_gtids),
-            after=GtidSet.decode(state.previous_gtids(following))
-            if following is not None
-            else state.executed.copy(),
+            after=executed_after(state, row),
             origin=Origin.of(state, row),
         )
 

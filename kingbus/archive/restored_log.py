@@ -23,12 +23,13 @@ from kingbus.archive.store import Store
 from kingbus.membership.cluster import Cluster
 from kingbus.node.core import conf_state_of
 from kingbus.node.machine import AppliedBatch
-from kingbus.pb.command_pb2 import Command, EventBatch, ReceiverSession
+from kingbus.pb.command_pb2 import AcceptGap, Command, EventBatch, ReceiverSession
 from kingbus.raft.types import Entry, EntryType, HardState, Snapshot
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row
 from kingbus.state.command import encode
+from kingbus.state.gaps import missing_before
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.installing import keep_start, pack_snapshot
@@ -82,6 +83,9 @@ class RestoredLog:
         state.names_used = dict(self._plan.names)
         state.executed = self._plan.files[0].before.copy()
         state.purged = state.executed.copy()
+        state.accepted_gap = missing_before(self._plan.files[0].row)
+        state.gap_keeps_files = bool(state.accepted_gap)
+        state.restored_given_up = self._plan.given_up
         record = state.to_record()
         snapshot = Snapshot(
             index=index,
@@ -132,6 +136,9 @@ class RestoredLog:
     def _write_files(self, chunks: Iterator[_Chunk], shown: str) -> Iterator[int]:
         epoch = -1
         for file in self._plan.files:
+            if file.row.missing_before and not self.relays.state.is_empty:
+                gap = AcceptGap(gtids=file.row.missing_before, keeps_files=True)
+                self._append([encode(Command(accept_gap=gap))])
             if file.row.epoch != epoch:
                 epoch = file.row.epoch
                 self._begin_session(epoch)

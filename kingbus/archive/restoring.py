@@ -13,6 +13,7 @@ from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError
 from kingbus.archive.origin import numbered, unpacked
+from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.source.facts import GTID, flavor_of
 from kingbus.state.by_position import has_only_gtids, passed_on
@@ -46,6 +47,12 @@ class Plan:
     @property
     def bytes(self) -> int:
         return sum(file.size for file in self.files)
+
+    @property
+    def given_up(self) -> GtidSet:
+        """The restored transactions that had been given up."""
+        last = self.files[-1]
+        return GtidSet.parse(last.origin.given_up).intersect(last.after)
 
     @property
     def gtid_mode(self) -> bool:
@@ -140,7 +147,7 @@ def _check_whole(files: Sequence[ArchivedFile], shown: str) -> None:
         missing = after.row.ordinal - before.row.ordinal - 1
         if missing:
             what = f"{missing} file{'s' * (missing > 1)} between {names}"
-        elif before.after != after.before:
+        elif not before.is_before(after.row, after.before):
             gtids = after.before.subtract(before.after) or before.after.subtract(after.before)
             what = f"the transactions {gtids} between {names}"
         else:

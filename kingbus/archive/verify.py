@@ -17,6 +17,7 @@ from kingbus.archive.errors import DamagedError, StoreError
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.state.gaps import missing_before
 
 PAUSES_SECONDS: Final = (1.0, 3.0)
 """Between attempts to read a chunk: a busy store refuses some requests."""
@@ -48,9 +49,18 @@ def chain_faults(files: Sequence[ArchivedFile], objects: Collection[str]) -> Ite
     for file, following in pairwise(files):
         if following.row.ordinal > file.row.ordinal + 1:
             yield _gap(file, following.row, following.before)
-        elif following.before != file.after:
+        elif not file.is_before(following.row, following.before):
             problem = f"does not continue {file.row.served_name}: it may belong to another cluster"
             yield Fault(file=following.row.served_name, problem=problem)
+
+
+def accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
+    """Each file that follows an accepted gap, and the gap. No fault: nobody can repair it."""
+    return [
+        (file.row.served_name, str(missing_before(file.row)))
+        for file in files[1:]
+        if file.row.missing_before
+    ]
 
 
 def gap_to_log(files: Sequence[ArchivedFile], held: Sequence[FileRow]) -> Iterator[Fault]:

@@ -98,6 +98,8 @@ def verify(
     else:
         for fault in faults:
             say(f"{fault['file']}: {fault['problem']}")
+        for gap in found["gaps"]:
+            say(f"{gap['file']}: an accepted gap is missing before it: {gap['missing_before']}")
         say(f"checked {found['files']} files, {found['bytes']} bytes")
     if faults:
         count = f"{len(faults)} faults" if len(faults) > 1 else "one fault"

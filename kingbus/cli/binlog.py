@@ -65,7 +65,9 @@ def list_files(
     with client(admin, token_file) as api:
         query = query_of(channel) if as_json else without_gtids(channel)
         files = api.ask("GET", "/binlog/files" + query)
-    show_json(files) if as_json else show_table(files, _FILE_COLUMNS)
+    has_gaps = any(each.get("missing_before") for each in files)
+    columns = _FILE_COLUMNS | ({"missing_before": "MISSING BEFORE"} if has_gaps else {})
+    show_json(files) if as_json else show_table(files, columns)
 
 
 @app.command()
@@ -95,7 +97,7 @@ def purge(
         before = before and moment_of("--before", before, UTC).isoformat()
     until = {"to": to} if to else {"before": before}
     with client(admin, token_file) as api:
-        if _name_cut_off(api, channel, until) and not yes and _is_on_terminal():
+        if _name_cut_off(api, channel, until) and not yes and is_on_terminal():
             typer.confirm("Purge nevertheless?", abort=True, err=True)
         query = "" if as_json else without_gtids()
         files = api.ask("POST", "/binlog/purge" + query, of_channel(channel, until))
@@ -138,7 +140,8 @@ def _name_cut_off(api: "AdminClient", channel: str, until: dict[str, str]) -> bo
     return bool(lost)
 
 
-def _is_on_terminal() -> bool:
+def is_on_terminal() -> bool:
+    """Whether somebody can be asked."""
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
@@ -158,7 +161,7 @@ def events(
     with client(admin, token_file) as api:
         found: list[dict[str, Any]] = api.ask("GET", "/binlog/events" + query_of(channel, **wanted))
         if rows and found:
-            _add_rows(api, channel, found[0]["file"], found)
+            add_rows(api, channel, found[0]["file"], found)
     if as_json:
         show_json(found)
     elif rows:
@@ -169,7 +172,8 @@ def events(
         show_table(found, _EVENT_COLUMNS)
 
 
-def _add_rows(api: "AdminClient", channel: str, file: str, events: list[dict[str, Any]]) -> None:
+def add_rows(api: "AdminClient", channel: str, file: str, events: list[dict[str, Any]]) -> None:
+    """Add the decoded `rows` to events of a file."""
     from kingbus.cli.file_sources import NodeFiles
 
     node = NodeFiles(api, channel)

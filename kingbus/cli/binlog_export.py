@@ -57,6 +57,7 @@ def export(
     check_key_file(key_file, data_dir)
     with _opened(admin, token_file, data_dir, key_file, channel) as source:
         files = exporting.chosen(source, first=first, last=last, gtids=wanted)
+        gaps = exporting.gaps_among(source, files, wanted)
         with progress_bar(total=sum(file.size for file in files)) as update:
 
             def progress(name: str, size: int) -> None:
@@ -67,6 +68,8 @@ def export(
     for file in files:
         if not file.complete:
             complain(f"kingbus: {file.name} is incomplete and has gaps")
+    for file in gaps:
+        complain(f"kingbus: an accepted gap is missing before {file.name}: {file.missing_before}")
 
 
 def _gtid_set(text: str) -> "GtidSet | None":

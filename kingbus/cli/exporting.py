@@ -9,7 +9,7 @@ how progress is shown.
 import json
 import os
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
@@ -31,13 +31,17 @@ class ExportError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeldFile:
-    """A file to export, with the bytes held as `size` and the GTID set before it as `previous`."""
+    """A file to export, with the bytes held as `size` and the GTID set before it as `previous`.
+
+    That includes an accepted gap, which is `missing_before` the file.
+    """
 
     name: str
     size: int
     closed: bool
     complete: bool
     previous: GtidSet
+    missing_before: GtidSet = field(default_factory=GtidSet)
 
 
 class FileSource(Protocol):
@@ -87,11 +91,28 @@ def chosen(
         return files[begin:end]
     if not files:
         return []
-    ends = [file.previous for file in files[1:]] + [source.executed()]
+    ends = [file.previous.subtract(file.missing_before) for file in files[1:]]
+    ends.append(source.executed())
     return [
         file
         for file, after in list(zip(files, ends, strict=True))[begin:end]
         if after.subtract(file.previous).overlaps(gtids)
+    ]
+
+
+def gaps_among(
+    source: FileSource, files: Sequence[HeldFile], gtids: GtidSet | None
+) -> list[HeldFile]:
+    """The files after an accepted gap that lies between the chosen ones, or has wanted GTIDs."""
+    held = source.files()
+    names = [file.name for file in held]
+    places = [names.index(file.name) for file in (*files[:1], *files[-1:]) if file.name in names]
+    between = range(min(places) + 1, max(places) + 1) if places else ()
+    return [
+        file
+        for at, file in enumerate(held)
+        if file.missing_before
+        and (at in between or file.missing_before.overlaps(gtids or GtidSet()))
     ]
 
 

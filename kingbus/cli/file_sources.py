@@ -38,6 +38,7 @@ class NodeFiles:
                 closed=row["closed"],
                 complete=row["complete"],
                 previous=GtidSet.parse(row["previous_gtids"]),
+                missing_before=GtidSet.parse(row.get("missing_before") or ""),
             )
             for row in self._rows(query_of(self._channel))
         ]
@@ -126,6 +127,7 @@ class DirectoryFiles:
     def files(self) -> list[HeldFile]:
         from kingbus.admin.views import is_complete
         from kingbus.relay.file_content import content_bytes
+        from kingbus.state.gaps import missing_before
 
         state = self._relay.state
         return [
@@ -135,6 +137,7 @@ class DirectoryFiles:
                 closed=row.closed,
                 complete=is_complete(row),
                 previous=GtidSet.decode(state.previous_gtids(row)),
+                missing_before=missing_before(row),
             )
             for row in state.files
         ]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from kingbus.admin.client import AdminApiError
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import DamagedError, StoreError
-from kingbus.archive.verify import FileCheck, by_name, faults_of, is_changed
+from kingbus.archive.verify import FileCheck, accepted_gaps, by_name, faults_of, is_changed
 from kingbus.cli.common import UsageError
 from kingbus.cli.progress_bar import progress_bar
 from kingbus.cli.restoring import with_archive
@@ -28,6 +28,8 @@ class ToVerify(NamedTuple):
 
     files: Sequence[tuple[str, int]]
     faults: list[tuple[str, str]]
+    gaps: Sequence[tuple[str, str]]
+    """Accepted gaps: the file after each, and its set."""
 
 
 class Archive(Protocol):
@@ -51,6 +53,7 @@ class ArchiveOfNode:
         return ToVerify(
             [(file["name"], file["size"]) for file in found["files"]],
             [(fault["file"], fault["problem"]) for fault in found["faults"]],
+            [(gap["file"], gap["missing_before"]) for gap in found.get("gaps", ())],
         )
 
     def check(self, name: str, advance: Callable[[int], None]) -> str:
@@ -81,6 +84,7 @@ class ArchiveInStore:
         return ToVerify(
             [(file.row.served_name, file.size) for file in self._catalogue.files()],
             [(fault.file, fault.problem) for fault in faults_of(self._catalogue)],
+            accepted_gaps(self._catalogue.files()),
         )
 
     def _refresh(self) -> None:
@@ -106,8 +110,8 @@ class ArchiveInStore:
 
 
 def verified(archive: Archive) -> dict[str, Any]:
-    """Check everything; returns numbers, and a list of faults."""
-    files, faults = archive.files()
+    """Check everything; returns numbers, faults and accepted gaps."""
+    files, faults, gaps = archive.files()
     missing = {name for name, problem in faults if problem.endswith("is missing")}
     read = 0
     with progress_bar(total=sum(size for _, size in files)) as update:
@@ -124,6 +128,7 @@ def verified(archive: Archive) -> dict[str, Any]:
         "files": len(files),
         "bytes": read,
         "faults": [{"file": name, "problem": problem} for name, problem in faults],
+        "gaps": [{"file": name, "missing_before": gtids} for name, gtids in gaps],
     }
 
 

@@ -436,6 +436,23 @@ def fatal_dump_error(text: str) -> MySQLError:
     return MySQLError(1236, "HY000", text)
 
 
+GAP_REACHED: Final = "The relay never received"
+
+
+def gap_reached(missing: str, following: str, *, by_position: bool) -> MySQLError:
+    """1236: the replica has been sent everything before an accepted gap."""
+    then = f"attach it at {following}, position 4" if by_position else "start it again"
+    return fatal_dump_error(
+        f"{GAP_REACHED} the transactions '{missing}', which come next (an accepted gap). Provision "
+        f"a new replica from backup, or give this one the transactions from elsewhere and {then}"
+    )
+
+
+def gap_ahead() -> MySQLError:
+    """1105, after which a replica connects again and sends its present GTID set."""
+    return internal_error("A gap was accepted since this dump began; connect again")
+
+
 def channel_removed(reason: str) -> MySQLError:
     """1236: what the replica reads is gone for good."""
     return fatal_dump_error(f"The relay has nothing more to send: {reason}")

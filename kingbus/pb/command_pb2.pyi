@@ -1077,18 +1077,22 @@ class AcceptGap(_message.Message):
 
     CHANNEL_FIELD_NUMBER: _builtins.int
     GTIDS_FIELD_NUMBER: _builtins.int
+    KEEPS_FILES_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     gtids: _builtins.bytes
     """encoded set"""
+    keeps_files: _builtins.bool
+    """Earlier files stay, and dumps stop at the gap. Otherwise they are dropped when the next file begins."""
     def __init__(
         self,
         *,
         channel: _builtins.int = ...,
         gtids: _builtins.bytes = ...,
+        keeps_files: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "gtids", b"gtids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "gtids", b"gtids", "keeps_files", b"keeps_files"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

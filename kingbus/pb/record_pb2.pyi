@@ -115,6 +115,7 @@ class FileRow(_message.Message):
     REPEATS_FIELD_NUMBER: _builtins.int
     FIRST_RECEIVED_FIELD_NUMBER: _builtins.int
     LAST_RECEIVED_FIELD_NUMBER: _builtins.int
+    MISSING_BEFORE_FIELD_NUMBER: _builtins.int
     ordinal: _builtins.int
     epoch: _builtins.int
     name: _builtins.str
@@ -142,6 +143,8 @@ class FileRow(_message.Message):
     not record this. If such a version stored the beginning, `first_received` is of the first part after it.
     """
     last_received: _builtins.int
+    missing_before: _builtins.bytes
+    """Encoded set of an accepted gap between the previous file and this one. `previous_gtids` includes it."""
     @_builtins.property
     def start(self) -> _command_pb2.FileStart: ...
     @_builtins.property
@@ -168,10 +171,11 @@ class FileRow(_message.Message):
         repeats: _builtins.bool = ...,
         first_received: _builtins.int = ...,
         last_received: _builtins.int = ...,
+        missing_before: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "cut_position", b"cut_position", "description", b"description", "end_position", b"end_position", "epoch", b"epoch", "first_index", b"first_index", "first_received", b"first_received", "first_time", b"first_time", "gaps", b"gaps", "last_index", b"last_index", "last_received", b"last_received", "last_time", b"last_time", "name", b"name", "ordinal", b"ordinal", "previous_gtids", b"previous_gtids", "repeats", b"repeats", "served_name", b"served_name", "start", b"start", "start_position", b"start_position"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "cut_position", b"cut_position", "description", b"description", "end_position", b"end_position", "epoch", b"epoch", "first_index", b"first_index", "first_received", b"first_received", "first_time", b"first_time", "gaps", b"gaps", "last_index", b"last_index", "last_received", b"last_received", "last_time", b"last_time", "missing_before", b"missing_before", "name", b"name", "ordinal", b"ordinal", "previous_gtids", b"previous_gtids", "repeats", b"repeats", "served_name", b"served_name", "start", b"start", "start_position", b"start_position"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -272,6 +276,8 @@ class RelayState(_message.Message):
     NAME_EPOCHS_FIELD_NUMBER: _builtins.int
     USERS_FIELD_NUMBER: _builtins.int
     ACCEPTED_GAP_FIELD_NUMBER: _builtins.int
+    GAP_KEEPS_FILES_FIELD_NUMBER: _builtins.int
+    RESTORED_GIVEN_UP_FIELD_NUMBER: _builtins.int
     CHANNELS_FIELD_NUMBER: _builtins.int
     OTHERS_FIELD_NUMBER: _builtins.int
     MARK_FIELD_NUMBER: _builtins.int
@@ -305,6 +311,10 @@ class RelayState(_message.Message):
     """of the last visible transaction"""
     accepted_gap: _builtins.bytes
     """encoded set accepted as missing since the last file began"""
+    gap_keeps_files: _builtins.bool
+    """the files before `accepted_gap` stay"""
+    restored_given_up: _builtins.bytes
+    """encoded set: given up in the cluster whose archive this log was restored from"""
     applied: _builtins.int
     """only in a checkpoint, if the node had applied less than `index`"""
     whole_version: _builtins.int
@@ -422,6 +432,8 @@ class RelayState(_message.Message):
         name_epochs: _abc.Iterable[_builtins.int] | None = ...,
         users: _abc.Iterable[_command_pb2.User] | None = ...,
         accepted_gap: _builtins.bytes = ...,
+        gap_keeps_files: _builtins.bool = ...,
+        restored_given_up: _builtins.bytes = ...,
         channels: _abc.Iterable[_command_pb2.Channel] | None = ...,
         others: _abc.Iterable[Global___RelayState] | None = ...,
         mark: Global___RelayState | None = ...,
@@ -439,7 +451,7 @@ class RelayState(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["choice", b"choice", "cluster_key", b"cluster_key", "file", b"file", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "mark", b"mark", "open_transaction", b"open_transaction", "peer_tls", b"peer_tls", "removed_channels", b"removed_channels", "server_certificate", b"server_certificate", "source", b"source", "source_config", b"source_config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gap", b"accepted_gap", "applied", b"applied", "audit", b"audit", "backups", b"backups", "channel", b"channel", "channels", b"channels", "choice", b"choice", "cluster_key", b"cluster_key", "ends_in_event", b"ends_in_event", "epoch", b"epoch", "executed", b"executed", "file", b"file", "first_file", b"first_file", "index", b"index", "join_tokens", b"join_tokens", "journal", b"journal", "last_event_time", b"last_event_time", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "list_changes", b"list_changes", "mark", b"mark", "members", b"members", "name_epochs", b"name_epochs", "names_used", b"names_used", "next_sequence", b"next_sequence", "open_transaction", b"open_transaction", "others", b"others", "peer_tls", b"peer_tls", "purged", b"purged", "removed_channels", b"removed_channels", "server_certificate", b"server_certificate", "servers", b"servers", "session", b"session", "source", b"source", "source_config", b"source_config", "source_uuids", b"source_uuids", "users", b"users", "version", b"version", "visible_index", b"visible_index", "visible_packets", b"visible_packets", "visible_position", b"visible_position", "whole_version", b"whole_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gap", b"accepted_gap", "applied", b"applied", "audit", b"audit", "backups", b"backups", "channel", b"channel", "channels", b"channels", "choice", b"choice", "cluster_key", b"cluster_key", "ends_in_event", b"ends_in_event", "epoch", b"epoch", "executed", b"executed", "file", b"file", "first_file", b"first_file", "gap_keeps_files", b"gap_keeps_files", "index", b"index", "join_tokens", b"join_tokens", "journal", b"journal", "last_event_time", b"last_event_time", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "list_changes", b"list_changes", "mark", b"mark", "members", b"members", "name_epochs", b"name_epochs", "names_used", b"names_used", "next_sequence", b"next_sequence", "open_transaction", b"open_transaction", "others", b"others", "peer_tls", b"peer_tls", "purged", b"purged", "removed_channels", b"removed_channels", "restored_given_up", b"restored_given_up", "server_certificate", b"server_certificate", "servers", b"servers", "session", b"session", "source", b"source", "source_config", b"source_config", "source_uuids", b"source_uuids", "users", b"users", "version", b"version", "visible_index", b"visible_index", "visible_packets", b"visible_packets", "visible_position", b"visible_position", "whole_version", b"whole_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,7 +5,7 @@ Files and batches are skipped by their rows; packets are only read where the end
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from itertools import islice
 
@@ -21,6 +21,7 @@ from kingbus.recovery.moments import Moments
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, gtids_of
+from kingbus.state.gaps import before_files
 
 
 class EndError(KingbusError):
@@ -114,15 +115,25 @@ class _Search:
         self._files = self._moments.files
 
     async def _last_before(self, number: int) -> LogEnd | None:
-        """The end after the last transaction in the files before this one."""
+        """The end after the last transaction in the files before this one.
+
+        It includes the accepted gaps from there to this file, so a recovery needs them too.
+        """
         for file in reversed(self._files[:number]):
             scan = FileScan(self._log, file)
             while await scan.next_row() is not None:
                 pass
             end = await scan.last_end()
             if end is not None:
-                return end
+                return self._with_gaps(end, number)
         return None
+
+    def _with_gaps(self, end: LogEnd, number: int) -> LogEnd:
+        state = self._log.state
+        gaps = state.purged.subtract(end.executed)
+        if gaps and number < len(self._files):
+            gaps = gaps.intersect(GtidSet.decode(state.previous_gtids(self._files[number])))
+        return replace(end, executed=end.executed.union(gaps)) if gaps else end
 
     # -- by transaction ---------------------------------------------------------------------
 
@@ -155,8 +166,10 @@ class _Search:
     def _file_with(self, gtids: GtidSet, name: str) -> int:
         """The number of the file with this transaction."""
         state = self._log.state
-        if state.purged.contains(gtids):
+        if before_files(state).contains(gtids):
             raise EndError(f"{name} is older than everything in log and archive")
+        if state.purged.contains(gtids):
+            raise EndError(f"{name} is in an accepted gap: it was never received")
         if not state.executed.contains(gtids):
             raise EndError(f"{name} is not in the log")
         file = state.file_before(state.executed.subtract(gtids))

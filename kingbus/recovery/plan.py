@@ -18,6 +18,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.question import transactions
 from kingbus.relay.log_end import LogEnd
 from kingbus.state.by_position import gtids_by_position
+from kingbus.state.gaps import before_files
 from kingbus.texts import plain
 
 TRANSACTIONS_A_SECOND: Final = 2000
@@ -155,7 +156,7 @@ def plan_recovery(
         missing=missing,
         left_out=left_out,
         transactions=needed.count(),
-        parts=_parts(state, needed, end),
+        parts=_parts(state, needed.subtract(missing), end),
     )
 
 
@@ -167,7 +168,7 @@ def _unknown(backup: GtidSet, state: State) -> GtidSet:
     """
     if flavor_of(backup) != MARIADB:
         return backup.subtract(state.executed)
-    found, purged = GtidSet(), Position.of(state.purged)
+    found, purged = GtidSet(), Position.of(before_files(state))
     for domain, (server, last) in Position.of(backup).last.items():
         key = key_of(domain, server)
         if last > purged.end_of(key) and not state.executed.contains_gtid(key, "", last):
@@ -215,7 +216,7 @@ def _parts(state: State, needed: GtidSet, end: LogEnd) -> list[Part]:
     for file in reversed(files):
         encoded = state.previous_gtids(file)
         before = GtidSet.decode(encoded) if encoded else GtidSet()
-        held = after.subtract(before)
+        held = after.subtract(before).subtract(state.purged)
         applied = held.intersect(needed).count()
         if applied:
             position = end.position if file.ordinal == end.ordinal else file.end_position

@@ -5,6 +5,7 @@ Must not know how question and answer are transported.
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import pairwise
 from typing import Any, Final
 
 import trio
@@ -18,7 +19,8 @@ from kingbus.recovery.search import Search, find_beside
 from kingbus.recovery.statements import KINDS, Table
 from kingbus.recovery.times import TimeError, parse_time
 from kingbus.recovery.wanted import Found, Wanted
-from kingbus.relay.served_rows import Readable
+from kingbus.relay.served_rows import Readable, ServedState
+from kingbus.state.gaps import before_files, missing_before
 from kingbus.texts import plain
 
 OPTIONS: Final = ("table", "kind", "gtid", "statement", "time", "from", "to")
@@ -27,6 +29,7 @@ PROGRESS_SECONDS: Final = 0.5
 TOLD_AT_ONCE: Final = 200
 """Results reported in one turn of the event loop, which takes some milliseconds."""
 _NAMED_MAX: Final = 500
+_IN_GAP: Final = "is in an accepted gap, and was never received"
 
 Facts = Mapping[str, Any]
 Tell = Callable[[Sequence[Facts]], Awaitable[None]]
@@ -144,22 +147,39 @@ async def outside(log: Readable, question: Question) -> str:
     Raises InstallingError.
     """
     wanted, state = question.wanted, log.state
-    begins = state.files[0].first_time * MICROSECONDS if state.files and state.purged else 0
+    older = before_files(state)
+    begins = state.files[0].first_time * MICROSECONDS if state.files and older else 0
     is_early = any(each is not None and each < begins for each in (wanted.since, wanted.until))
     early = f"log and archive only begin at {time_text(begins)}" if is_early else ""
     gtids = wanted.gtids
     if gtids is None:
-        return early
+        return "; ".join(filter(None, [early, _gaps_in_time(state, question, older)]))
 
     def compare() -> str:
         missing = {
-            "is older than log and archive": gtids.intersect(state.purged),
+            "is older than log and archive": gtids.intersect(older),
+            _IN_GAP: gtids.intersect(state.purged).subtract(older),
             "is not in the log": gtids.subtract(state.executed),
         }
         told = [f"{_named(each)} {why}" for why, each in missing.items() if each]
         return "; ".join(filter(None, [early, *told]))
 
     return await log.in_thread(compare)
+
+
+def _gaps_in_time(state: ServedState, question: Question, older: GtidSet) -> str:
+    """The accepted gaps that may have what was asked for, by the times of the files around them."""
+    gaps = state.purged.subtract(older)
+    since, until = (
+        question.moment or question.wanted.since,
+        question.moment or question.wanted.until,
+    )
+    for file, following in pairwise(state.files if gaps else ()):
+        is_later = until is not None and until < file.first_time * MICROSECONDS
+        is_earlier = since is not None and since > (following.last_time + 1) * MICROSECONDS
+        if following.missing_before and (is_later or is_earlier):
+            gaps = gaps.subtract(missing_before(following))
+    return f"{_named(gaps)} {_IN_GAP}" if gaps else ""
 
 
 def _named(gtids: GtidSet) -> str:

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.mysql.errors import NEXT_LOG_MISSING, MySQLError
+from kingbus.mysql.errors import GAP_REACHED, NEXT_LOG_MISSING, MySQLError
 
 PURGED: Final = "purged"
 AHEAD: Final = "ahead"
@@ -16,10 +16,11 @@ _TEXTS: Final = {
     "the source purged required binary logs": PURGED,
     "required binlog files have been purged": PURGED,
     NEXT_LOG_MISSING: PURGED,
+    GAP_REACHED: PURGED,
     "has more GTIDs than the source has": AHEAD,
     "which is not in the master's binlog": AHEAD,
 }
-"""These texts are MySQL's and MariaDB's, and do not change."""
+"""The texts of MySQL and MariaDB do not change."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -68,7 +68,18 @@ class EndedState:
     @property
     def purged(self) -> GtidSet:
         is_held = self.file(self._end.ordinal) is not None
-        return self._live().purged if is_held else self._end.executed
+        executed = self._end.executed
+        return self._live().purged.intersect(executed) if is_held else executed
+
+    @property
+    def given_up(self) -> GtidSet:
+        """Those of earlier sources. The source of the end still had its own."""
+        live, last = self._live(), self.file(self._end.ordinal)
+        given_up = live.given_up
+        if not given_up or last is None:
+            return given_up
+        first = next(row for row in live.files if row.epoch == last.epoch)
+        return given_up.intersect(GtidSet.decode(live.previous_gtids(first)))
 
     @property
     def visible(self) -> VisibleEnd:

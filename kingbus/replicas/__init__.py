@@ -10,6 +10,7 @@
 | `dump_command`, `dump_request` | what a client asks for |
 | `start_search`, `dump_start`, `mariadb_start` | where a dump starts, or why it is refused |
 | `dump`, `dump_session` | the dump, and which events it sends |
+| `gap_stops` | the error at an accepted gap |
 | `made_events`, `adapting` | artificial events, and events that a client does not know |
 | `dump_output` | packets |
 | `shared_sender`, `next_packets` | what is sent to all dumps at the end of the log together |

@@ -239,6 +239,7 @@ class _Dump:
         while True:
             visible = self._relay.state.visible
             rows = await self._relay.read_rows(self._index - 1, ROWS)
+            self.session.leave_out(self._relay.state.given_up)
             moved = False
             sparse = rows and rows[-1].index - rows[0].index > SPARSE * len(rows)
             for row in rows:
@@ -304,6 +305,10 @@ class _Dump:
         """The dump continues in a file that starts with this row."""
         session = self.session
         self._progress.state = FINISHED_FILE
+        refusal = session.gap_refusal(file, is_new=file.ordinal > self._newest[0])
+        if refusal is not None:
+            await self._out.flush()
+            raise refusal
         description = (await self._look_at(row.index, last_index)).event(0)
         self._out.add(session.enter(file, left=left, format_description=description))
         refusal = session.checksum_refusal(file, len(description))

@@ -66,6 +66,11 @@ class DumpRequest:
         """
         return self.kind == "position" and self.replica_uuid[14:15] not in {"", "5"}
 
+    def not_needed(self, given_up: GtidSet) -> GtidsHad | None:
+        """What the replica has, and the transactions that were given up; None by position."""
+        had = self.gtid_set
+        return had.union(given_up) if given_up and isinstance(had, GtidSet) else had
+
     def __post_init__(self) -> None:
         assert self.kind in {"position", "gtid"}
         assert (self.gtid_set is not None) == (self.kind == "gtid")

@@ -36,6 +36,7 @@ from kingbus.relay.served_rows import Row, ServedState, gtids_of
 from kingbus.replicas.adapting import Adapter
 from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump_start import Begin, Behind, Hold, where_to_begin
+from kingbus.replicas.gap_stops import refusal_before
 from kingbus.replicas.made_events import (
     HEARTBEAT_V1_POSITION_MAX,
     Made,
@@ -62,6 +63,7 @@ class DumpSession:
         self._made = MadeEvents(request, server_id=server_id)
         self._adapter = Adapter(request)
         self._excluded: GtidsLeftOut | None = request.gtid_set
+        self._given_up = GtidSet()
         self._reached: dict[int, int] = {}  # last number sent or skipped of each MariaDB domain
         if isinstance(request.gtid_set, Position) and request.until is not None:
             self._excluded = Window(request.gtid_set, request.until)
@@ -86,6 +88,12 @@ class DumpSession:
     def start(self, state: ServedState, *, caught_up: bool = False) -> Begin | Behind | Hold:
         """Where to start; see `dump_start`. Raises DumpRefusedError."""
         return where_to_begin(self._request, state, caught_up=caught_up)
+
+    def leave_out(self, given_up: GtidSet) -> None:
+        """From the next transaction on, these are not sent to a replica by GTID set."""
+        if given_up != self._given_up and isinstance(self._request.gtid_set, GtidSet):
+            self._given_up, self._looked_at = given_up, None
+            self._excluded = self._request.not_needed(given_up)
 
     # -- files ------------------------------------------------------------------------------
 
@@ -153,6 +161,12 @@ class DumpSession:
         events.append(self._made.rotate_to(file, FIRST_POSITION))
         self._describe(file.start, format_description)
         return events
+
+    def gap_refusal(self, file: FileRow, *, is_new: bool) -> DumpRefusedError | None:
+        """The error in place of this file, if a gap comes first. It `is_new` since the start."""
+        request = self._request
+        may_be_stale = is_new and request.is_server and isinstance(request.gtid_set, GtidSet)
+        return refusal_before(file, self._excluded, may_be_stale=may_be_stale)
 
     def checksum_refusal(self, file: FileRow, description_bytes: int) -> DumpRefusedError | None:
         """The error to send after the ROTATE to this file, if the client does not know checksums.

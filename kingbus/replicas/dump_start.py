@@ -14,8 +14,10 @@ from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest, PerhapsBehindError, refused
+from kingbus.replicas.gap_stops import refusal_at_gap, refusal_of_announced
 from kingbus.replicas.mariadb_start import fit
 from kingbus.state.by_position import gtids_by_position
+from kingbus.state.gaps import before_files
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,19 +64,24 @@ def where_to_begin(
 def _begin(request: DumpRequest, state: ServedState) -> Begin:
     file: FileRow | None = state.files[0]
     unknown_domains: frozenset[int] = frozenset()
+    had = request.not_needed(state.given_up)
     if request.file_name:
         file = state.file_named(request.file_name)
+        if file is None and (at_gap := refusal_of_announced(request.file_name, state)):
+            raise at_gap
     elif isinstance(request.gtid_set, Position):
         fitting = fit(request.gtid_set, request, state)
         unknown_domains = fitting.unknown_domains
         file = state.file_before(fitting.position)
-    elif isinstance(request.gtid_set, GtidSet):
-        _check_set(state, request.gtid_set)
-        file = state.file_before(request.gtid_set)
+    elif isinstance(had, GtidSet):
+        _check_set(state, had)
+        file = state.file_before(had)
     if file is None:
         raise PerhapsBehindError(errors.unknown_dump_file())
     if request.position < FIRST_POSITION:
         raise refused(errors.position_before_first_event())
+    if at_gap := refusal_at_gap(request, had, file, state):
+        raise at_gap
     if file.cut_position > request.position:
         if request.gtid_set is None:
             raise refused(errors.unknown_dump_file())  # the beginning of the oldest file is purged
@@ -106,7 +113,7 @@ def _check_set(state: ServedState, gtids: GtidSet) -> None:
     if extra:
         raise PerhapsBehindError(errors.replica_has_more(str(extra)))
     missing = state.purged.subtract(gtids)
-    if missing:
+    if missing and missing.overlaps(before_files(state)):  # a later gap stops it when it gets there
         raise refused(errors.purged_required(str(gtids), str(missing)))
     early = gtids_by_position(state.source).subtract(gtids)
     if early:

@@ -14,6 +14,7 @@ from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump_request import DumpRequest, PerhapsBehindError, refused
+from kingbus.state.gaps import before_files
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +30,7 @@ class Fit:
 def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
     """Check the position. Raises DumpRefusedError, or PerhapsBehindError if this node may lag."""
     executed = state.executed
-    ends, purged = Position.of(executed).last, Position.of(state.purged)
+    ends, purged = Position.of(executed).last, Position.of(before_files(state))
     forgotten = _forgotten(state, ends, purged)
     looked_for = Position({**forgotten, **position.last} if forgotten else position.last)
     if not looked_for.covers(purged):

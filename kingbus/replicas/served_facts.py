@@ -278,8 +278,13 @@ class ServedFacts(ClusterIdentity):
         return None if found is None else str(found)
 
     def gtid_purged(self) -> str:
-        """The transactions that can no longer be served, on one line."""
-        return str(self.before.purged() if self.before is not None else self._state().purged)
+        """The transactions that a replica needs and that cannot be served, on one line."""
+        return str(self._purged())
+
+    def _purged(self) -> GtidSet:
+        state = self._state()
+        purged = self.before.purged() if self.before is not None else state.purged
+        return purged.subtract(given_up) if (given_up := state.given_up) else purged
 
     def variable(self, name: str) -> str | None:
         """The source's value of a variable."""
@@ -385,8 +390,7 @@ class _FactsAsOf(ServedFacts):
         return await super().binlog_gtid_pos(file, position)
 
     def gtid_purged(self) -> str:
-        live = self.before.purged() if self.before is not None else self._state().purged
-        return str(live if self._end.executed.contains(live) else self._end.executed)
+        return str(self._purged().intersect(self._end.executed))
 
     def binlog_files(self) -> Sequence[tuple[str, int]]:
         before = self.before.files() if self.before is not None else ()

@@ -62,7 +62,11 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
         assert ordinal == state.files[-1].ordinal + 1
     else:
         state.first_file = ordinal
-    served_name = state.free_name(state.epoch, meta.file_name, after=ordinal - 1)
+    # A ROTATE before the gap may have announced the source's name. A replica that stands there must
+    # not find the file after the gap under it.
+    served_name = state.free_name(
+        state.epoch, meta.file_name, after=ordinal - 1, prefixed=state.gap_keeps_files
+    )
     state.names_used[served_name] = state.epoch
     state.ordinals[served_name] = ordinal
     row = FileRow(
@@ -76,13 +80,15 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
         end_position=meta.start_position,
         previous_gtids=state.executed.encode(),
         start=meta.file_start,
+        missing_before=state.accepted_gap.encode() if state.gap_keeps_files else b"",
     )
     pack_closed(state)
     state.files.append(row)
     state.last_transaction = None
     state.mark = None
-    if state.accepted_gap:
+    if state.accepted_gap and not state.gap_keeps_files:
         _drop_files_before_gap(state, changes)
+    state.accepted_gap, state.gap_keeps_files = GtidSet(), False
 
 
 def pack_closed(state: RelayContents) -> None:
@@ -97,10 +103,9 @@ def pack_closed(state: RelayContents) -> None:
 def _drop_files_before_gap(state: RelayContents, changes: Changes) -> None:
     """Start serving at the first file after an accepted gap, and drop all files before it.
 
-    A replica that needs older transactions is told that they are purged, so none can cross the gap
-    without an error.
+    This is for a source with another history, whose GTIDs mean other rows than they do in these
+    files, and for the entries of versions that could not stop a dump at a gap.
     """
-    state.accepted_gap = GtidSet()
     changes.file_rows.clear()  # the row of the previous file, which is gone too
     drop_files(state, changes, len(state.files) - 1)
 

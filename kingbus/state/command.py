@@ -27,6 +27,8 @@ FOLLOW_VERSION: Final = 10
 """The first version that knows which member of a replication group to pull from."""
 CHOICE_VERSION: Final = 11
 """The first version that keeps in the log who the source is."""
+KEPT_FILES_VERSION: Final = 11
+"""The first version that keeps the files before an accepted gap."""
 LENGTH_BYTES: Final = 4
 # The meta of a 16 MiB batch of the smallest events (about 30 bytes) is a little over 2 MiB of
 # packet offsets; a GTID run is at most about 80 bytes. Anything larger is damage, not a command.
@@ -99,7 +101,7 @@ def _version_of_kind(command: Command) -> int:
             has_host = any("\0" in name for name in command.user_changes.dropped)
             return 6 if has_host else needed
         case "accept_gap":
-            return 2
+            return KEPT_FILES_VERSION if command.accept_gap.keeps_files else 2
         case "source_config":
             config = command.source_config
             if config.follow:

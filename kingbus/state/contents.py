@@ -64,6 +64,8 @@ class RelayContents:
         self.source_config: SourceConfig | None = None
         self.choice: SourceChoice | None = None
         """Who the source is; replaced by another object at each change."""
+        self.restored_given_up = GtidSet()
+        """Given up before the log was restored from an archive, which has no choice."""
         self.source_uuids: list[str] = []
         self.servers: dict[int, ServerConfig] = {}
         self.members: dict[int, MemberAttributes] = {}
@@ -90,6 +92,8 @@ class RelayContents:
         self.last_event_time = 0
         self.accepted_gap = GtidSet()
         """Counts as executed but is not stored; the next file follows it, in a new epoch."""
+        self.gap_keeps_files = False
+        """Whether the files before `accepted_gap` stay; see `gaps.py`."""
         self.differing = DifferingSources()
         """Sources from which nothing is pulled."""
         self.last_gtid_run: GtidRun | None = None
@@ -120,7 +124,9 @@ class RelayContents:
     @property
     def given_up(self) -> GtidSet:
         """Transactions that are held, but that the source lacks and an operator has given up."""
-        return GtidSet() if self.choice is None else decoded(self.choice.given_up)
+        given_up = GtidSet() if self.choice is None else decoded(self.choice.given_up)
+        given_up.update(self.restored_given_up)
+        return given_up
 
     @property
     def last_channel(self) -> int:
@@ -194,9 +200,12 @@ class RelayContents:
             return following.served_name
         return self.free_name(file.epoch, name, after=file.ordinal)
 
-    def free_name(self, epoch: int, name: str, *, after: int) -> str:
-        """The served name of the source's file in `epoch`, if it follows file number `after`."""
-        served, number = name, 1
+    def free_name(self, epoch: int, name: str, *, after: int, prefixed: bool = False) -> str:
+        """The served name of the source's file in `epoch`, if it follows file number `after`.
+
+        If it is to be `prefixed`, the source's own name counts as taken.
+        """
+        served, number = (f"e{epoch}-{name}", 2) if prefixed else (name, 1)
         names = self.names_used
         while served in names and served in islice(names, after):
             served = f"e{epoch}-{name}" if number == 1 else f"e{epoch}-{number}-{name}"

@@ -86,7 +86,7 @@ def _cut_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
     state.forget_files(state.files[:-1])
     del state.files[:-1]
     state.first_file = row.ordinal
-    state.purged = GtidSet.decode(cut.purged)
+    state.purged = state.purged.union(GtidSet.decode(cut.purged))  # a gap may follow the mark
     row.first_index, row.cut_position = cut.file.first_index, cut.file.cut_position
     row.description, row.repeats = cut.file.description, cut.file.repeats
     row.previous_gtids = cut.file.previous_gtids
@@ -101,8 +101,8 @@ def _cut_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
 
 
 def drop_files(state: RelayContents, changes: Changes, count: int) -> None:
-    """Drop the oldest files, never the last one. `gtid_purged` becomes the set that the first
-    remaining file began with.
+    """Drop the oldest files, never the last one. `gtid_purged` gains the set that the first
+    remaining file began with, and keeps the gaps after it.
     """
     changes.deleted_files = [row.ordinal for row in state.files[:count]]
     changes.deleted_batches = range(state.files[0].first_index, state.files[count].first_index)
@@ -112,4 +112,4 @@ def drop_files(state: RelayContents, changes: Changes, count: int) -> None:
     state.packed_sets.forget(state.files[0].ordinal)
     state.first_file = state.files[0].ordinal
     state.list_changes.forget(state.files[0].first_index)
-    state.purged = GtidSet.decode(state.files[0].previous_gtids)
+    state.purged = state.purged.union(GtidSet.decode(state.files[0].previous_gtids))

@@ -24,7 +24,12 @@ from kingbus.state.accounts import key_of
 from kingbus.state.audit import AUDIT_VERSION
 from kingbus.state.backups import Backup
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.command import CHOICE_VERSION, version_needed, version_of_user
+from kingbus.state.command import (
+    CHOICE_VERSION,
+    KEPT_FILES_VERSION,
+    version_needed,
+    version_of_user,
+)
 from kingbus.state.contents import RelayContents, copy_of
 from kingbus.state.differing import DifferingSources
 from kingbus.state.journal import JOURNAL_VERSION
@@ -106,6 +111,8 @@ def _record_of_start(state: RelayContents) -> StateRecord:
         last_event_time=state.last_event_time,
         last_gtid=state.last_gtid_run,
         accepted_gap=state.accepted_gap.encode() if state.accepted_gap else b"",
+        gap_keeps_files=state.gap_keeps_files,
+        restored_given_up=state.restored_given_up.encode() if state.restored_given_up else b"",
         channels=[Channel(number=n, name=name) for name, n in state.channels.items()],
         removed_channels=state.removed_channels,
         backups=_notes(state),
@@ -140,7 +147,7 @@ def _version_needed(state: RelayContents) -> int:
     needed += map(version_of_user, state.users.values())
     if state.differing:
         needed.append(4)
-    if state.choice is not None:
+    if state.choice is not None or state.restored_given_up:
         needed.append(CHOICE_VERSION)
     if state.backups:
         needed.append(BACKUPS_VERSION)
@@ -151,7 +158,7 @@ def _version_needed(state: RelayContents) -> int:
     if state.removed_channels is not None:
         needed.append(REMOVED_VERSION)
     if state.accepted_gap:
-        needed.append(2)
+        needed.append(KEPT_FILES_VERSION if state.gap_keeps_files else 2)
     return max(needed)
 
 
@@ -262,6 +269,9 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     state.last_event_time = record.last_event_time
     if record.accepted_gap:
         state.accepted_gap = GtidSet.decode(record.accepted_gap)
+    state.gap_keeps_files = record.gap_keeps_files
+    if record.restored_given_up:
+        state.restored_given_up = GtidSet.decode(record.restored_given_up)
     if state.source is not None:
         state.differing = DifferingSources(state.source.differing)
         state.source.ClearField("differing")

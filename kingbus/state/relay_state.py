@@ -32,6 +32,7 @@ from kingbus.state.audit import apply_audit
 from kingbus.state.backups import apply_backup_note
 from kingbus.state.batches import apply_batch
 from kingbus.state.changes import ALREADY_APPLIED, Changes
+from kingbus.state.command import KEPT_FILES_VERSION
 from kingbus.state.configuration import (
     apply_certificate,
     apply_channel,
@@ -137,7 +138,10 @@ class RelayState(RelayContents):
 
     def to_record(self) -> StateRecord:
         """Everything except the closed files, which have rows of their own."""
-        return with_lines(record_of(self), self.audit, self.journal)
+        record = record_of(self)
+        if any(row.missing_before for row in self.files):
+            record.version = max(record.version, KEPT_FILES_VERSION)
+        return with_lines(record, self.audit, self.journal)
 
     @classmethod
     def from_record(cls, record: StateRecord, files: Iterable[FileRow] = ()) -> "RelayState":

@@ -145,7 +145,11 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
         return "none of these transactions is missing"
     end_session(state, changes)
     state.executed = state.executed.union(gtids)
+    # Of several gaps in one place, one that drops the files decides.
+    state.gap_keeps_files = gap.keeps_files and (state.gap_keeps_files or not state.accepted_gap)
     state.accepted_gap = state.accepted_gap.union(gtids)
+    if state.gap_keeps_files:
+        state.purged = state.purged.union(gtids)
     if state.source is not None:
         # Replicas that have what the source lost are cut off by the gap, which was accepted with
         # it.

@@ -125,7 +125,8 @@ class Recovery:
         The server still replicates, perhaps to a later end than the one requested now.
         """
         assert facts.replication is not None, "a run was interrupted"
-        end = GtidSet.parse(self._plan({"backup_gtids": ""})["end"])
+        plan = self._plan({"backup_gtids": ""})
+        end = GtidSet.parse(plan["end"]).union(_given_up(plan))  # its backup may have had them
         checks.check_end(facts, end)
         known = {each["user"]: each for each in self._api.ask("GET", "/recoveries")}
         recovery = known.get(facts.replication.user)
@@ -184,16 +185,18 @@ class Recovery:
             passed, before = one_transaction(stop["gtid"]), GtidSet.parse(stop["before"])
             if lacking(start, before):
                 wanted = {"before": stop["gtid"], "without": without}
-                yield self._leg(wanted, before, passed=passed)
+                yield self._leg(wanted, before, _given_up(plan), passed=passed)
             else:
                 yield Leg(end=before, passed=passed)  # it is the server's next transaction
         left_out = GtidSet() if is_mariadb else self._wanted.left_out
-        yield self._leg({**self._wanted.end, "without": without}, end, left_out=left_out)
+        wanted = {**self._wanted.end, "without": without}
+        yield self._leg(wanted, end, _given_up(plan), left_out=left_out)
 
     def _leg(
         self,
         wanted: Mapping[str, Any],
         end: GtidSet,
+        given_up: GtidSet,
         *,
         left_out: GtidSet | None = None,
         passed: GtidSet | None = None,
@@ -201,7 +204,7 @@ class Recovery:
         body = of_channel(self._wanted.channel, dict(wanted))
         made = self._api.ask("POST", "/recoveries", body, seconds=PLAN_SECONDS_MAX)
         self._users.add(made["user"])
-        seen = GtidSet.parse(made["end"]["gtid_set"])
+        seen = GtidSet.parse(made["end"]["gtid_set"]).subtract(given_up)
         if lacking(seen, end) or lacking(end, seen):
             raise TargetError(
                 "the end has changed, because the source has written more meanwhile",
@@ -303,6 +306,11 @@ class Recovery:
                     self._api.ask("DELETE", "/recoveries", {"name": each["name"]})
         except AdminApiError as error:
             self._report(f"the relay will remove the user of this recovery later: {error}")
+
+
+def _given_up(plan: Mapping[str, Any]) -> GtidSet:
+    """What the log has before the end, and the plan leaves out. Earlier versions have none."""
+    return GtidSet.parse(plan.get("given_up", ""))
 
 
 class _Standstill:

@@ -1,0 +1,279 @@
+"""An accepted gap costs its own set, and no replica crosses it: in log, archive and a restore.
+
+Transactions that were given up are neither sent nor needed.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+
+import pytest
+import trio.testing
+
+from kingbus.archive.verify import accepted_gaps, faults_of
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.ingest import IngestStream
+from kingbus.pb.command_pb2 import AcceptGap, Command, Purge, ReceiverSession, SourceChoice
+from kingbus.recovery.ends import EndError, find_end
+from kingbus.recovery.plan import plan_recovery
+from kingbus.recovery.question import Question, outside
+from kingbus.recovery.whole_log import whole_log
+from kingbus.relay.check import check_state
+from kingbus.replicas.dump_request import DumpRequest
+from kingbus.state.command import encode
+from tests.support.archived_node import ArchivedNode
+from tests.support.changes import START, change
+from tests.support.events import packets_of
+from tests.support.mariadb_events import MariaDBFile
+from tests.support.relay_logs import UUID_A, UUID_B, BinlogFile, Cutter, gtids, session_command
+from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position
+from tests.unit.archive.test_restoring import Restored, planned
+from tests.unit.replicas.test_mariadb_dump import KNOWS_ALL, at, holding
+
+Dump = Callable[[DumpRequest], Awaitable[Replica]]
+GAP = "a:5-6"
+AFTER = "e2-binlog.000003"
+
+
+def file_with(number: int, previous: str, *numbers: int, uuid: bytes = UUID_A) -> BinlogFile:
+    file = BinlogFile(f"binlog.{number:06}", uuid, gtids(previous), time=START)
+    for each in numbers:
+        change(file, each, [("insert", "shop.orders", 1)])
+    file.rotate(f"binlog.{number + 1:06}")
+    return file
+
+
+def before_gap() -> RelayNode:
+    """a:1-4 in two files. The ROTATE has announced the name of the file that follows the gap."""
+    node = RelayNode()
+    node.hold(file_with(1, "", 1, 2), file_with(2, "a:1-2", 3, 4), size=4)
+    return node
+
+
+def accept(node: RelayNode, missing: GtidSet) -> None:
+    node.command(Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=True)))
+
+
+def go_on(node: RelayNode) -> RelayNode:
+    accept(node, gtids(GAP))
+    node.session(epoch=2)
+    node.hold(file_with(3, "a:1-6", 7, 8), file_with(4, "a:1-8", 9), file_with(5, "a:1-9"), size=4)
+    return node
+
+
+def sent(replica: Replica) -> list[int]:
+    events = [each for each in replica.stored if each[4] == EventType.GTID]
+    return [int.from_bytes(each[36:44], "little") for each in events]
+
+
+def is_stopped(replica: Replica, missing: object = gtids(GAP)) -> bool:
+    refusal = replica.refusal
+    return refusal is not None and refusal.code == 1236 and f"'{missing}'" in refusal.message
+
+
+def dumps_of(node: object) -> Dump:
+    return lambda request: RelayNode.dump(node, request)
+
+
+@pytest.fixture(params=["log", "restarted", "archived 1", "archived 2", "archived 4", "restored"])
+async def dump(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Dump]:
+    """Dumps of the same history, wherever its files are."""
+    node = go_on(before_gap())
+    archive = ArchivedNode(node)
+    await archive.archive_all()
+    if request.param == "restored":
+        restored = Restored(tmp_path / "data", planned(archive.store), archive.store)
+        assert restored.relay.state.purged == gtids(GAP)
+        assert list(check_state(restored.database, restored.log))
+        yield dumps_of(restored)
+        restored.close()
+    elif request.param.startswith("archived"):
+        archive.purge(int(request.param[-1]))
+        elsewhere = ArchivedNode(node, store=archive.store)  # it reads the entries back
+        yield elsewhere.dump
+        assert elsewhere.dumper.purged() == gtids(GAP)
+    else:
+        if request.param == "restarted":
+            node.restart()
+        yield node.dump
+
+
+async def test_replicas_get_what_comes_before_and_cross_only_with_the_set(dump: Dump) -> None:
+    for request, before in (
+        (by_gtid(), [1, 2, 3, 4]),
+        (by_gtid("a:1-3:7-9"), [4]),
+        (by_position("binlog.000002"), [3, 4]),
+    ):
+        replica = await dump(request)
+        assert sent(replica) == before and is_stopped(replica)
+        assert not any(AFTER in kind for kind in replica.kinds)
+    end = file_with(2, "a:1-2", 3, 4).events[-1].end
+    for request in (
+        by_gtid("a:1-4"),
+        by_position("binlog.000002", end),
+        by_position("binlog.000003"),
+    ):
+        replica = await dump(request)
+        assert not replica.raw and is_stopped(replica)
+    assert AFTER in replica.refusal.message
+    assert is_stopped(await dump(by_gtid("a:1-5")), gtids("a:6"))
+    for request, rest in (
+        (by_gtid("a:1,a:5-6"), [2, 3, 4, 7, 8, 9]),
+        (by_gtid("a:1-6"), [7, 8, 9]),
+        (by_position(AFTER), [7, 8, 9]),
+    ):
+        replica = await dump(request)
+        assert replica.finished and sent(replica) == rest
+
+
+async def test_open_dumps_stop_there_too() -> None:
+    """A server may have been given the set since it connected, so it is made to reconnect."""
+    node, added = before_gap(), "b:1-500"
+    async with (
+        node.dumping(by_gtid(non_blocking=False)) as lacking,
+        node.dumping(by_position(non_blocking=False)) as positioned,
+        node.dumping(by_gtid(added, non_blocking=False)) as having,
+        node.dumping(by_gtid(non_blocking=False, is_server=True, server_id=77)) as server,
+    ):
+        accept(node, gtids(added))
+        node.session(epoch=2)
+        node.hold(file_with(3, f"a:1-4,{added}", 5))
+        await trio.testing.wait_all_tasks_blocked()
+    assert sent(lacking) == sent(positioned) == sent(server) == [1, 2, 3, 4]
+    assert is_stopped(lacking, gtids(added)) and is_stopped(positioned, gtids(added))
+    assert server.refusal.code == 1105
+    assert sent(having) == [1, 2, 3, 4, 5]
+    assert is_stopped(await node.dump(by_gtid("a:1-3", is_server=True, server_id=77)), gtids(added))
+
+
+async def test_a_mariadb_position_crosses_only_from_the_end_of_the_gap() -> None:
+    node = holding(MariaDBFile().begin().insert(1).insert(2))
+    missing = GtidSet.parse("0-1-3..4")
+    accept(node, missing)
+    session = ReceiverSession(epoch=2, source_uuid="mariadb-server-1", flavor="mariadb")
+    node.command(Command(receiver_session=session))
+    stream = IngestStream(node.relay.state.resume_point())
+    following = MariaDBFile(name="mdb-bin.000003").begin(GtidSet.parse("0-1-4")).insert(5)
+    for packet in packets_of(list(following.sent_from(4))):
+        stream.receive(packet)
+    for batch in stream.take(idle=True):
+        node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+    for request, count, stops in (
+        (at("0-1-1"), 1, True),
+        (at("0-1-2"), 0, True),
+        (at("0-1-3"), 0, True),
+        (by_position(**KNOWS_ALL), 2, True),
+        (at("0-1-4"), 1, False),
+    ):
+        replica = await node.dump(request)
+        assert replica.kinds.count(str(int(EventType.GTID_MARIADB))) == count
+        assert is_stopped(replica, missing) if stops else replica.finished
+
+
+async def test_the_archive_has_every_file_and_names_the_gap(tmp_path: Path) -> None:
+    """Also in pieces, while the gap is accepted and no file follows it yet."""
+    node = before_gap()
+    archive = ArchivedNode(node, open_every=0)
+    await archive.archive_all()
+    accept(node, gtids("a:5"))
+    await archive.archiver.pieces.step()
+    assert archive.archiver.recoverable()[1] == gtids("a:1-4")
+    go_on(node)
+    await archive.archiver.pieces.step()
+    read = ArchivedNode(node, store=archive.store)
+    for _ in ("in pieces", "as a whole"):
+        await read.archiver.refresh()
+        assert not list(faults_of(read.catalogue))
+        assert accepted_gaps(read.catalogue.files()) == [(AFTER, str(gtids(GAP)))]
+        await archive.archive_all()
+    restored = Restored(tmp_path / "data", planned(archive.store, first=AFTER), archive.store)
+    assert restored.relay.state.files[0].served_name == AFTER
+    assert restored.relay.state.purged == gtids("a:1-6")
+    restored.close()
+
+
+@pytest.mark.parametrize("purged", [0, 3])
+async def test_searches_and_recoveries_claim_nothing_across_it(purged: int) -> None:
+    node = go_on(before_gap())
+    archive = ArchivedNode(node)
+    await archive.archive_all()
+    if purged:
+        archive.purge(purged)
+
+    async def missing(backup: str, **end: object) -> GtidSet:
+        log = await whole_log(node.relay, archive.archiver)
+        return plan_recovery(log.state, gtids(backup), await find_end(log, **end)).missing
+
+    assert not await missing("a:1", after=gtids("a:4"))
+    assert not await missing("a:1", until=START + 3.5)
+    assert not await missing("a:1,a:5-6", after=gtids("a:9"))
+    for end in ({"after": gtids("a:7")}, {"before": gtids("a:7")}, {"until": START + 5.5}):
+        assert await missing("a:1", **end) == gtids(GAP)
+    with pytest.raises(EndError, match="accepted gap"):
+        await missing("a:1", after=gtids("a:5"))
+    log = await whole_log(node.relay, archive.archiver)
+    for given, is_told in (
+        ({"table": "shop.orders"}, True),
+        ({"gtid": str(gtids("a:4-9"))}, True),
+        ({"gtid": str(gtids("a:1-4"))}, False),
+        ({"from": "2024-01-01 00:00:00"}, False),
+    ):
+        told = await outside(log, Question(given, limit=9))
+        assert told.startswith(f"{gtids(GAP)} is in an accepted gap") if is_told else not told
+
+
+async def test_a_cut_at_a_mark_keeps_a_later_gap() -> None:
+    node = before_gap()
+    description = file_with(2, "a:1-2").events[0].data
+    node.command(Command(purge=Purge(description=description, mark=True)))
+    accept(node, gtids(GAP))
+    node.command(Command(purge=Purge(description=description, first_index=1 << 30)))
+    assert node.relay.state.purged == gtids("a:1-6")
+    node.session(epoch=2)
+    node.hold(file_with(3, "a:1-6", 7))
+    assert (await node.dump(by_gtid("a:1-4"))).refusal.code == 1236
+    assert sent(await node.dump(by_gtid("a:1-6"))) == [7]
+
+
+def with_stray() -> RelayNode:
+    """The first source's a:4 was given up; the second source wrote b:11 and b:12."""
+    node = before_gap()
+    session = session_command(epoch=2, uuid=UUID_B).receiver_session
+    session.source_address = "b:3306"
+    choice = SourceChoice(number=1, address="b:3306", server_uuid=session.source_uuid)
+    choice.given_up = gtids("a:4").encode()
+    node.command(Command(source_choice=choice))
+    node.command(Command(receiver_session=session))
+    node.cutter = Cutter(session=node.relay.state.session, epoch=2)
+    node.hold(file_with(7, "a:1-3", 11, uuid=UUID_B), file_with(8, "a:1-3,b:11", 12, uuid=UUID_B))
+    return node
+
+
+@pytest.mark.parametrize("where", ["log", "archive", "nowhere"])
+async def test_what_was_given_up_is_neither_sent_nor_needed(where: str) -> None:
+    archive = ArchivedNode(with_stray())
+    if where == "archive":
+        await archive.archive_all()
+    if where != "log":
+        archive.purge(2)
+    for had, rest in (("a:1-3", [11, 12]), ("a:1-4", [11, 12]), ("a:1-3,b:11", [12])):
+        replica = await archive.dump(by_gtid(had))
+        assert replica.finished and sent(replica) == rest
+    assert archive.dumps_of_log == 3
+    early = await archive.dump(by_gtid("a:1"))
+    assert early.refusal.code == 1236 if where == "nowhere" else sent(early) == [2, 3, 11, 12]
+
+
+async def test_it_stays_given_up_after_a_restore(tmp_path: Path) -> None:
+    archive = ArchivedNode(with_stray())
+    await archive.archive_all()
+    restored = Restored(tmp_path / "data", planned(archive.store), archive.store)
+    assert sent(await dumps_of(restored)(by_gtid("a:1-2"))) == [3, 11]
+    restored.close()
+
+
+async def test_a_recovery_has_it_only_if_the_source_of_its_end_had() -> None:
+    node = with_stray()
+    for last, rest in (("a:4", [3, 4]), ("b:11", [3, 11])):
+        end = await find_end(node.relay, after=gtids(last))
+        assert sent(await node.dump(by_gtid("a:1-2", end=end))) == rest
