@@ -8,7 +8,8 @@
 | `doctor`, `diagnosis` | `doctor` |
 | `login`, `logins`, `issuing`, `rotate` | `login`, `logout`, `ca` and `key` |
 | `members`, `token`, `cluster`, `upgrading` | `member`, `token` and `cluster` |
-| `source`, `source_check`, `source_failover`, `source_options`, `channel` | `source`, `channel` |
+| `source`, `source_check`, `source_failover`, `source_give_up`, `source_options` | `source` |
+| `channel` | `channel` |
 | `server`, `replica`, `user`, `audit` | the commands of these names |
 | `binlog`, `binlog_rows`, `rows`, `finding` | `binlog` |
 | `binlog_export`, `exporting`, `file_sources` | `binlog export` |

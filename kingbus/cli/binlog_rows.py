@@ -1,6 +1,6 @@
 """Decoded row events, for `kingbus binlog events --rows`."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from kingbus.cli.common import say
@@ -76,11 +76,17 @@ class _Window:
 
 
 def show_rows(event: dict[str, Any]) -> None:
+    """Print the rows of an event."""
+    for line in row_lines(event):
+        say(f"    {line}")
+
+
+def row_lines(event: dict[str, Any]) -> Iterator[str]:
     """One line for each row of an event."""
     for row in event["rows"] or ():
         if "error" in row:
-            say(f"    ({row['error']})")
+            yield f"({row['error']})"
             continue
         table = f"{row['change']} {row['schema']}.{row['table']}"
         parts = [row[key] for key in ("values", "before", "after") if key in row]
-        say(f"    {table} {' -> '.join(map(str, parts))}")
+        yield f"{table} {' -> '.join(map(str, parts))}"

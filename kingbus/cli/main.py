@@ -33,6 +33,7 @@ from kingbus.cli import (
     source,
     source_check,
     source_failover,
+    source_give_up,
     status,
     storage,
     token,
@@ -96,6 +97,7 @@ app.add_typer(source.app, name="source")
 source.app.command()(source_check.check)
 source.app.command()(source_failover.candidates)
 source.app.command()(source_failover.failover)
+source.app.command("give-up")(source_give_up.give_up)
 app.add_typer(server.app, name="server")
 app.add_typer(replica.app, name="replica")
 app.add_typer(binlog.app, name="binlog")
