@@ -19,6 +19,7 @@ from tests.support.relay_node import RelayNode
 from tests.unit.admin.fakes import FakeReceiverStatus, Member1, Pair
 from tests.unit.admin.test_app import Browser
 from tests.unit.admin.test_http_connection import serving
+from tests.unit.archive.test_accepted_gaps import with_stray
 from tests.unit.cli.conftest import RunningApi, api
 
 __all__ = ["api"]
@@ -273,3 +274,22 @@ def test_the_command_says_up_to_when_the_relay_has_everything(
     api.pair.n1.receiver.now.received_until = 1200
     assert invoke(["recover", "plan", *options]) == 0
     assert "surely" not in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("backup", "given_up", "end"),
+    [
+        ("a:1-2", "a:4", "a:1-3,b:11-12"),
+        ("a:1-3,b:11", "a:4", "a:1-3,b:11-12"),
+        ("a:1-4", "", "a:1-4,b:11-12"),
+    ],
+)
+async def test_what_was_given_up_is_in_the_end_only_if_the_backup_has_it(
+    backup: str, given_up: str, end: str
+) -> None:
+    pair = Pair()
+    pair.n2.channel.relay = with_stray().relay
+    body = {"backup_gtids": str(gtids(backup)), "after": str(gtids("b:12"))}
+    plan = await Browser(pair.n2).data("POST", "/recovery/plan", body)
+    assert plan["complete"]
+    assert (plan["given_up"], plan["end"]) == (str(gtids(given_up)), str(gtids(end)))

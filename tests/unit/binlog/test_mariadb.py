@@ -270,7 +270,9 @@ def test_another_nodes_file_is_never_taken_for_the_held_one(length_max):
             stream.receive(b"".join(packets_of(sent, length_max=length_max)))
             with pytest.raises(DifferentFileError):
                 stream.take(idle=True)
-    assert padded(40, 404, 400).position == held.position, "one of them ends exactly at the stored end"
+    assert padded(40, 404, 400).position == held.position, (
+        "one of them ends exactly at the stored end"
+    )
     assert ingest(point, padded(40, 900, 400).sent_to(point.executed))
 
 

@@ -1347,3 +1347,47 @@ def test_the_hash_is_made_of_each_file_once_all_members_know_that() -> None:
     assert RelayState.from_record(state.to_record(), stored).digest() == by_file
     stored[3].last_time += 1
     assert RelayState.from_record(state.to_record(), stored).digest() != by_file
+
+
+@pytest.mark.parametrize("first", [1, 2, 3])
+def test_kept_gaps_are_the_same_for_a_node_that_begins_at_a_snapshot(first: int) -> None:
+    """Three files with a gap after each; the snapshot is the start of any of them."""
+    applied, starts, commands = Applied(), {}, []
+
+    def apply(command: Command, packets: bytes = b"") -> None:
+        changes = applied.apply(command, packets)
+        assert changes.accepted, changes.reason
+        commands.append((changes.index, command, len(packets)))
+        starts.update([changes.start] if changes.start else [])
+
+    for epoch in (1, 2, 3):
+        apply(session_command(epoch=epoch))
+        file = file_a(f"binlog.00000{epoch}", str(applied.state.executed))
+        file.transaction(2 * epoch - 1)
+        meta, raw = Cutter(session=applied.state.session, epoch=epoch).cut(
+            file, packets_of(file.events)
+        )
+        apply(batch_command(meta), raw)
+        missing = gtids(f"a:{2 * epoch}").encode()
+        apply(Command(accept_gap=AcceptGap(gtids=missing, keeps_files=True)))
+    state = applied.state
+    if first > 1:
+        apply(Command(purge=Purge(first_index=state.file(first).first_index)))
+    assert state.purged == gtids({1: "a:2:4:6", 2: "a:1-2:4:6", 3: "a:1-4:6"}[first])
+    late = RelayState.from_record(state.at_start(starts[first]))
+    for index, command, size in commands:
+        late.apply(index, command, packet_bytes=size)
+    assert late.digest() == state.digest() and late.files == state.files
+    assert state.to_record().version == 11
+
+
+@pytest.mark.parametrize("keeps", [(True, False), (False, True)])
+def test_of_two_gaps_in_one_place_one_that_drops_the_files_decides(keeps: tuple[bool, ...]) -> None:
+    """It is for a source with another history, whose guard must hold."""
+    applied = held_whole()
+    for number, each in enumerate(keeps, 4):
+        told = AcceptGap(gtids=gtids(f"a:{number}").encode(), keeps_files=each)
+        assert applied.apply(Command(accept_gap=told)).accepted
+    file = file_a("binlog.000002", "a:1-5")
+    assert applied.batch(applied.session(epoch=2), file, packets_of(file.events)).accepted
+    assert len(applied.state.files) == 1 and applied.state.purged == gtids("a:1-5")
