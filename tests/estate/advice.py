@@ -1,0 +1,25 @@
+"""The commands in what kingbus prints, as a reader would copy them. Pure."""
+
+import re
+
+_VALUE = r"(?:[\w.]+:\d+|HOST:PORT|SET|USER|\d+m?s|[0-9a-f]+-[0-9a-f]+-[-\w:.,]*\w)"
+_OPTION = rf"--[a-z-]*[a-z](?: {_VALUE}(?:,{_VALUE})*)?"
+_COMMAND = re.compile(rf"kingbus ((?:source|replica) [a-z-]*[a-z](?: (?:{_OPTION}|{_VALUE}))*)")
+
+
+def commands_in(text: str) -> list[tuple[str, ...]]:
+    """The words of each command about sources or replicas, once, in the order of the text."""
+    return list(dict.fromkeys(tuple(each.split()) for each in _COMMAND.findall(text)))
+
+
+def consents_in(text: str) -> list[tuple[str, ...]]:
+    """The options with which a refused failover is said to go ahead."""
+    found = re.findall(rf"--accept-(?:errant {_VALUE}|loss|unproven)", text)
+    return list(dict.fromkeys(tuple(each.split()) for each in found))
+
+
+def size_of(gtids: str) -> int:
+    """The number of transactions in a set of either flavor, as kingbus writes it."""
+    mysql = re.findall(r":(\d+)(?:-(\d+))?", gtids)
+    ranges = mysql or re.findall(r"\d+-\d+-(\d+)(?:\.\.(\d+))?", gtids)
+    return sum(int(last or first) - int(first) + 1 for first, last in ranges)

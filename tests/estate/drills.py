@@ -1,0 +1,120 @@
+"""One drill from beginning to end, and many of them side by side."""
+
+import multiprocessing
+import os
+import shutil
+import time
+import traceback
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor, as_completed
+from dataclasses import dataclass
+from multiprocessing.sharedctypes import Synchronized
+from pathlib import Path
+
+from tests.estate.databases import Pool
+from tests.estate.estates import Estate, ViolationError
+from tests.estate.judges import Judge
+from tests.estate.operators import Operator
+from tests.estate.sequences import Drill
+from tests.estate.steps import Fate
+from tests.support import processes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outcome:
+    """How a drill ended."""
+
+    violation: str = ""
+    """A drill that breaks down counts, too: nothing was shown then."""
+    advice: tuple[str, ...] = ()
+    lost: int = 0
+    """The number of commits that were confirmed without a promise, and that the source lacks."""
+    excused: int = 0
+    """The number of rows in which replicas differ from the source by the operator's decision."""
+    has_reference_failed: bool = False
+    seconds: float
+
+    def __str__(self) -> str:
+        if self.violation:
+            return f"VIOLATION: {self.violation}"
+        ending = f"equal after {', '.join(self.advice)}" if self.advice else "equal at once"
+        ending += f", but for {self.excused} rows as agreed" * bool(self.excused)
+        ending += f"; {self.lost} commits without a promise are lost" * bool(self.lost)
+        return ending + "; the direct replica had to be rebuilt" * self.has_reference_failed
+
+
+def perform(drill: Drill, pool: Pool, directory: Path) -> Outcome:
+    """After a violation `directory` has the logs of drill, nodes and servers; else it is gone."""
+    begun, violation, lost = time.monotonic(), "", 0
+    directory.mkdir(parents=True)
+    databases = pool.of(drill.flavor)
+    for each in databases:
+        each.server.log.write_bytes(b"")
+    estate = Estate(drill, databases, directory)
+    operator = Operator(estate)
+    judge = Judge(estate, operator)
+    try:
+        estate.note(str(drill))
+        estate.build()
+        fate = Fate(estate, operator, judge)
+        for step in drill.steps:
+            fate.perform(step)
+        fate.finish()
+        lost = len(estate.record.confirmed - estate.source.entries())
+    except Exception as error:  # noqa: BLE001 - the other seeds are tried, too
+        estate.note(traceback.format_exc())
+        text = str(error) if isinstance(error, ViolationError) else f"broke down: {error!r}"
+        violation = f"{' '.join(text.split()):.600}; logs are in {directory}"
+    finally:
+        estate.end()
+    if violation:
+        for each in databases:
+            shutil.copy(each.server.log, directory / f"{each.name}.log")
+        pool.end()
+    else:
+        shutil.rmtree(directory)
+    return Outcome(
+        violation=violation,
+        advice=tuple(dict.fromkeys(operator.followed)),
+        lost=lost,
+        excused=len(operator.excused),
+        has_reference_failed=judge.has_reference_failed,
+        seconds=time.monotonic() - begun,
+    )
+
+
+_pool: Pool | None = None
+
+
+def perform_seeds(
+    seeds: Sequence[int], jobs: int, directory: Path
+) -> Iterator[tuple[int, Outcome]]:
+    """The outcomes as they come. Each job keeps its own servers, which die with it."""
+    context = multiprocessing.get_context("fork")
+    arguments = context.Value("i"), jobs, directory
+    try:
+        with ProcessPoolExecutor(jobs, context, _begin_job, arguments) as executor:
+            try:
+                futures = {executor.submit(_perform_seed, seed): seed for seed in seeds}
+                for future in as_completed(futures):
+                    yield futures[future], future.result()
+            finally:
+                executor.shutdown(cancel_futures=True)
+    finally:
+        for servers in directory.glob("job-*"):
+            shutil.rmtree(servers, ignore_errors=True)
+
+
+def _begin_job(begun: "Synchronized[int]", jobs: int, directory: Path) -> None:
+    global _pool  # noqa: PLW0603
+    with begun.get_lock():
+        number, begun.value = begun.value, begun.value + 1
+    # `free_port` gives each worker other ports.
+    os.environ.update(PYTEST_XDIST_WORKER=f"gw{number}", PYTEST_XDIST_WORKER_COUNT=str(jobs))
+    processes.fork_kingbus()
+    _pool = Pool(directory / f"job-{number}")
+
+
+def _perform_seed(seed: int) -> Outcome:
+    assert _pool is not None
+    return perform(Drill.of(seed), _pool, _pool.directory.with_name(f"seed-{seed}"))

@@ -1,0 +1,192 @@
+"""The operator: does what kingbus advises, as it is printed, and nothing of their own.
+
+Of several ways on they take the one that costs least, and the next one if that has not helped.
+They fill in placeholders for addresses and users, but no GTID set.
+"""
+
+import functools
+import json
+import re
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from tests.estate.advice import commands_in, consents_in, size_of
+from tests.estate.databases import Database
+from tests.estate.estates import Estate, ViolationError, linger
+from tests.support.cluster import LISTENER_USER
+from tests.support.servers import ADMIN_USER
+
+_FAILOVER_SECONDS = 45.0
+_NOT_READY = 3
+_REFUSED = "error 1236"
+_HARMLESS = ("source start", "source failover", "source forget", "replica forget")
+_COSTLY = ("source give-up", "source accept-gap")
+
+
+@dataclass(frozen=True, slots=True)
+class _Way:
+    name: str
+    details: str
+    take: Callable[[], object]
+
+
+class Operator:
+    """`followed` names the advice that was taken, in order."""
+
+    def __init__(self, estate: Estate) -> None:
+        self.followed: list[str] = []
+        self.excused: set[int] = set()
+        """Entries in which replicas and source differ, as the operator was told and has agreed to:
+        by `source give-up`, or on MariaDB by `--accept-errant`. No promised commit is excused."""
+        self.keeps_the_relays = True
+        """What to keep if the source was put back: the relay's history, or the source's."""
+        self._estate = estate
+        self._tries: Counter[tuple[str, str]] = Counter()
+        self._answer = ""
+
+    def begin(self) -> None:
+        """Forget what was tried against earlier trouble."""
+        self._tries.clear()
+        self._answer = ""
+
+    def follow_advice(self, status: str) -> None:
+        """Read `status`, `doctor` and the last command's answer, and do one thing that they say."""
+        findings = json.loads(self._estate.kingbus("doctor", "--json").stdout)["findings"]
+        told = [
+            " ".join(str(each[key] or "") for key in ("subject", "problem", "cause", "action"))
+            for each in findings
+        ]
+        text = "\n".join([status, *told, self._answer])
+        self._estate.note(f"the operator reads:\n{text}")
+        if way := min(self._ways(text), key=self._cost, default=None):
+            self._estate.note(f"the operator tries: {way.name} {way.details}")
+            self._tries[way.name, way.details] += 1
+            if way.take() is not False:
+                self.followed.append(way.name)
+
+    def fail_over(self, new: Database, *, promotes: bool) -> bool:
+        """Change the source by one command or by the manual's steps, and move the application.
+
+        False if the server has errant transactions, and the operator would rather take another.
+        """
+        estate = self._estate
+        options = ["--wait", "2s", *["--promote", ADMIN_USER] * promotes]
+        deadline = time.monotonic() + _FAILOVER_SECONDS
+        while (
+            done := estate.kingbus("source", "failover", "--to", new.address, *options)
+        ).returncode:
+            told = done.stdout + done.stderr
+            if time.monotonic() > deadline:
+                raise ViolationError(f"the failover to {new.name} never succeeds: {told}")
+            consents = [each for each in consents_in(told) if each[0] not in options]
+            if new.is_mariadb:  # its replicas would never get the errant row
+                consents = [each for each in consents if each[0] != "--accept-errant"]
+            (other,) = (each for each in estate.standbys if each is not new)
+            if f"failover --to {other.address}" in told and not other.is_errant:
+                new = other
+                self.followed.append("another standby")
+            elif done.returncode != _NOT_READY and consents:
+                options += consents[0]
+                self.followed.append(consents[0][0])
+            elif new.is_errant:
+                return False
+            elif re.search("START (REPLICA|SLAVE)", told) and new.is_stopped:
+                new.is_stopped = False
+                new.server.start_replica()
+            elif "replica sql" in told and new not in estate.following("relay"):
+                self._attach_to_relay(new)
+        if not promotes:
+            new.promote(semi_sync=estate.drill.semi_sync)
+        estate.move_to(new)
+        return True
+
+    def _cost(self, way: _Way) -> int:
+        """What can lose a promised commit waits until all else has failed twice."""
+        is_costly = way.name in _COSTLY or "--accept-loss" in way.name
+        return self._tries[way.name, way.details] + (is_costly and self._estate.drill.semi_sync)
+
+    def _ways(self, text: str) -> Iterator[_Way]:
+        """What the text advises and can be done here, the cheapest first."""
+        estate, commands = self._estate, commands_in(text)
+        for former in estate.standbys:
+            if "read_only = ON" in text and former.is_up and former.is_writable:
+                yield _Way("read_only", former.name, former.demote)
+        stopped = {each: each.server.replica_status() for each in estate.following("relay")}
+        stopped = {each: it for each, it in stopped.items() if it["Replica_IO_Running"] == "No"}
+        for each, status in stopped.items():
+            if "START REPLICA" in text:
+                yield _Way("START REPLICA", each.name, each.server.start_replica)
+            if re.search("(?i)rebuil[dt]", text) and _REFUSED in status["Last_IO_Error"]:
+                name = "rebuild a " + ("replica" if each is estate.replica else "standby")
+                yield _Way(name, each.name, functools.partial(estate.rebuild, each))
+        if "replica sql" in text and not estate.source.was_put_back:
+            yield _Way("replica sql", estate.source.name, self._let_source_catch_up)
+        for name in (*_HARMLESS, *_COSTLY):
+            for words in commands:
+                is_premature = name == "replica forget" and stopped
+                if " ".join(words[:2]) == name and "SET" not in words and not is_premature:
+                    yield from self._by_command(name, words)
+
+    def _by_command(self, name: str, words: tuple[str, ...]) -> Iterator[_Way]:
+        estate = self._estate
+        if estate.source.was_put_back and self.keeps_the_relays:
+            if name == "source failover":
+                yield _Way(name, "", functools.partial(self._leave_source, words))
+            if name in (*_COSTLY, "source failover"):
+                return
+        filled = {"HOST:PORT": estate.source.address, "USER": ADMIN_USER}
+        words = tuple(filled.get(word, word) for word in words)
+        for each in estate.standbys:
+            # The operator knows which server is the primary, and keeps it.
+            is_named = name == "source failover" and each.address in words
+            if is_named and (not each.follows or "--promote" in words):
+                return
+        name = " ".join([name, *(word for word in words if word.startswith("--accept"))])
+        yield _Way(name, " ".join(words), functools.partial(self._run, words))
+
+    def _run(self, words: tuple[str, ...]) -> bool:
+        estate = self._estate
+        strays = estate.replica.entries() - estate.source.entries() - self.excused
+        done = estate.kingbus(*words)
+        self._answer = done.stdout + done.stderr
+        if done.returncode:
+            return False
+        if words[1] == "give-up" and len(strays) <= size_of(words[2]):
+            self.excused |= strays
+        if "--accept-errant" in words and estate.source.is_mariadb:
+            self.excused |= estate.record.errant
+        if words[1] == "accept-gap":
+            estate.source.was_put_back = False
+        return True
+
+    def _leave_source(self, words: tuple[str, ...]) -> bool:
+        """Fail over from a source that was put back, and rebuild it."""
+        estate, old = self._estate, self._estate.source
+        standbys = [each for each in estate.standbys if each.is_up and each.follows]
+        standbys.sort(key=lambda each: (each.address not in words, each.is_errant, each.is_stopped))
+        estate.writer.write(0)
+        old.demote()
+        new = standbys[0]
+        if new.is_errant:
+            estate.rebuild(new, estate.replica)
+        self.fail_over(new, promotes="--promote" in words)
+        estate.rejoin(old)
+        return True
+
+    def _let_source_catch_up(self) -> None:
+        """Give the source what only the relay has, and detach it again."""
+        estate = self._estate
+        self._attach_to_relay(estate.source)
+        linger(lambda: estate.replica.entries() <= estate.source.entries(), 3)
+        estate.note(f"{estate.source.name} has the errors {estate.source.server.replica_errors()}")
+        estate.source.detach()
+        estate.source.follows = ""
+
+    def _attach_to_relay(self, database: Database) -> None:
+        statements = self._estate.kingbus("replica", "sql", "--user", LISTENER_USER).stdout
+        database.detach()
+        for statement in statements.splitlines():
+            database.server.execute(statement)
+        database.follows, database.is_stopped = "relay", False

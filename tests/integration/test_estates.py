@@ -1,0 +1,67 @@
+"""A few of the drills of `scripts/estate-drills`, and that their judge notices wrong data."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.estate import judges
+from tests.estate.advice import commands_in, consents_in, size_of
+from tests.estate.databases import TABLE, Pool
+from tests.estate.drills import perform
+from tests.estate.sequences import Drill, Step
+from tests.estate.steps import Fate
+
+SEEDS = (15,)
+
+
+@pytest.fixture(scope="module")
+def pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pool]:
+    made = Pool(tmp_path_factory.mktemp("estate"))
+    yield made
+    made.end()
+
+
+@pytest.mark.mysql
+def test_replicas_end_equal_to_the_source(pool: Pool, tmp_path: Path) -> None:
+    """One test for all seeds, so that they share their servers also when tests run side by side."""
+    for seed in SEEDS:
+        drill = Drill.of(seed)
+        assert not perform(drill, pool, tmp_path / str(seed)).violation, f"seed {seed}: {drill}"
+
+
+@pytest.mark.mysql
+def test_a_changed_row_behind_equal_gtids_is_a_violation(
+    pool: Pool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def change_row(fate: Fate, step: Step) -> None:
+        replica = fate._estate.replica.server
+        replica.execute("SET sql_log_bin = 0")
+        replica.execute(f"UPDATE {TABLE} SET written_at = 'elsewhere' LIMIT 1")
+
+    monkeypatch.setattr(Fate, "perform", change_row)
+    monkeypatch.setattr(judges, "_BLIND_SECONDS", 0)
+    steps = (Step(kind="change"),)
+    drill = Drill(flavor="mariadb", semi_sync=False, standbys="source", naming="list", steps=steps)
+
+    assert perform(drill, pool, tmp_path / "drill").violation.startswith("OK, but")
+
+
+def test_advice_is_read_as_it_is_printed() -> None:
+    text = (
+        "Wait: kingbus source failover --to 10.0.0.2:3306 --wait 120s. Or `kingbus source start`,"
+        " (kingbus replica sql), or: kingbus source give-up 0-1-7..9. If they do no harm: kingbus"
+        " source failover --to HOST:PORT --accept-errant"
+        " 3e11fa47-71ca-11e1-9e33-c80aa9429562:1-2:5)"
+    )
+    errant = ("--accept-errant", "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-2:5")
+
+    assert commands_in(text) == [
+        ("source", "failover", "--to", "10.0.0.2:3306", "--wait", "120s"),
+        ("source", "start"),
+        ("replica", "sql"),
+        ("source", "give-up", "0-1-7..9"),
+        ("source", "failover", "--to", "HOST:PORT", *errant),
+    ]
+    assert consents_in(text) == [errant]
+    assert (size_of("0-1-7..9"), size_of(errant[1])) == (3, 3)
