@@ -78,6 +78,7 @@ SOLE_IMPORTERS = {
     "isal": ("kingbus/crc.py", "kingbus/mysql/compression.py"),
     "rocksdict": ("kingbus/storage/database.py",),
     "pymysql": (
+        "kingbus/cli/promotion/server.py",
         "kingbus/cli/recovering/own_log.py",
         "kingbus/cli/recovering/target.py",
         "kingbus/cli/replica_servers.py",

@@ -10,6 +10,7 @@
 | `members`, `token`, `cluster`, `upgrading` | `member`, `token` and `cluster` |
 | `source`, `source_check`, `source_failover`, `source_give_up`, `source_options` | `source` |
 | `channel` | `channel` |
+| `next_source`, `promotion` | the requests of `source failover`, and its `--promote` |
 | `server`, `replica`, `user`, `audit` | the commands of these names |
 | `binlog`, `binlog_rows`, `rows`, `finding` | `binlog` |
 | `binlog_export`, `exporting`, `file_sources` | `binlog export` |

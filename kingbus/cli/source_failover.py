@@ -4,6 +4,8 @@ import os
 import sys
 import time
 from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 
 import typer
@@ -18,16 +20,20 @@ from kingbus.cli.common import (
     UsageError,
     client,
     complain,
-    of_channel,
+    password,
     query_of,
     say,
     seconds_of,
     show_json,
     show_table,
 )
+from kingbus.cli.next_source import SOURCE_REFUSED, Request, compared, outlasts
+from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
-    from kingbus.admin.client import AdminApiError, AdminClient
+    from kingbus.addresses import Address
+    from kingbus.admin.client import AdminApiError
+    from kingbus.cli.promotion.running import Wanted
 
 NOT_READY = 3
 """The exit code if the candidate was not ready in time."""
@@ -37,10 +43,11 @@ LOOK_SECONDS = 1.0
 REPORT_SECONDS = 5.0
 CLOSE_SECONDS = 2
 """A candidate that lags no more than this gets the rest while the receiver waits for it."""
-ASK_SECONDS_MAX = 30.0
-UNAVAILABLE = 503
-SOURCE_REFUSED = 502
-NO_REPLY = 0
+PROMOTE_SECONDS = 120.0
+"""The default of --wait with --promote."""
+PULL_SECONDS_MAX = 30.0
+"""How long the hook waits for the first session with the new source."""
+PULL_LOOK_SECONDS = 0.05
 
 _COLUMNS = {
     "mysql_addr": "address",
@@ -60,7 +67,7 @@ def candidates(
 ) -> None:
     """Compare what the stored candidates and the attached replicas have with the relay."""
     with client(admin, token_file, asks_others=True) as api:
-        found = _compared(api, channel)
+        found = compared(api, channel)
     if as_json:
         show_json(found)
         return
@@ -75,13 +82,57 @@ def candidates(
 
 def failover(
     to: Annotated[str, typer.Option("--to", help="HOST:PORT (default: the next candidate).")] = "",
+    promote: Annotated[
+        str | None,
+        typer.Option(
+            "--promote",
+            metavar="USER",
+            help="Do the whole failover, logged in to both servers as this user: make the old "
+            "source read-only, and the new one detached and writable, with semi-sync as it was.",
+        ),
+    ] = None,
+    target_password_file: Annotated[
+        Path | None,
+        typer.Option(
+            "--target-password-file",
+            help="File with the password for --promote (or KINGBUS_TARGET_PASSWORD).",
+        ),
+    ] = None,
+    listener: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--listener",
+            help="With --promote: HOST:PORT where the candidate reaches the relay, if it has to be "
+            "attached (default: every member's listener).",
+        ),
+    ] = None,
     wait: Annotated[
         str,
         typer.Option(
             "--wait",
-            help="Let the candidate catch up from the relay first, at most this long (120s, 10m).",
+            help="Let the relay drain the old source and the candidate catch up first, at most "
+            "this long (120s, 10m; with --promote by default 120s).",
         ),
     ] = "",
+    accept_errant: Annotated[
+        str,
+        typer.Option(
+            "--accept-errant",
+            metavar="SET",
+            help="Relay these transactions, which only the candidate has, to all replicas.",
+        ),
+    ] = "",
+    accept_loss: Annotated[
+        bool,
+        typer.Option("--accept-loss", help="Go on without what only the old source has."),
+    ] = False,
+    accept_unproven: Annotated[
+        bool,
+        typer.Option(
+            "--accept-unproven",
+            help="Go on although no transaction of the candidate can be compared with the relay's.",
+        ),
+    ] = False,
     attach: Annotated[
         str,
         typer.Option(
@@ -94,8 +145,8 @@ def failover(
         str,
         typer.Option(
             "--hook",
-            help="A shell command to run here afterwards, such as one that promotes the server. "
-            "It gets NEW_SOURCE_HOST and NEW_SOURCE_PORT.",
+            help="A shell command to run here once the relay pulls from the new source, such as "
+            "one that moves the applications. It gets NEW_SOURCE_HOST and NEW_SOURCE_PORT.",
         ),
     ] = "",
     channel: Channel = "",
@@ -108,25 +159,128 @@ def failover(
     Exit code 3: it was not ready within --wait; the source is the same. 4: only --hook failed.
     """
     seconds = seconds_of("--wait", wait) if wait else 0.0
-    if attach and not seconds:
+    request = Request(
+        to=to,
+        channel=channel,
+        accept_errant=accept_errant,
+        accept_loss=accept_loss,
+        accept_unproven=accept_unproven,
+    )
+    if promote is None and (target_password_file is not None or listener):
+        raise UsageError("--target-password-file and --listener need --promote")
+    if attach and not seconds and promote is None:
         raise UsageError("--attach needs --wait")
-    if seconds:
-        with ExitStack() as stack:
-            member = AnyMember(stack, admin, token_file)
-            facts = _Waiting(member, channel, to, seconds, attach).fail_over()
-    else:
-        with client(admin, token_file, asks_others=True) as api:
-            facts = _fail_over(api, channel, to)
+    wanted = None
+    if promote is not None:
+        seconds = seconds if wait else PROMOTE_SECONDS
+        wanted = _wanted(request, promote, target_password_file, listener or [], attach, seconds)
+    with ExitStack() as stack:
+        member = AnyMember(stack, admin, token_file)
+        if wanted is not None:
+            facts = _promote(member, wanted, as_json=as_json)
+        elif seconds:
+            facts = _Waiting(member, request, seconds, attach).fail_over()
+        else:
+            facts = request.change(member.api)
+        address = facts["mysql_addr"]
+        if hook and wanted is None:
+            _wait_until_pulled(member, channel, address)
     if as_json:
         show_json(facts)
     else:
-        say(f"pulling from {facts['mysql_addr']}")
-        for note in facts["notes"]:
-            complain(f"kingbus: note: {note}")
-    address = facts["mysql_addr"]
+        say(f"pulling from {address}")
+        _show_notes(facts["notes"])
     if hook and (status := _run_hook(hook, address)):
         complain(f"kingbus: the relay pulls from {address}, but the hook ended with {status}")
         raise typer.Exit(HOOK_FAILED)
+
+
+def _show_notes(notes: list[str]) -> None:
+    for note in notes:
+        complain(f"kingbus: note: {note}")
+
+
+def _address(option: str, text: str) -> "Address":
+    from kingbus.addresses import Address
+
+    try:
+        return Address.parse(text)
+    except ValueError as error:
+        raise UsageError(f"{option}: {error}") from None
+
+
+def _wanted(
+    request: Request,
+    user: str,
+    file: Path | None,
+    listeners: list[str],
+    attach: str,
+    seconds: float,
+) -> "Wanted":
+    if not user:  # as from an unset variable in a script
+        raise UsageError("--promote needs the name of a user")
+    if not request.to:
+        raise UsageError(
+            "--promote needs --to, so that repeating the command promotes the same server",
+            hint="kingbus source candidates",
+        )
+    from kingbus.cli.promotion.running import Wanted
+    from kingbus.secrets import Secret
+
+    to = str(_address("--to", request.to))
+    return Wanted(
+        request=replace(request, to=to),
+        user=user,
+        password=Secret(password(file, "KINGBUS_TARGET_PASSWORD") or ""),
+        seconds=seconds,
+        listeners=[_address("--listener", each) for each in listeners],
+        attach=(lambda: _run_attach(attach, to)) if attach else None,
+    )
+
+
+def _promote(member: AnyMember, wanted: "Wanted", *, as_json: bool) -> dict[str, Any]:
+    from kingbus.cli.promotion.running import NotReadyError, Promotion
+
+    promotion = Promotion(member, wanted, complain if as_json else say)
+    try:
+        promotion.run()
+    except (KingbusError, KeyboardInterrupt) as error:
+        complain(
+            f"kingbus: {error.explain() if isinstance(error, KingbusError) else 'interrupted'}"
+        )
+        _show_notes(promotion.notes)
+        raise typer.Exit(NOT_READY if isinstance(error, NotReadyError) else 1) from error
+    return {"mysql_addr": wanted.request.to, "notes": list(dict.fromkeys(promotion.notes))}
+
+
+def _wait_until_pulled(member: AnyMember, channel: str, address: str) -> None:
+    """Raises KingbusError unless the relay pulls from this server soon."""
+    from kingbus.admin.client import AdminApiError
+
+    give_up_at = time.monotonic() + PULL_SECONDS_MAX
+    while True:
+        try:
+            status = member.api.ask("GET", "/binlog/syncer/status" + query_of(channel))
+        except AdminApiError as error:
+            if not outlasts(member, error):
+                raise
+            why = str(error)
+        else:
+            if status["status"] == "running" and status["current_addr"] == address:
+                return
+            why = status["error"] or f"it is {status['status']} at {status['current_addr']}"
+        if time.monotonic() >= give_up_at:
+            raise KingbusError(
+                f"the relay does not pull from {address} yet, so the hook has not run: {why}",
+                hint=f"repeat the command with --to {address} --wait 120s",
+            )
+        time.sleep(PULL_LOOK_SECONDS)
+
+
+def _run_attach(command: str, address: str) -> None:
+    complain(f"kingbus: attaching {address} to the relay")
+    if status := _run_hook(command, address):
+        raise KingbusError(f"--attach ended with {status}; the relay keeps its source")
 
 
 def _run_hook(command: str, address: str) -> int:
@@ -141,18 +295,6 @@ def _run_hook(command: str, address: str) -> int:
     return subprocess.call(command, shell=True, env=environment, stdout=2)  # noqa: S602
 
 
-def _fail_over(api: "AdminClient", channel: str, to: str) -> dict[str, Any]:
-    body = of_channel(channel, {"to": to} if to else {})
-    facts: dict[str, Any] = api.ask("PUT", "/binlog/syncer/failover", body)
-    return facts
-
-
-def _compared(api: "AdminClient", channel: str, **only: str) -> list[dict[str, Any]]:
-    path = "/binlog/syncer/candidates" + query_of(channel, **only)
-    found: list[dict[str, Any]] = api.ask("GET", path, seconds=ASK_SECONDS_MAX)
-    return found
-
-
 def _row(candidate: dict[str, Any]) -> dict[str, Any]:
     seconds = candidate["seconds_behind"]
     row = candidate | {"behind": None if seconds is None else f"{seconds} s"}
@@ -164,23 +306,21 @@ def _row(candidate: dict[str, Any]) -> dict[str, Any]:
 class _Waiting:
     """Checks one candidate until it is ready, and changes to it."""
 
-    def __init__(
-        self, member: AnyMember, channel: str, to: str, seconds: float, attach: str
-    ) -> None:
+    def __init__(self, member: AnyMember, request: Request, seconds: float, attach: str) -> None:
         self._member = member
         self._attach = attach
         self._has_attached = False
-        self._channel = channel
         self._give_up_at = time.monotonic() + seconds
         self._tell_at = 0.0
         self._missing = self._trouble = ""
         self._is_unsure = False
         """A request for the change got no answer, so it may have been made."""
-        self._to = to or self._next()
+        self._to = request.to or self._next(request.channel)
+        self._request = replace(request, to=self._to)
 
-    def _next(self) -> str:
+    def _next(self, channel: str) -> str:
         """The candidate of a failover without an address."""
-        found = _compared(self._member.api, self._channel)
+        found = compared(self._member.api, channel)
         following = [str(each["mysql_addr"]) for each in found if each["is_next"]]
         if following:
             return following[0]
@@ -200,7 +340,8 @@ class _Waiting:
                     return facts
                 found = self._look()
             if self._attach and not self._has_attached and _is_detached(found):
-                self._run_attach()
+                _run_attach(self._attach, self._to)
+                self._has_attached = True
             is_over = time.monotonic() >= self._give_up_at
             if is_over or time.monotonic() >= self._tell_at:
                 complain(f"kingbus: {self._described(found)}")
@@ -208,13 +349,6 @@ class _Waiting:
             if is_over:
                 self._give_up()
             time.sleep(LOOK_SECONDS)
-
-    def _run_attach(self) -> None:
-        complain(f"kingbus: attaching {self._to} to the relay")
-        if status := _run_hook(self._attach, self._to):
-            complain(f"kingbus: --attach ended with {status}; the relay keeps its source")
-            raise typer.Exit(1)
-        self._has_attached = True
 
     def _give_up(self) -> NoReturn:
         from kingbus.admin.client import AdminApiError
@@ -233,11 +367,9 @@ class _Waiting:
         from kingbus.admin.client import AdminApiError
 
         try:
-            return _fail_over(self._member.api, self._channel, self._to)
+            # The relay may have taken it by itself, or the request is repeated.
+            return self._request.change(self._member.api, is_repeatable=True)
         except AdminApiError as error:
-            if "already pulls from" in str(error):
-                # The relay took it by itself, or the request is repeated.
-                return {"mysql_addr": self._to, "notes": []}
             if self._outlasts(error):
                 self._is_unsure = True
                 return None
@@ -250,18 +382,15 @@ class _Waiting:
             return None
 
     def _outlasts(self, error: "AdminApiError") -> bool:
-        """Whether to go on: the leader is lost, or the member is and another one answers."""
-        if error.status not in {NO_REPLY, UNAVAILABLE}:
-            return False
-        self._trouble = str(error)
-        return self._member.change() or error.status == UNAVAILABLE
+        self._trouble = error.explain()
+        return outlasts(self._member, error)
 
     def _look(self) -> dict[str, Any] | None:
         """The candidate; None if member or leader is lost. Raises AdminApiError if it is unfit."""
         from kingbus.admin.client import AdminApiError
 
         try:
-            (found,) = _compared(self._member.api, self._channel, to=self._to)
+            found = self._request.compare(self._member.api)
         except AdminApiError as error:
             if not self._outlasts(error):
                 raise
@@ -277,6 +406,8 @@ class _Waiting:
             return f"waiting for {self._to}: {found['reason']}"
         if found["verdict"] != "behind":
             return f"waiting: {self._trouble}"
+        if _is_undrained(found):
+            return f"waiting: {found['reason']}" + (f" ({found['hint']})" if found["hint"] else "")
         missing = f"{self._to} lacks {found['missing_transactions']:,} transactions"
         behind = found["seconds_behind"]
         late = f", {behind} s behind the relay" if behind is not None else ""
@@ -286,7 +417,14 @@ class _Waiting:
 
 def _is_detached(found: dict[str, Any] | None) -> bool:
     """Whether it lacks transactions and does not get them from the relay."""
-    return found is not None and found["verdict"] == "behind" and not found["is_replica"]
+    if found is None or found["verdict"] != "behind":
+        return False
+    return bool(found["missing_transactions"]) and not found["is_replica"]
+
+
+def _is_undrained(found: dict[str, Any]) -> bool:
+    """Whether the old source has transactions that would be lost."""
+    return found.get("code") == "undrained"
 
 
 def _missing(found: dict[str, Any] | None) -> str:
@@ -299,7 +437,7 @@ def is_due(found: dict[str, Any] | None, *, before: str) -> bool:
     While the old source is written to, a replica always lags a little. One that still lacks what it
     lacked `before` does not catch up, so the receiver need not wait for it.
     """
-    if found is None or found["verdict"] == "unreachable":
+    if found is None or found["verdict"] == "unreachable" or _is_undrained(found):
         return False
     if found["verdict"] != "behind":
         return True

@@ -33,9 +33,22 @@ def behind(seconds: int) -> Compared:
 def _pulls(api: RunningApi, monkeypatch: pytest.MonkeyPatch) -> None:
     """From h:1; h:2 is the next candidate. Each look at it follows the last at once."""
     monkeypatch.setattr(source_failover, "LOOK_SECONDS", 0.0)
+    answer_status(monkeypatch, "running")
     config = SourceConfig(addresses=["h:1", "h:2"], user="repl", started=True)
     api.pair.shared.state.apply(11, Command(source_config=config))
     api.pair.n1.receiver.now.address = "h:1"
+
+
+def answer_status(monkeypatch: pytest.MonkeyPatch, status: str) -> None:
+    """The receiver has this status at h:2."""
+    ask = AdminClient.ask
+
+    def asked(self: AdminClient, method: str, path: str, *more: Any, **options: Any) -> Any:
+        data = ask(self, method, path, *more, **options)
+        is_status = path == "/binlog/syncer/status"
+        return data | {"status": status, "current_addr": "h:2"} if is_status else data
+
+    monkeypatch.setattr(AdminClient, "ask", asked)
 
 
 def first(api: RunningApi) -> str:
@@ -89,6 +102,25 @@ def test_the_hook_runs_only_after_the_change(
     hook = f"echo promote $NEW_SOURCE_HOST $NEW_SOURCE_PORT; exit {status}"
     assert invoke(["source", "failover", "--wait", "10ms", "--hook", hook]) == code
     assert ("promote h 2\n" in capfd.readouterr().err) == (code != 3)
+
+
+def test_the_hook_does_not_run_unless_the_relay_pulls(
+    api: RunningApi, capfd: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api.pair.n1.receiver.comparison.known = [READY]
+    answer_status(monkeypatch, "connecting")
+    monkeypatch.setattr(source_failover, "PULL_SECONDS_MAX", 0.0)
+    assert invoke(["source", "failover", "--hook", "echo promoted"]) == 1
+    assert "promoted" not in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "words",
+    [["--promote", "ana"], ["--to", "h:2", "--promote", ""], ["--to", "h", "--promote", "ana"]],
+)
+def test_a_promotion_names_its_server_and_its_user(api: RunningApi, words: list[str]) -> None:
+    assert invoke(["source", "failover", *words]) == 2
+    assert first(api) == "h:1"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,197 @@
+"""The source that is replaced: asks it without being held up if it hangs, and stops its writes."""
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, wait
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from kingbus.cli.promotion import statements
+from kingbus.cli.promotion.facts import Old, Reach, ServerFacts, ServerLostError, ServerRefusedError
+from kingbus.cli.promotion.server import Row, Server
+from kingbus.errors import KingbusError
+
+LOGIN_SECONDS: Final = 1.0
+"""What a frozen server costs."""
+ANSWER_SECONDS: Final = 3.0
+GRACE_SECONDS: Final = 1.0
+"""How long running statements may hold up the change to read-only, which holds up all others."""
+FENCE_SECONDS_MAX: Final = 10
+
+_UNKNOWN_THREAD: Final = 1094
+_LOCK_WAIT_TIMEOUT: Final = 1205
+_SERVERS_OWN: Final = frozenset(("system user", "event_scheduler"))
+_BLOCKED: Final = frozenset(
+    ("Waiting for backup lock", "Waiting for global read lock", "Waiting for commit lock")
+)
+
+_T = TypeVar("_T")
+
+
+class OldSource:
+    """`is_heard` says within about a second whether the server answers the relay."""
+
+    def __init__(
+        self,
+        server: Server,
+        *,
+        uuid: str,
+        is_heard: Callable[[], bool],
+        report: Callable[[str], None],
+    ) -> None:
+        self.address = server.address
+        self._server = server
+        self._uuid = uuid
+        self._is_heard = is_heard
+        self._report = report
+        self._is_locked = False
+        self._silent: Old | None = None
+        self._asked: Future[Old] | None = None
+
+    def look(self, *, candidate: str) -> Old:
+        """Once it has not answered, it is asked on in the background. `candidate` is a uuid."""
+        if self._asked is None:
+            self._asked = _begin(self._ask)
+        if self._silent is not None and not self._asked.done():
+            return self._silent
+        found, self._asked = self._asked.result(), None
+        self._silent = found if found.reach is Reach.LOST else None
+        if found.facts is not None:
+            uuid = found.facts.uuid
+            if uuid == candidate or uuid != (self._uuid or uuid):
+                why = f"{self.address} leads to another server now"
+                return Old(reach=Reach.GONE, address=self.address, why=why)
+        return found
+
+    def close(self) -> None:
+        if self._asked is None:
+            self._server.close()
+
+    def _ask(self) -> Old:
+        # In parallel, so that a frozen server costs its second only once.
+        is_heard = None if self._server.is_connected else _begin(self._is_heard)
+        found = self._answer(otherwise=Reach.LOST)
+        if found.reach is Reach.LOST and (is_heard or _begin(self._is_heard)).result():
+            self._server = self._server.twin()  # with more patience
+            return self._answer(otherwise=Reach.HIDDEN)
+        return found
+
+    def _answer(self, *, otherwise: Reach) -> Old:
+        self._is_locked &= self._server.is_connected
+        found = Old(reach=Reach.ANSWERS, address=self.address, is_locked=self._is_locked)
+        try:
+            return replace(found, facts=self._server.facts(), has_writers=bool(self._blocked()))
+        except KingbusError as error:
+            reach = otherwise if isinstance(error, ServerLostError) else Reach.HIDDEN
+            return Old(reach=reach, address=self.address, why=str(error))
+
+    # -- stopping its writes ----------------------------------------------------------------
+
+    def fence(self, facts: ServerFacts) -> bool:
+        """Make it read-only; False if statements still hold that up.
+
+        MariaDB lets administrators write all the same, so a lock holds them for this run.
+        """
+        wanted = [f"SET SESSION lock_wait_timeout = {FENCE_SECONDS_MAX}"]
+        wanted.append(statements.fence(facts.dialect))
+        wanted += ["FLUSH TABLES WITH READ LOCK"] if facts.dialect.is_mariadb else []
+        own = int(self._server.ask("SELECT CONNECTION_ID() AS id")[0]["id"])
+        server = self._server
+        fenced = _begin(lambda: server.perform(wanted, seconds=FENCE_SECONDS_MAX + 1))
+        try:
+            if not _ends(fenced):
+                with contextlib.closing(self._server.twin()) as other:
+                    self._clear_the_way(other, facts, fenced, own)
+            fenced.result()
+        except ServerRefusedError as error:
+            if error.code != _LOCK_WAIT_TIMEOUT:
+                raise
+            return False
+        finally:
+            if not fenced.done():  # the thread keeps that connection
+                self._server = server.twin()
+        self._is_locked = facts.dialect.is_mariadb
+        return True
+
+    def expel(self) -> None:
+        """End the sessions that wait for the lock. If administrators write, let new sessions only
+        read; not otherwise, because that also stops the server from applying as a replica.
+        """
+        blocked = self._blocked()
+        # Other users only get as far as the lock with the COMMIT of an earlier transaction.
+        if any(not str(row["Info"]).upper().startswith("COMMIT") for row in blocked):
+            self._server.ask("SET GLOBAL tx_read_only = ON")
+        _kill(self._server, [int(row["Id"]) for row in blocked])
+
+    def _clear_the_way(
+        self, other: Server, facts: ServerFacts, fenced: Future[None], own: int
+    ) -> None:
+        """End what holds up the lock. While that is pending, no other write begins."""
+        # An idle session may hold LOCK TABLES, or commit later.
+        for spares_idle in (True, False):
+            ids = [
+                int(row["Id"])
+                for row in _clients(other)
+                if row["Id"] != own and not (spares_idle and row["Command"] == "Sleep")
+            ]
+            if ended := _kill(other, ids):
+                self._report(f"ended {ended} sessions at {self.address} that held up read_only")
+            if _ends(fenced):
+                return
+        semi_sync = facts.semi_sync
+        if semi_sync is None or ended < len(ids) or not semi_sync.is_enabled:
+            return
+        # A commit waits for semi-sync also after it was killed. Its client is gone, so it is not
+        # confirmed if it is released now.
+        if int(other.semi_sync_status(semi_sync.word).get("wait_sessions", 0)):
+            other.ask(statements.switch(semi_sync, "OFF"))
+            wait([fenced], timeout=GRACE_SECONDS)
+            other.ask(statements.switch(semi_sync, "ON"))
+
+    def _blocked(self) -> list[Row]:
+        rows = _clients(self._server) if self._is_locked else []
+        return [row for row in rows if row["State"] in _BLOCKED]
+
+
+def _clients(server: Server) -> list[Row]:
+    """The sessions of others, without dumps and the server's own threads."""
+    own = server.ask("SELECT CONNECTION_ID() AS id")[0]["id"]
+    return [
+        row
+        for row in server.ask("SHOW PROCESSLIST")
+        if row["Id"] != own
+        and row["User"] not in _SERVERS_OWN
+        and not str(row["Command"]).startswith(("Binlog Dump", "Daemon", "Killed"))
+    ]
+
+
+def _kill(server: Server, ids: Iterable[int]) -> int:
+    """How many of them are ended; the user may not end all."""
+    ended = 0
+    for each in ids:
+        try:
+            server.ask(f"KILL CONNECTION {each}")
+        except ServerRefusedError as error:
+            ended += error.code == _UNKNOWN_THREAD
+        else:
+            ended += 1
+    return ended
+
+
+def _ends(future: Future[None]) -> bool:
+    return bool(wait([future], timeout=GRACE_SECONDS).done)
+
+
+def _begin(work: Callable[[], _T]) -> Future[_T]:
+    """Run it in a thread that does not keep the command from ending."""
+    future: Future[_T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001 - raised by `result`
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future

@@ -1,0 +1,420 @@
+"""Performs a promotion: looks at the three parties, asks `steps` what is next, and does that."""
+
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, NoReturn
+
+from kingbus.addresses import Address
+from kingbus.admin.client import AdminApiError
+from kingbus.cli.any_member import AnyMember
+from kingbus.cli.next_source import SOURCE_REFUSED, Request, outlasts
+from kingbus.cli.promotion import old_source, statements, steps
+from kingbus.cli.promotion.facts import (
+    USER_PREFIX,
+    Link,
+    Old,
+    PromotionError,
+    Reach,
+    RelayFacts,
+    ServerFacts,
+    ServerLostError,
+)
+from kingbus.cli.promotion.old_source import OldSource
+from kingbus.cli.promotion.relay import Relay
+from kingbus.cli.promotion.server import Server
+from kingbus.cli.promotion.steps import Kind, Scene, Step
+from kingbus.errors import KingbusError
+from kingbus.secrets import Secret
+
+LOOK_SECONDS: Final = 0.02
+LOOK_SECONDS_MAX: Final = 0.5
+"""The pause grows with the time that a wait has taken."""
+QUIET_SECONDS: Final = 0.5
+"""A shorter wait is not mentioned."""
+REPORT_SECONDS: Final = 5.0
+ANSWER_SECONDS_MAX: Final = 10.0
+STARVED_SECONDS: Final = 2.0
+"""It doubles with each new attachment, because a large event shows no progress while it arrives."""
+FINISH_SECONDS: Final = 30.0
+"""Granted after the change, however little of the time is left: nobody can write until the end."""
+_TLS_REQUIRED: Final = "(error 3159)"
+
+
+class NotReadyError(PromotionError):
+    """The time is over, and the relay keeps its source."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wanted:
+    """`listeners` are where the candidate reaches the relay, by default the members' own addresses.
+    `attach` attaches it instead of a temporary user.
+    """
+
+    request: Request
+    user: str
+    password: Secret
+    seconds: float
+    listeners: Sequence[Address] = ()
+    attach: Callable[[], None] | None = None
+
+
+class Promotion:
+    """One run. All methods block. `report` receives a line for each step."""
+
+    def __init__(self, member: AnyMember, wanted: Wanted, report: Callable[[str], None]) -> None:
+        self.notes: list[str] = []
+        """What is left for the operator to do."""
+        self._member = member
+        self._wanted = wanted
+        self._report = report
+        self._to = wanted.request.to
+        self._relay = Relay(member, wanted.request)
+        self._new = self._server(self._to, ANSWER_SECONDS_MAX, ANSWER_SECONDS_MAX)
+        self._old: OldSource | None = None
+        self._scene: Scene | None = None
+        self._done: set[tuple[Kind, str]] = set()
+        self._undo: list[str] = []
+        """The statements that bring the candidate back to how it was."""
+        self._may_be_changed = False
+        self._has_changed = False
+        self._attachments = 0
+        self._needs_tls = False
+        self._created = ""
+        """The temporary user."""
+        self._progress: object = None
+        self._origin: str | None = None
+        now = time.monotonic()
+        self._late_at, self._give_up_at = now + wanted.seconds / 2, now + wanted.seconds
+        self._progress_at = self._stepped_at = now
+        self._tell_at = now + QUIET_SECONDS
+
+    def run(self) -> None:
+        """Raises KingbusErrors; then `notes` say in which state the servers are."""
+        try:
+            while not self._advance():
+                pass
+        except (KingbusError, KeyboardInterrupt):
+            self.notes = self._state()
+            raise
+        finally:
+            self._new.close()
+            if self._old is not None:
+                self._old.close()
+
+    def _advance(self) -> bool:
+        """Take one step; True at the end."""
+        try:
+            scene = self._scene = self._look()
+            step = steps.next_step(scene)
+            if step.kind is Kind.DONE:
+                self._finish(scene)
+                return True
+            why = step.why if step.kind is Kind.WAIT else self._take(step, scene)
+        except ServerLostError as error:
+            if self._scene is None:
+                raise
+            why = str(error)
+        except AdminApiError as error:
+            if not outlasts(self._member, error):
+                raise
+            why = str(error)
+        if why:
+            self._wait(why)
+        return False
+
+    def _wait(self, why: str) -> None:
+        now = time.monotonic()
+        if now >= self._give_up_at:
+            self._give_up(why)
+        if now >= self._tell_at:
+            self._report(f"waiting: {why}")
+            self._tell_at = now + REPORT_SECONDS
+        time.sleep(min(LOOK_SECONDS_MAX, max(LOOK_SECONDS, (now - self._stepped_at) / 20)))
+
+    def _give_up(self, why: str) -> NoReturn:
+        kind = PromotionError if self._may_be_changed else NotReadyError
+        raise kind(f"the time is over: {why}", hint="the same command continues from here")
+
+    # -- looking ----------------------------------------------------------------------------
+
+    def _server(self, address: str, login_seconds: float, seconds: float) -> Server:
+        return Server(
+            address,
+            user=self._wanted.user,
+            password=self._wanted.password,
+            login_seconds=login_seconds,
+            seconds=seconds,
+        )
+
+    def _look(self) -> Scene:
+        relay, new = self._relay.facts(), self._new.facts()
+        if self._scene is None:
+            self._origin = self._new.read_only_origin(new.dialect)
+        if relay.is_changed:
+            self._note_change()
+        old = self._look_at_old(relay, new)
+        verdict = self._relay.verdict(is_old_lost=old.reach is Reach.LOST)
+        now = time.monotonic()
+        progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
+        if progress != self._progress or not verdict.missing:
+            self._progress, self._progress_at = progress, now
+        return Scene(
+            relay=relay,
+            verdict=verdict,
+            old=old,
+            new=new,
+            accepts_loss=self._wanted.request.accept_loss,
+            done=frozenset(self._done),
+            is_starved=now - self._progress_at > STARVED_SECONDS * 2**self._attachments,
+            is_late=now >= self._late_at,
+        )
+
+    def _look_at_old(self, relay: RelayFacts, new: ServerFacts) -> Old:
+        if self._old is None:
+            if not relay.former:
+                return Old(reach=Reach.GONE)
+            self._old = OldSource(
+                self._server(relay.former, old_source.LOGIN_SECONDS, old_source.ANSWER_SECONDS),
+                uuid=relay.former_uuid,
+                is_heard=lambda: self._relay.hears(relay.former),
+                report=self._report,
+            )
+        if not relay.is_changed and relay.former != self._old.address:
+            self._scene = None
+            raise PromotionError(
+                f"the relay has changed to {relay.former} meanwhile", hint="kingbus source status"
+            )
+        old = self._old.look(candidate=new.uuid)
+        if old.why and (self._scene is None or self._scene.old.reach is not old.reach):
+            self._report(f"the old source cannot be asked: {old.why}")
+        return old
+
+    def _note_change(self) -> None:
+        if not self._has_changed:
+            self._has_changed = self._may_be_changed = True
+            self._give_up_at = max(self._give_up_at, time.monotonic() + FINISH_SECONDS)
+
+    # -- steps ------------------------------------------------------------------------------
+
+    def _take(self, step: Step, scene: Scene) -> str:
+        """Returns what to wait for if the step has failed."""
+        marks = {(step.kind, link.name) for link in step.links} or {(step.kind, "")}
+        if marks <= self._done:
+            # So that steps which do not have their effect end with the time, too.
+            self._wait(f"the step {step.kind.name.lower()} has to be repeated")
+        why = self._perform(step, scene)
+        if not why:
+            self._done |= marks
+            self._stepped_at = self._progress_at = time.monotonic()
+            self._tell_at = self._stepped_at + QUIET_SECONDS
+        return why
+
+    def _perform(self, step: Step, scene: Scene) -> str:
+        new, to = scene.new, self._to
+        match step.kind:
+            case Kind.FENCE | Kind.EXPEL:
+                return self._stop_old_source(step, scene.old)
+            case Kind.CHANGE:
+                return self._change()
+            case Kind.INSTALL:
+                self._install(new)
+            case Kind.APPLY:
+                if statements.discards_relay_log(new, step.links[0]):
+                    self._undo += statements.resuming(new, step.links[0])
+                self._run(statements.applying(new, step.links[0]), f"{to} applies its relay log")
+            case Kind.START:
+                self._run(statements.starting(new, step.links[0]), f"started replication at {to}")
+            case Kind.ATTACH:
+                self._attach(new, step.links)
+            case Kind.RELEASE:
+                told = f"switched semi-sync off at {to}, whose applier waited for it"
+                self._run(statements.switching_off(new), told)
+            case Kind.CUT:
+                self._undo += [statements.start(new.dialect, link.name) for link in step.links]
+                told = f"{to} receives nothing more from the old source"
+                self._run(statements.cutting(new.dialect, step.links), told)
+            case Kind.SEMI_SYNC:
+                self._switch_on(scene)
+            case Kind.DETACH:
+                self._detach(new, step.links)
+            case _:
+                self._run(statements.opening(new), f"{to} is writable")
+                self.notes += _after_restart(new, self._origin)
+        return ""
+
+    def _run(self, each: Sequence[str], told: str) -> None:
+        # STOP REPLICA waits for the transaction that is being applied.
+        seconds = max(ANSWER_SECONDS_MAX, self._give_up_at - time.monotonic())
+        self._new.perform(each, seconds=seconds)
+        self._report(told)
+
+    def _stop_old_source(self, step: Step, old: Old) -> str:
+        assert self._old is not None, "it has answered"
+        assert old.facts is not None, "it has answered"
+        if step.kind is Kind.EXPEL:
+            self._old.expel()
+            self._report(f"ended the sessions that still wrote at {old.address}")
+        elif self._old.fence(old.facts):
+            self._report(f"{old.address} is read-only")
+        else:
+            return f"statements at {old.address} hold up read_only; see SHOW PROCESSLIST there"
+        return ""
+
+    def _install(self, new: ServerFacts) -> None:
+        try:
+            self._run(statements.installing(new), f"installed the semi-sync plugin at {self._to}")
+        finally:
+            if statements.is_sealed(new):
+                self._new.ask("SET GLOBAL super_read_only = ON")
+
+    def _attach(self, new: ServerFacts, links: Sequence[Link]) -> None:
+        turn = self._attachments
+        if self._wanted.attach is not None and not turn:
+            self._attachments += 1
+            self._wanted.attach()
+            return
+        nodes = self._wanted.listeners or self._relay.listeners()
+        if not nodes:
+            raise PromotionError(
+                f"{self._to} lacks transactions of the relay, and no member listens for replicas",
+                hint="kingbus server start on one of them",
+            )
+        name = statements.channel_for(new)
+        if any(link.name == name and link not in links for link in new.links):
+            raise PromotionError(
+                f"{self._to} lacks transactions of the relay, and its only channel leads elsewhere",
+                hint="attach it with `kingbus replica sql`, and repeat the command",
+            )
+        user, node = f"{USER_PREFIX}{new.server_id}", nodes[turn % len(nodes)]
+        password, self._created = self._relay.create_user(user), user
+        self._attachments += 1
+        self._undo += statements.detaching(new.dialect, [name])
+        self._undo += [
+            statements.start(new.dialect, link.name)
+            for link in links
+            if link.name != name and not link.is_stopped
+        ]
+        self._needs_tls |= any(_TLS_REQUIRED in link.receive_error for link in links)
+        self._run(
+            statements.attaching(
+                new, links, node, user=user, password=password, tls=self._needs_tls
+            ),
+            f"attached {self._to} to the relay at {node}, as {user}",
+        )
+
+    def _switch_on(self, scene: Scene) -> None:
+        new, wanted = scene.new, steps.wanted_semi_sync(scene)
+        assert new.semi_sync is not None, "the plugin is installed"
+        assert wanted is not None, "the step is due"
+        settings = statements.fitting(wanted, new.semi_sync, is_pulled_from=scene.relay.is_changed)
+        if not new.semi_sync.is_enabled:
+            self._undo[:0] = statements.switching_off(new)
+        now = {**new.semi_sync.settings, **settings}
+        self._run(
+            statements.switching_on(new, settings),
+            f"semi-sync is on at {self._to}: {now.get('wait_point')}, timeout {now['timeout']} ms",
+        )
+        if not wanted:
+            self.notes.append(
+                f"the old source's semi-sync settings are unknown, so {self._to} keeps its own"
+            )
+        self.notes += [
+            f"{statements.variable(new.semi_sync.word, name)} is {value} at {self._to} and was "
+            f"{wanted[name]} at the old source: raise it once more semi-sync replicas are attached"
+            for name, value in settings.items()
+            if value != wanted[name]
+        ]
+        if not statements.can_persist(new.dialect):
+            self.notes.append(f"put the semi-sync settings into the configuration of {self._to}")
+
+    def _change(self) -> str:
+        was_unsure, self._may_be_changed = self._may_be_changed, True
+        try:
+            self._wanted.request.change(self._member.api, is_repeatable=True)
+        except AdminApiError as error:
+            if not error.status or error.status > SOURCE_REFUSED:
+                raise
+            self._may_be_changed = was_unsure
+            if error.status != SOURCE_REFUSED:
+                raise
+            return error.explain()  # the next look says whether that is final
+        self._note_change()
+        self._report(f"the relay's source is {self._to}")
+        return ""
+
+    def _detach(self, new: ServerFacts, links: Sequence[Link]) -> None:
+        names = [link.name for link in links]
+        self._run(statements.detaching(new.dialect, names), f"detached {self._to}")
+        if new.dialect.has_source_lists:
+            for name in names:
+                self._new.attempt(statements.unlisting(name, self._relay.group_name))
+        if any(link.has_filters for link in links):
+            self.notes.append(f"{self._to} had replication filters, so it may lack tables")
+
+    # -- the end ----------------------------------------------------------------------------
+
+    def _finish(self, scene: Scene) -> None:
+        user = f"{USER_PREFIX}{scene.new.server_id}"
+        if self._relay.drop_user(user):
+            self._report(f"dropped the relay's user {user}")
+        self.notes += [
+            f"{self._to} still replicates from {link.address}, which is not a source of the relay"
+            for link in steps.other_links(scene)
+        ]
+        self.notes += _of_old_source(scene)
+
+    def _state(self) -> list[str]:
+        """After a failure: the state of the servers, and the way back."""
+        if self._may_be_changed:
+            changed = f"the relay {'has' if self._has_changed else 'may have'} changed"
+            return [f"{changed} to {self._to}: keep the old source read-only, and repeat this"]
+        if self._scene is None:
+            return []
+        old, notes = self._scene.old, []
+        facts = old.facts
+        if self._old is not None and facts is not None:
+            facts = self._old.look(candidate=self._scene.new.uuid).facts or facts
+        if facts is not None and facts.guards:
+            notes.append(
+                f"{old.address} is still the source, but read-only; to undo that, run there: "
+                + "; ".join(statements.opening(facts))
+            )
+        elif facts is not None:
+            notes.append(f"{old.address} is still the source, and is writable")
+        if self._undo:
+            undo = "; ".join(dict.fromkeys(self._undo))
+            notes.append(f"to leave {self._to} a replica as it was, run there: {undo}")
+        if self._created:
+            notes.append(f"unless you repeat the command: kingbus user drop {self._created}")
+        return notes
+
+
+def _after_restart(new: ServerFacts, origin: str | None) -> list[str]:
+    """A persisted value takes precedence over the configuration."""
+    if origin is None and new.persisted and new.persisted >= new.guards - {"read_only"}:
+        return []
+    if origin is None:
+        return [f"if the configuration of {new.address} sets read_only, a restart brings it back"]
+    return [f"a restart makes {new.address} read-only again: remove read_only from {origin}"]
+
+
+def _of_old_source(scene: Scene) -> list[str]:
+    old, facts = scene.old, scene.old.facts
+    if old.reach is Reach.GONE:
+        return []
+    if facts is None:
+        advice = "keep applications away from it, and repeat this command when it is back"
+        return [f"{old.address} was not made read-only: {advice}"]
+    notes = []
+    had = scene.relay.executed.union(scene.new.executed)
+    if not facts.links and (left := steps.beyond(facts, facts.executed, had)):
+        notes.append(f"{old.address} has transactions that the relay lacks: {steps.short(left)}")
+    if facts.dialect.is_mariadb and "tx_read_only" not in facts.guards:
+        notes.append(f"read_only does not stop administrators at {old.address}")
+    needed = ["SET GLOBAL tx_read_only = OFF"] if "tx_read_only" in facts.guards else []
+    if facts.semi_sync is not None and facts.semi_sync.is_enabled:
+        needed += statements.switching_off(facts)
+    if needed:
+        notes.append(f"before {old.address} becomes a replica, run there: {'; '.join(needed)}")
+    return notes

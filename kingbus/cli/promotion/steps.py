@@ -1,0 +1,352 @@
+"""Decides the next step of a promotion. Pure, so a repeated command continues at any point.
+
+The order keeps every confirmed commit: the old source stops committing, the candidate gets all that
+exists, semi-sync is on at the candidate, the relay changes, and only then can anybody write there.
+Whatever may fail or take long comes before the old source is made read-only.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MARIADB, Position
+from kingbus.cli.promotion import rights
+from kingbus.cli.promotion.facts import (
+    Link,
+    Old,
+    PromotionError,
+    Reach,
+    RelayFacts,
+    ServerFacts,
+    Verdict,
+    mariadb_name,
+)
+from kingbus.texts import plain
+
+CLOSE_SECONDS: Final = 2
+"""The old source takes writes until the candidate lags no more than this."""
+_NAMED_MAX: Final = 500
+
+
+class Kind(Enum):
+    INSTALL = auto()
+    APPLY = auto()
+    START = auto()
+    ATTACH = auto()
+    RELEASE = auto()
+    FENCE = auto()
+    EXPEL = auto()
+    CUT = auto()
+    SEMI_SYNC = auto()
+    CHANGE = auto()
+    DETACH = auto()
+    OPEN = auto()
+    WAIT = auto()
+    DONE = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """`why` is what a WAIT waits for; `links` are the channels that a step concerns."""
+
+    kind: Kind
+    why: str = ""
+    links: tuple[Link, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scene:
+    """Everything that decides.
+
+    `done` has the steps of this run, each with the name of its channel or "". `is_starved`: the
+    candidate has neither received nor applied anything for some time. `is_late`: half of the time
+    is over.
+    """
+
+    relay: RelayFacts
+    verdict: Verdict
+    old: Old
+    new: ServerFacts
+    accepts_loss: bool = False
+    done: frozenset[tuple[Kind, str]] = frozenset()
+    is_starved: bool = False
+    is_late: bool = False
+
+
+def next_step(scene: Scene) -> Step:
+    """Raises PromotionError if waiting would not help."""
+    _check(scene)
+    if scene.verdict.verdict == "unreachable":
+        return Step(Kind.WAIT, f"the relay cannot ask the candidate: {scene.verdict.reason}")
+    if wanted_semi_sync(scene) is not None and scene.new.semi_sync is None:
+        # A dump only uses semi-sync if the plugin was there when it began.
+        return Step(Kind.INSTALL)
+    return _after_change(scene) if scene.relay.is_changed else _before_change(scene)
+
+
+def _check(scene: Scene) -> None:
+    new, old = scene.new, scene.old
+    if scene.verdict.verdict == "unfit":
+        raise PromotionError(scene.verdict.reason, hint=scene.verdict.hint)
+    if new.is_in_group or not new.dialect.has_channels:
+        what = "belongs to a group, which chooses its own primary"
+        raise PromotionError(
+            f"{new.address} {what if new.is_in_group else 'is older than MySQL 5.7'}",
+            hint="repeat the command without --promote",
+        )
+    installs = new.semi_sync is None and wanted_semi_sync(scene) is not None
+    rights.check_candidate(new, installs=installs)
+    if old.facts is not None and not _is_fenced(scene):
+        rights.check_old_source(old.facts)
+    if old.reach is Reach.HIDDEN and not (scene.relay.is_changed or scene.accepts_loss):
+        raise PromotionError(
+            f"the old source is alive, but cannot be made read-only from here: {old.why}",
+            hint="make the login work there, or shut it down; --accept-loss leaves it as it is",
+        )
+
+
+def _before_change(scene: Scene) -> Step:
+    step = _applying_own_log(scene) or _supplying(scene) or _fencing(scene) or _draining(scene)
+    if step is not None:
+        return step
+    direct = _direct(scene)
+    # An old source that wakes up could still have a commit acknowledged by the candidate.
+    receiving = tuple(link for link in direct if link.receives != "No")
+    if receiving and not (scene.verdict.missing and scene.old.reach is Reach.ANSWERS):
+        return Step(Kind.CUT, links=receiving)
+    if scene.verdict.missing or any(_has_unique(scene, link) for link in direct):
+        return _lagging(scene)
+    if scene.verdict.verdict == "behind":
+        return Step(Kind.WAIT, scene.verdict.reason)
+    # Not earlier, because the candidate's applier would wait for an acknowledgement.
+    return _switching_on(scene) or Step(Kind.CHANGE)
+
+
+def _after_change(scene: Scene) -> Step:
+    new, relay = scene.new, scene.relay
+    direct = _direct(scene)
+    if step := _stopping_old_source(scene) or _applying_own_log(scene) or _supplying(scene):
+        return step
+    if receiving := tuple(link for link in direct if link.receives != "No"):
+        return Step(Kind.CUT, links=receiving)
+    if scene.verdict.missing or any(_has_unique(scene, link) for link in direct):
+        return _lagging(scene)
+    if step := _switching_on(scene):
+        return step
+    if links := (*_to_relay(scene), *direct):
+        return Step(Kind.DETACH, links=links)
+    if relay.status != "running":
+        why = f": {relay.error}" if relay.error else ""
+        return Step(Kind.WAIT, f"the relay does not pull from {new.address} yet{why}")
+    is_active = relay.is_semi_sync_active and new.semi_sync is not None and new.semi_sync.is_active
+    if wanted_semi_sync(scene) is not None and not is_active:
+        return Step(Kind.WAIT, f"semi-sync between {new.address} and the relay is not active yet")
+    return Step(Kind.OPEN if new.guards or new.persisted else Kind.DONE)
+
+
+def _is_in_use(scene: Scene) -> bool:
+    """Whether the candidate is promoted already, so that applications may write there."""
+    return scene.relay.is_changed and not scene.new.guards and not _ours(scene)
+
+
+# -- the old source -------------------------------------------------------------------------
+
+
+def _is_fenced(scene: Scene) -> bool:
+    old = scene.old
+    if old.facts is None:
+        return False
+    if not old.facts.dialect.is_mariadb:
+        return "super_read_only" in old.facts.guards
+    # The lock would only hold up the applier of one that has become a replica since.
+    is_replica = scene.relay.is_changed and bool(old.facts.links)
+    return "read_only" in old.facts.guards and (old.is_locked or is_replica)
+
+
+def _stopping_old_source(scene: Scene) -> Step | None:
+    if scene.old.facts is None:
+        return None
+    if not _is_fenced(scene):
+        return Step(Kind.FENCE)
+    return Step(Kind.EXPEL) if scene.old.has_writers else None
+
+
+def _fencing(scene: Scene) -> Step | None:
+    step = _stopping_old_source(scene)
+    if step is None or step.kind is not Kind.FENCE:
+        return step
+    relay, verdict = scene.relay, scene.verdict
+    if relay.status in {"stopped", "error"} and _undrained(scene):
+        raise PromotionError(
+            f"the relay lacks transactions of {scene.old.address}, and does not pull from it: "
+            + (relay.error or "the receiver is stopped"),
+            hint="kingbus source start; or go on without them: --accept-loss",
+        )
+    if verdict.missing:
+        flows = any(link.applies and link.receives == "Yes" for link in _ours(scene))
+        is_close = verdict.seconds_behind is not None and verdict.seconds_behind <= CLOSE_SECONDS
+        # A candidate that is slower than the source only catches up once the writes have stopped.
+        if not flows or not (is_close or (scene.is_late and not scene.is_starved)):
+            return _lagging(scene)
+    return step
+
+
+def _undrained(scene: Scene) -> GtidSet:
+    """What only the old source has. The relay checks that too, but may not reach it."""
+    old = scene.old.facts
+    if old is None or scene.accepts_loss:
+        return GtidSet()
+    return beyond(old, old.executed, scene.relay.executed.union(scene.new.executed))
+
+
+def _draining(scene: Scene) -> Step | None:
+    left = _undrained(scene)
+    if not left:
+        return None
+    why = f"{scene.old.address} has transactions that the relay lacks: {short(left)}"
+    if scene.relay.status != "running":
+        why += f"; the receiver: {scene.relay.error or scene.relay.status}"
+    return Step(Kind.WAIT, f"{why} (--accept-loss goes on without them)")
+
+
+# -- the candidate's channels ---------------------------------------------------------------
+
+
+def _leads_to(link: Link, names: frozenset[str]) -> bool:
+    return not names.isdisjoint((link.address, link.source_uuid, mariadb_name(link.source_id)))
+
+
+def _to_relay(scene: Scene) -> tuple[Link, ...]:
+    own = scene.relay.own
+    return tuple(link for link in scene.new.links if link.is_temporary or _leads_to(link, own))
+
+
+def _direct(scene: Scene) -> tuple[Link, ...]:
+    relayed, upstream = _to_relay(scene), scene.relay.upstream
+    return tuple(
+        link for link in scene.new.links if link not in relayed and _leads_to(link, upstream)
+    )
+
+
+def _ours(scene: Scene) -> tuple[Link, ...]:
+    return (*_to_relay(scene), *_direct(scene))
+
+
+def other_links(scene: Scene) -> tuple[Link, ...]:
+    """The channels that lead neither to the relay nor to one of its sources; they stay."""
+    ours = _ours(scene)
+    return tuple(link for link in scene.new.links if link not in ours)
+
+
+def _has_backlog(scene: Scene, link: Link) -> bool:
+    if link.received is None:
+        return link.has_backlog
+    return bool(beyond(scene.new, link.received, scene.new.executed))
+
+
+def _has_unique(scene: Scene, link: Link) -> bool:
+    """Whether its relay log may have transactions that nobody else has, perhaps confirmed ones."""
+    if link.received is None:
+        return link.has_backlog
+    return bool(beyond(scene.new, link.received, scene.relay.executed.union(scene.new.executed)))
+
+
+def _applying_own_log(scene: Scene) -> Step | None:
+    for link in _direct(scene):
+        if not link.applies and _has_unique(scene, link):
+            return _once(scene, Kind.APPLY, link)
+    return None
+
+
+def _once(scene: Scene, kind: Kind, link: Link) -> Step:
+    """Start the applier, unless it has stopped again since."""
+    if (kind, link.name) not in scene.done:
+        return Step(kind, links=(link,))
+    raise PromotionError(
+        f"{scene.new.address} does not apply what it has received: "
+        + (link.apply_error or "its applier was stopped"),
+        hint="fix the cause there and repeat the command, or promote another server",
+    )
+
+
+def _supplying(scene: Scene) -> Step | None:
+    """The step that gets a lagging candidate what it lacks; None if that is on its way."""
+    if not scene.verdict.missing or _is_in_use(scene):
+        return None
+    own = scene.new.semi_sync
+    if own is not None and own.is_enabled and own.waiting and not own.clients:
+        return Step(Kind.RELEASE)
+    if any(link.applies and _has_backlog(scene, link) for link in _ours(scene)):
+        return None
+    usable = [link for link in _to_relay(scene) if link.is_temporary] or [*_to_relay(scene)]
+    if not usable and scene.old.reach is Reach.ANSWERS:
+        usable = [*_direct(scene)]
+    if not usable:
+        return Step(Kind.ATTACH, links=_ours(scene))
+    link = usable[0]
+    if not link.applies or (link.receives == "No" and (Kind.START, link.name) not in scene.done):
+        return _once(scene, Kind.START, link)
+    if link.receives == "No" and link.is_temporary:
+        raise PromotionError(
+            f"{scene.new.address} cannot get what it lacks from the relay: {link.receive_error}",
+            hint="promote another server: kingbus source candidates",
+        )
+    if link.receives == "No" or scene.is_starved:
+        return Step(Kind.ATTACH, links=_ours(scene))
+    return None
+
+
+def _lagging(scene: Scene) -> Step:
+    verdict, address = scene.verdict, scene.new.address
+    if not verdict.missing:
+        return Step(Kind.WAIT, f"{address} applies what it has received from the old source")
+    told = [f"{address} lacks {verdict.missing:,} transactions"]
+    if verdict.seconds_behind:
+        told[0] += f", {verdict.seconds_behind} s behind the relay"
+    for link in _ours(scene):
+        told += [f"it applies with a delay of {link.delay} s"] if link.delay else []
+        told += [link.receive_error] if link.receive_error else []
+    return Step(Kind.WAIT, "; ".join(told))
+
+
+# -- semi-sync ------------------------------------------------------------------------------
+
+
+def wanted_semi_sync(scene: Scene) -> Mapping[str, str] | None:
+    """The old source's settings, as far as they are known; None if semi-sync is left alone.
+
+    A source would wait in vain for a relay that does not ask for semi-sync.
+    """
+    if not scene.relay.asks_for_semi_sync:
+        return None
+    known = [] if scene.relay.former_semi_sync is None else [scene.relay.former_semi_sync]
+    if (old := scene.old.facts) is not None:
+        known.insert(0, {} if old.semi_sync is None else old.semi_sync.settings)
+    if not known:
+        return {}
+    return next((each for each in known if each.get("enabled") == "ON"), None)
+
+
+def _switching_on(scene: Scene) -> Step | None:
+    new = scene.new
+    if wanted_semi_sync(scene) is None or new.semi_sync is None:
+        return None
+    # The settings of a source that is in use may have been changed on purpose.
+    is_set = _is_in_use(scene) or (Kind.SEMI_SYNC, "") in scene.done
+    return None if is_set and new.semi_sync.is_enabled else Step(Kind.SEMI_SYNC)
+
+
+# -- sets -----------------------------------------------------------------------------------
+
+
+def beyond(server: ServerFacts, wanted: GtidSet, had: GtidSet) -> GtidSet:
+    """The part of `wanted` that is not in `had`. Of a MariaDB domain only the end counts."""
+    if server.dialect.flavor != MARIADB:
+        return wanted.subtract(had)
+    return GtidSet.parse(str(Position.of(wanted).beyond(Position.of(had))))
+
+
+def short(gtids: GtidSet) -> str:
+    return plain(str(gtids), _NAMED_MAX)

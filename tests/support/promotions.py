@@ -1,0 +1,209 @@
+"""A source with semi-sync and two replicas of the relay, which take over from one another."""
+
+import contextlib
+import itertools
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pymysql
+
+from tests.support import workload
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
+from tests.support.installations import MARIADB, Installation
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+KILL, FREEZE, SWITCHOVER = KINDS = ("kill -9", "freeze", "switchover")
+TIMEOUT = "600000"
+APPLICATION = {"user": "app", "password": "app-secret"}
+_INSERT = "INSERT INTO shop.orders (id, item) VALUES (%s, 'x')"
+
+
+class Application(workload.WritingThread):
+    """Inserts its own numbers until the first error, and keeps those that were confirmed."""
+
+    def __init__(
+        self, server: MySQLServer, numbers: Iterator[int], confirmed: set[int], *, is_admin: bool
+    ) -> None:
+        super().__init__()
+        self._connection = server.connect(**({} if is_admin else APPLICATION))
+        self._numbers = numbers
+        self._confirmed = confirmed
+
+    def _write(self) -> None:
+        with contextlib.suppress(pymysql.err.Error, OSError), self._connection as connection:
+            while not self._stop.wait(0.01):
+                number = next(self._numbers)
+                connection.cursor().execute(_INSERT, (number,))
+                self._confirmed.add(number)
+
+
+class Estate:
+    """Only the first source is given semi-sync, so each promotion must pass it on."""
+
+    def __init__(self, world: World, installation: Installation, *, nodes: int = 3) -> None:
+        self._world = world
+        self._installation = installation
+        self._ids = itertools.count(1)
+        self._numbers = itertools.count(1)
+        self.is_mariadb = installation.name == MARIADB
+        self.word = "master" if self.is_mariadb or installation.version < (8, 0, 26) else "source"
+        self.confirmed: set[int] = set()
+        self.source = self._server(())
+        self.cluster = world.cluster(count=nodes)
+        self._set_up_source()
+        self.replicas: list[MySQLServer] = []
+        for _ in range(2):
+            self._add_replica()
+
+    def _server(self, extra: tuple[str, ...]) -> MySQLServer:
+        number = next(self._ids)
+        return self._world.server(self._installation, f"db{number}", server_id=number, extra=extra)
+
+    def _set_up_source(self) -> None:
+        source, prefix = self.source, f"rpl_semi_sync_{self.word}"
+        workload.make_tables(source)
+        source.execute("CREATE USER %s IDENTIFIED BY %s", *APPLICATION.values())
+        source.execute("GRANT SELECT, INSERT ON shop.* TO %s", APPLICATION["user"])
+        if not self.is_mariadb:
+            source.execute(f"INSTALL PLUGIN {prefix} SONAME 'semisync_{self.word}.so'")
+        source.execute(f"SET GLOBAL {prefix}_timeout = {TIMEOUT}")
+        source.execute(f"SET GLOBAL {prefix}_wait_point = AFTER_SYNC")
+        source.execute(f"SET GLOBAL {prefix}_enabled = ON")
+        flavor = "mariadb" if self.is_mariadb else "mysql"
+        self.cluster.start_receiver(source, semi_sync=True, flavor=flavor)
+        self.cluster.start_listeners()
+
+    def _add_replica(self) -> None:
+        self.attach(self._server(("read_only=ON" if self.is_mariadb else "super_read_only=ON",)))
+
+    def attach(self, server: MySQLServer) -> None:
+        """Make it a replica of the relay."""
+        node = (
+            self.cluster.followers()[-1] if len(self.cluster.nodes) > 1 else self.cluster.leader()
+        )
+        if self.is_mariadb:
+            server.execute("SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
+        server.change_source(
+            host="127.0.0.1", port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD
+        )
+        server.start_replica()
+        self.replicas.append(server)
+
+    # -- the command ------------------------------------------------------------------------
+
+    def words(self, new: MySQLServer, *more: str, user: str = ADMIN_USER) -> list[str]:
+        return ["source", "failover", "--to", f"{new.host}:{new.port}", "--promote", user, *more]
+
+    def environment(self) -> dict[str, str]:
+        admin = self.cluster.running[0].admin_url
+        return {"KINGBUS_ADMIN": admin, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
+
+    def promote(
+        self, new: MySQLServer, *more: str, user: str = ADMIN_USER
+    ) -> "subprocess.CompletedProcess[str]":
+        words = self.words(new, *more, user=user)
+        return run_kingbus(*words, environment=self.environment(), seconds=200)
+
+    # -- a round ----------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def writing(self, *, is_admin: bool = False) -> Iterator[None]:
+        """Four applications write to the present source."""
+        with contextlib.ExitStack() as stack:
+            wanted = len(self.confirmed) + 40
+            for _ in range(4):
+                stack.enter_context(
+                    Application(self.source, self._numbers, self.confirmed, is_admin=is_admin)
+                )
+            wait_for(lambda: len(self.confirmed) >= wanted, what="commits to be confirmed")
+            yield
+
+    def write(self, server: MySQLServer) -> bool:
+        """Whether an application can commit there."""
+        number = next(self._numbers)
+        try:
+            with server.connect(**APPLICATION) as connection:
+                connection.cursor().execute(_INSERT, (number,))
+        except pymysql.err.OperationalError:
+            return False
+        self.confirmed.add(number)
+        return True
+
+    def round(self, kind: str, *, is_admin: bool = False) -> tuple[float, str]:
+        """Lose or leave the source under writes, promote a replica, and check everything.
+
+        Returns the seconds from the command to the first write, and what the command printed.
+        """
+        old, new = self.source, self.replicas[0]
+        self.check()
+        with self.writing(is_admin=is_admin), ThreadPoolExecutor(1) as pool:
+            if kind == KILL:
+                old.kill9()
+            elif kind == FREEZE:
+                os.kill(old.pid, signal.SIGSTOP)
+            try:
+                begun, running = time.monotonic(), pool.submit(self.promote, new)
+                while not running.done() and not self.write(new):
+                    time.sleep(0.02)
+                seconds, done = time.monotonic() - begun, running.result()
+            finally:
+                if kind == FREEZE:
+                    os.kill(old.pid, signal.SIGCONT)
+            assert done.returncode == 0, done
+            if kind == FREEZE:  # as its note says
+                again = self.promote(new)
+                assert again.returncode == 0, again
+            assert kind == KILL or not self.write(old)
+        self.took_over(new)
+        return seconds, done.stdout + done.stderr
+
+    def took_over(self, new: MySQLServer) -> None:
+        """Check the new source, and its replicas."""
+        self.source = new
+        self.replicas.remove(new)
+        assert self.write(new)
+        assert not new.replica_status(), new.replica_status()
+        prefix = f"rpl_semi_sync_{self.word}"
+        told = dict(new.execute("SHOW GLOBAL VARIABLES LIKE %s", f"{prefix}%"))
+        if "source_semi_sync" not in self.cluster.leader().receiver_status():
+            # Such members do not know the settings of a lost source.
+            new.execute(f"SET GLOBAL {prefix}_timeout = {TIMEOUT}")
+            new.execute(f"SET GLOBAL {prefix}_wait_point = AFTER_SYNC")
+        else:
+            settings = told[f"{prefix}_timeout"], told[f"{prefix}_wait_point"]
+            assert settings == (TIMEOUT, "AFTER_SYNC"), told
+        status = dict(new.execute("SHOW GLOBAL STATUS LIKE %s", f"{prefix}%"))
+        assert status[f"R{prefix[1:]}_status"] == "ON", status
+        assert status[f"R{prefix[1:]}_yes_tx"] != "0", status
+        self.check()
+
+    def check(self) -> None:
+        """The source has every confirmed commit, and the replicas equal it."""
+        held = {int(row[0]) for row in self.source.execute("SELECT id FROM shop.orders")}
+        assert not self.confirmed - held, f"confirmed, and lost: {sorted(self.confirmed - held)}"
+        for replica in self.replicas:
+            replica.wait_for_gtids(self.source.gtid_executed())
+            assert replica.checksums() == self.source.checksums()
+
+    def take_back(self, old: MySQLServer) -> None:
+        """A former source becomes a replica, or is rebuilt if it alone has some commits."""
+        if not old.is_running:
+            old.start()
+            old.execute("SET GLOBAL read_only = ON")
+        with contextlib.suppress(pymysql.err.OperationalError):
+            old.execute("SELECT 1")  # the promotion may have ended this session
+        ids = "SELECT id FROM shop.orders"
+        if not set(old.execute(ids)) <= set(self.source.execute(ids)):
+            old.kill9()
+            self._add_replica()
+            return
+        old.execute(f"SET GLOBAL rpl_semi_sync_{self.word}_enabled = OFF")
+        if self.is_mariadb:
+            old.execute("SET GLOBAL tx_read_only = OFF")
+        self.attach(old)
