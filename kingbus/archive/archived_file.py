@@ -24,6 +24,7 @@ from kingbus.archive.pieces import (
 )
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import FileRow
@@ -38,6 +39,7 @@ ENTRY_BYTES_MAX: Final = 64 << 20
 NOT_AN_ENTRY: Final = (
     *(ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError),
     MalformedGtidSetError,
+    MalformedPositionError,
 )
 """Errors when parsing JSON that is not kingbus's."""
 
@@ -159,6 +161,7 @@ class ArchivedFile:
             "chunks": list(self.chunks),
             "chunk_crc32": list(self.crcs),
             **({"gtids_missing_before": str(missing_before(row))} if row.missing_before else {}),
+            **({"fallen_before": row.fallen} if row.fallen else {}),
             **self.origin.encode(),
         }
 
@@ -283,6 +286,7 @@ def _row(fields: Mapping[str, Any]) -> FileRow:
         first_received=fields.get("first_received", 0),
         last_received=fields.get("last_received", 0),
         previous_gtids=GtidSet.parse(fields["gtids_before"]).encode(),
+        fallen=str(Position.parse(fields.get("fallen_before", ""))),
         start=FileStart(
             created=fields["created"],
             server_version=fields["server_version"],

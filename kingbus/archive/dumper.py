@@ -18,6 +18,7 @@ from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import DamagedError, StoreError
 from kingbus.archive.extended_log import ExtendedLog, ExtendedState
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.log import get_logger
 from kingbus.mysql import errors
 from kingbus.node.machine import Runner
@@ -30,6 +31,7 @@ from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump_session import DumpSession
 from kingbus.replicas.dump_start import Begin
+from kingbus.replicas.mariadb_start import begins_after
 from kingbus.replicas.start_search import ServedIdentity
 from kingbus.state.gaps import before_files
 
@@ -164,6 +166,8 @@ class ArchiveDumper:
             return state.file_named(request.file_name) is None
         if request.gtid_set is None:
             return True  # from the oldest file on
+        if isinstance(request.gtid_set, Position):
+            return begins_after(request.gtid_set, state.files[0], state)
         # A recovery may need transactions that were given up after its end.
         given_up = state.given_up if request.end is None else GtidSet()
         return not request.gtid_set.contains(before_files(state).subtract(given_up))

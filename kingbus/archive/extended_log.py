@@ -27,6 +27,7 @@ from kingbus.archive.file_stream import (
 )
 from kingbus.binlog.gtid import GtidSet, GtidsHad
 from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
@@ -68,6 +69,10 @@ class ExtendedState:
     @property
     def executed(self) -> GtidSet:
         return self._live().executed
+
+    @property
+    def mariadb_position(self) -> Position:
+        return self._live().mariadb_position
 
     @property
     def purged(self) -> GtidSet:

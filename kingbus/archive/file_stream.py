@@ -14,6 +14,7 @@ from kingbus.binlog.artificial import fake_rotate, heartbeat_v2
 from kingbus.binlog.errors import SourceError
 from kingbus.binlog.header import EVENT_SIZE_AT, FILE_MAGIC, FIRST_POSITION, HEADER_BYTES
 from kingbus.binlog.ingest import IngestedBatch, IngestStream, ResumePoint
+from kingbus.binlog.mariadb_order import position_of
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import PACKET_PAYLOAD_MAX, ServedBatch
 from kingbus.relay.served_rows import Row
@@ -75,6 +76,7 @@ class FileStream:
                 last_transaction=None,
                 dump_position=0,
                 gtid_mode=gtid_mode,
+                mariadb_position=position_of(file.before, row.fallen),
             ),
             first_rotate_has_crc=False,
         )

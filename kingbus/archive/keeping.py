@@ -9,9 +9,12 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_order import passed_domains, position_of
 from kingbus.state.backups import Backup
 from kingbus.state.retention import received_by
 
@@ -47,12 +50,12 @@ def outdated(
     times = received_by([file.row for file in closed], now)
     size = sum(stored_bytes(file) for file in closed)
     found: list[ArchivedFile] = []
-    for file, received in zip(closed[:-1], times, strict=False):
+    for (file, following), received in zip(pairwise(closed), times, strict=False):
         is_old = keep.seconds is not None and received < now - keep.seconds
         is_too_much = keep.size is not None and size > keep.size
         if not (is_old or is_too_much) or file.row.ordinal >= first_held:
             break
-        if file.row.served_name in read or not _is_in_all(file, backups, given_up):
+        if file.row.served_name in read or not _is_in_all(file, following, backups, given_up):
             break
         size -= stored_bytes(file)
         found.append(file)
@@ -72,7 +75,8 @@ def kept_for(
     free = outdated(files, keep, first_held=first_held, now=now) if backups else []
     if not free:
         return ""
-    needing = (name for name, each in backups.items() if not _is_in_all(free[0], [each], given_up))
+    oldest = free[0], next(file for file in files if file.row.ordinal > free[0].row.ordinal)
+    needing = (name for name, each in backups.items() if not _is_in_all(*oldest, [each], given_up))
     return next(needing, "")
 
 
@@ -80,7 +84,13 @@ def stored_bytes(file: ArchivedFile) -> int:
     return sum(file.chunks)
 
 
-def _is_in_all(file: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None) -> bool:
+def _is_in_all(file: ArchivedFile, following: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None) -> bool:
     """Whether every backup has all transactions of the file, and so does not need it."""
     own = file.after.subtract(file.before).subtract(given_up or GtidSet())
-    return all(backup.contains(own) for backup in backups)
+    # Where MariaDB's numbers fall, a backup with a higher one may be from before the file's end.
+    last = position_of(own, following.row.fallen)
+    return all(
+        backup.contains(own)
+        and not (last.last and passed_domains(Position.of(backup.gtids), file.after, last))
+        for backup in backups
+    )

@@ -67,6 +67,7 @@ class _Held:
         held.CopyFrom(state.whole_row(row))
         if held.cut_position and known is not None:
             held.previous_gtids = known.row.previous_gtids  # the log has the set as of the cut
+            held.fallen = known.row.fallen
             for field in ("cut_position", "description", "repeats"):
                 held.ClearField(field)
         return cls(

@@ -82,6 +82,7 @@ class RestoredLog:
         state.skip(index)
         state.names_used = dict(self._plan.names)
         state.executed = self._plan.files[0].before.copy()
+        state.fallen = self._plan.files[0].row.fallen
         state.purged = state.executed.copy()
         state.accepted_gap = missing_before(self._plan.files[0].row)
         state.gap_keeps_files = bool(state.accepted_gap)

@@ -11,6 +11,7 @@
 | `artificial` | events that a source sends although they are in no file |
 | `gtid` | GTID sets |
 | `mariadb`, `mariadb_gtid`, `mariadb_compat` | MariaDB's events, GTIDs and older replicas |
+| `mariadb_order`, `mariadb_domains` | the order of a MariaDB domain, in a log and in a stream |
 | `semi_sync` | semi-sync headers and acknowledgements |
 | `errors` | the errors of events and of a source's stream |
 """

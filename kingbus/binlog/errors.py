@@ -137,6 +137,12 @@ class InconsistentTransactionError(SourceError):
     fatal = True
 
 
+class FallingNumberError(InconsistentTransactionError):
+    """MariaDB's numbers do not rise in a domain, and a member would serve that wrongly."""
+
+    hint = "Upgrade the members that still run an earlier version; then the relay goes on."
+
+
 class HalfTransactionError(InconsistentTransactionError):
     """A file ends inside a transaction, which its server was writing when it crashed."""
 

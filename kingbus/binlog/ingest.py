@@ -50,8 +50,8 @@ from kingbus.binlog.events import (
 from kingbus.binlog.few_events import FEW_BYTES_MAX, read_few
 from kingbus.binlog.header import FIRST_POSITION, FLAG_ARTIFICIAL, HEADER_BYTES, EventHeader
 from kingbus.binlog.large_event import LargeEvent
-from kingbus.binlog.mariadb import decode_gtid_list
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
+from kingbus.binlog.mariadb_domains import Domains
 from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX, ReceiveBuffer
 from kingbus.binlog.resume import HeldPart, ResumePoint
 from kingbus.binlog.transactions import Transactions
@@ -162,7 +162,8 @@ class IngestStream:
         self._cursor = 0  # the next event's position in the current file
         self._stored = 0  # the end of the batches so far, or of what was stored before
         self._held = HeldPart(resume)
-        self._transactions = Transactions(resume.executed, gtid_mode=resume.gtid_mode)
+        self._domains = Domains(resume)
+        self._transactions = Transactions(resume.executed, self._domains, gtid_mode=resume.gtid_mode)
         self._large: LargeEvent | None = None
         self._builder = BatchBuilder(0)
 
@@ -612,7 +613,8 @@ class IngestStream:
             return
         if not self._wants_previous_gtids:
             raise MalformedStreamError(f"a GTID_LIST event, {self._place()}")
-        if not Position.of(self._executed).covers(Position.of(previous)):
+        last = position_in_gtid_list(event, crc_bytes=self._reader.crc_bytes)
+        if self._domains.lacks(previous, last):
             raise GapError(previous.subtract(self._executed))
         start = self._builder.file_start
         assert start is not None
@@ -991,7 +993,8 @@ class IngestStream:
 
     def _emit(self, meta: EventBatch, *, byte_count: int, events: int) -> None:
         builder, buffer = self._builder, self._buffer
-        self._transactions.count(builder, goes_on=meta.ends_in_transaction, place=self._place())
+        if self._transactions.count(builder, goes_on=meta.ends_in_transaction, place=self._place()):
+            meta.falls = True
         meta.channel = self._resume.channel
         meta.session = self._resume.session
         meta.sequence = self._batch_sequence

@@ -3,7 +3,7 @@
 Layouts: MariaDB's `sql/log_event.h`, checked against captured events.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final
@@ -13,7 +13,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FLAG_ARTIFICIAL, HEADER_BYTES, BytesLike
-from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, key_of
+from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, Run, key_of
 
 # GTID: sequence u64, domain u32, flags u8; then a commit id, padding, an XID. The server is the
 # header's.
@@ -69,6 +69,18 @@ def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
 
     Raises MalformedEventError.
     """
+    gtids = GtidSet()
+    for run in _listed(event, crc_bytes):
+        gtids.add(*run)
+    return gtids
+
+
+def position_in_gtid_list(event: BytesLike, *, crc_bytes: int) -> Position:
+    """The position in a GTID_LIST: the last entry of each domain. Raises MalformedEventError."""
+    return Position({}).after(_listed(event, crc_bytes))
+
+
+def _listed(event: BytesLike, crc_bytes: int) -> Iterator[Run]:
     end = len(event) - crc_bytes
     if end < HEADER_BYTES + _COUNT.size:
         raise MalformedEventError(f"a GTID_LIST event of {len(event)} bytes is too short")
@@ -76,15 +88,13 @@ def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
     at = HEADER_BYTES + _COUNT.size
     if at + count * _ENTRY.size > end:
         raise MalformedEventError(f"a GTID_LIST event without room for its {count} entries")
-    gtids = GtidSet()
     for _ in range(count):
         domain, server, sequence = _ENTRY.unpack_from(event, at)
         at += _ENTRY.size
         if sequence > SEQUENCE_MAX:
             raise MalformedEventError("an invalid GTID in a GTID_LIST")
         if sequence:
-            gtids.add(key_of(domain, server), "", 1, sequence)
-    return gtids
+            yield key_of(domain, server), "", 1, sequence
 
 
 def fake_gtid_list(

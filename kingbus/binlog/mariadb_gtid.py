@@ -4,15 +4,16 @@ They are stored in the same form as MySQL's: a key of domain and server replaces
 and the sequence number is the transaction number.
 
 A *position* is the last GTID of each domain. It includes everything before it in that domain, from
-any server. This requires that numbers only rise in a domain, which MariaDB enforces with
-`gtid_strict_mode`, and the relay always does.
+any server. `Position` compares numbers, which is exact while they rise in a domain. Without
+`gtid_strict_mode` they need not: `mariadb_order` has the order of such a log, and `Window` finds a
+position in it.
 """
 
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from struct import Struct
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 from kingbus.errors import KingbusError
 
@@ -27,6 +28,9 @@ _MARK: Final = b"MariaDB\0"
 _KEY: Final = Struct(">8sII")
 _GTID: Final = re.compile(r"(\d{1,10})-(\d{1,10})-(\d{1,20})")
 _U32_MAX: Final = 0xFFFF_FFFF
+
+Run: TypeAlias = tuple[bytes, str, int, int]
+"""Key, tag, first and last number of consecutive transactions."""
 
 
 class MalformedPositionError(KingbusError):
@@ -64,7 +68,7 @@ class _Runs(Protocol):
     """The part of `gtid.GtidSet` that is used here."""
 
     def uuids(self) -> Collection[bytes]: ...
-    def runs(self) -> Iterable[tuple[bytes, str, int, int]]: ...
+    def runs(self) -> Iterable[Run]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +99,7 @@ class Position:
 
     @classmethod
     def of(cls, gtids: _Runs) -> "Position":
-        """The last GTID of each domain in a set."""
+        """The highest GTID of each domain in a set."""
         last: dict[int, tuple[int, int]] = {}
         if not any(map(is_key, gtids.uuids())):
             return cls(last)  # a MySQL set can have very many runs
@@ -107,11 +111,14 @@ class Position:
                 last[domain] = server, sequence
         return cls(last)
 
-    @staticmethod
-    def every_end(gtids: _Runs) -> str:
-        """The last GTID of each domain and server, as in `gtid_binlog_state`."""
-        ends = {split_key(key): last for key, _, _, last in gtids.runs() if is_key(key)}
-        return ",".join(f"{domain}-{server}-{last}" for (domain, server), last in ends.items())
+    def after(self, runs: Iterable[Run]) -> "Position":
+        """The position after these transactions, which are in the order of the log."""
+        last = dict(self.last)
+        for key, _, _, sequence in runs:
+            if is_key(key):
+                domain, server = split_key(key)
+                last[domain] = server, sequence
+        return Position(last)
 
     def __str__(self) -> str:
         return ",".join(
@@ -160,21 +167,79 @@ class Position:
         return first <= self.end_of(uuid)
 
 
-@dataclass(frozen=True, slots=True)
-class Window:
-    """What a dump skips that goes from one position up to and including another.
+class Sought:
+    """A position that a reader of the log looks for.
 
-    A domain that is not in the end position is skipped completely.
+    As in MariaDB's `send_event_to_slave`, everything of a domain is before the position until its
+    server comes to its number. The numbers of other servers do not count.
     """
 
-    had: Position
-    until: Position
+    __slots__ = ("_ends", "ahead")
 
-    def __str__(self) -> str:
-        return str(self.had)
+    def __init__(self, position: Position) -> None:
+        self.ahead = dict(position.last)
+        """The part that the reader has not come to."""
+        self._ends: dict[bytes, int] = {}  # the last number before it, where that still matters
+
+    def end_of(self, key: bytes) -> int:
+        """Up to which number this server's transactions are before the position, from here on."""
+        if is_key(key) and split_key(key)[0] in self.ahead:
+            return SEQUENCE_MAX
+        return self._ends.get(key, 0)
+
+    def is_in(self, gtids: _Runs) -> bool:
+        """Whether the reader comes to the position of a domain among these transactions."""
+        return bool(self.ahead) and any(self._reached(run) is not None for run in gtids.runs())
+
+    def _reached(self, run: Run) -> int | None:
+        if not is_key(run[0]):
+            return None
+        domain, server = split_key(run[0])
+        wanted = self.ahead.get(domain)
+        return domain if wanted is not None and wanted[0] == server and wanted[1] <= run[3] else None
+
+    def read(self, runs: Iterable[Run]) -> None:
+        """The next transactions, in their order."""
+        for run in runs:
+            key, _, _, last = run
+            if (domain := self._reached(run)) is not None:
+                self._ends[key] = self.ahead.pop(domain)[1]
+            elif is_key(key) and split_key(key)[0] in self.ahead:
+                self._ends[key] = last
+
+    def begin_file(self, before: _Runs, position: Position) -> None:
+        """A file begins after this set, at this position. The reader has not seen all of the set if
+        it starts here, or if an accepted gap is part of it.
+        """
+        runs = list(before.runs()) if self.ahead else []
+        for run in runs:
+            if (domain := self._reached(run)) is None:
+                continue
+            wanted = self.ahead.pop(domain)
+            self._ends[run[0]] = wanted[1]
+            if position.last.get(domain) == wanted:
+                self._ends |= {key: end for key, _, _, end in runs if split_key(key)[0] == domain}
+
+
+class Window:
+    """What a dump skips that goes from one position on, perhaps up to and including another.
+
+    A domain that is not in the end position is skipped completely. The answers are about
+    transactions that `had` and `until` were told of, or in which neither `is_in`.
+    """
+
+    __slots__ = ("had", "places", "until")
+
+    def __init__(self, had: Position, until: Position | None = None) -> None:
+        self.had = Sought(had)
+        self.until = None if until is None else Sought(until)
+        self.places = (self.had,) if self.until is None else (self.had, self.until)
+
+    def _last_of(self, uuid: bytes) -> int:
+        return SEQUENCE_MAX if self.until is None else self.until.end_of(uuid)
 
     def _leaves_out(self, uuid: bytes, first: int, last: int) -> bool:
-        return last <= self.had.end_of(uuid) or first > self.until.end_of(uuid)
+        return last <= self.had.end_of(uuid) or first > self._last_of(uuid)
 
     def contains(self, gtids: _Runs) -> bool:
         return all(self._leaves_out(uuid, first, last) for uuid, _, first, last in gtids.runs())
@@ -188,4 +253,4 @@ class Window:
         return self._leaves_out(uuid, number, number)
 
     def overlaps_run(self, uuid: bytes, _tag: str, first: int, last: int) -> bool:
-        return first <= self.had.end_of(uuid) or last > self.until.end_of(uuid)
+        return first <= self.had.end_of(uuid) or last > self._last_of(uuid)

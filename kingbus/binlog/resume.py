@@ -13,6 +13,7 @@ from kingbus.binlog.batch import Run
 from kingbus.binlog.boundary import CLASS_OF_TYPE, Codes, EventClass, Indexes
 from kingbus.binlog.errors import DifferentFileError, SourceError, SourceLostTailError
 from kingbus.binlog.gtid import GtidSet, format_gtid
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import FileStart, LastTransaction
 
 
@@ -44,6 +45,15 @@ class ResumePoint:
     """Names of the epoch's files and the timestamps of their FORMAT_DESCRIPTION; 0 if purged."""
     may_repeat: bool = True
     """Whether held transactions may follow `position` in the source's file, which it then skips."""
+    mariadb_position: Position | None = None
+    """What MariaDB is asked to continue after; None if that is the end of `executed`."""
+    may_fall: bool = True
+    """Whether all members can serve a MariaDB domain whose numbers do not rise."""
+
+    @property
+    def last_gtids(self) -> Position:
+        """`mariadb_position`, also if it is not given."""
+        return self.mariadb_position or Position.of(self.executed)
 
 
 class HeldPart:

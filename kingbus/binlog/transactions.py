@@ -20,7 +20,7 @@ from kingbus.binlog.boundary import (
 )
 from kingbus.binlog.errors import AnonymousTransactionError, InconsistentTransactionError
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import Position, is_key, split_key
+from kingbus.binlog.mariadb_domains import Domains
 from kingbus.pb.command_pb2 import LastTransaction
 
 _NO_EVENTS: Indexes = np.zeros(0, dtype=np.int64)
@@ -38,7 +38,7 @@ class Transactions:
     """The transactions of one stream. `executed` grows with each batch."""
 
     __slots__ = (
-        "_domain_ends",
+        "_domains",
         "_executed",
         "_gtid_mode",
         "_open_run",
@@ -47,11 +47,10 @@ class Transactions:
         "open",
     )
 
-    def __init__(self, executed: GtidSet, *, gtid_mode: bool) -> None:
+    def __init__(self, executed: GtidSet, domains: Domains, *, gtid_mode: bool) -> None:
         self._executed = executed
         self._gtid_mode = gtid_mode
-        ends = Position.of(executed).last
-        self._domain_ends = {domain: sequence for domain, (_, sequence) in ends.items()}
+        self._domains = domains
         self.open: OpenTransaction | None = None
         self._open_start = _Start(position=0, crc=0)
         self._open_run: Run | None = None  # the open one's, if it started in an earlier batch
@@ -170,8 +169,10 @@ class Transactions:
             builder.last_transaction = _last(self._open_start, end, crc)
         self.open = split.open
 
-    def count(self, builder: BatchBuilder, *, goes_on: bool, place: str) -> None:
+    def count(self, builder: BatchBuilder, *, goes_on: bool, place: str) -> bool:
         """Adds the transactions that end in a batch to the executed set.
+
+        Returns whether a number of MariaDB falls among them.
 
         `goes_on`: the batch ends inside a transaction. Raises InconsistentTransactionError, also if
         a transaction is repeated.
@@ -181,7 +182,7 @@ class Transactions:
             ended = [self._open_run, *ended]
         if goes_on and builder.started > builder.closed:
             self._open_run = builder.open_run()
-        self._check_rises(ended, place=place)
+        falls = self._domains.take(ended, place=place)
         for run in ended:
             if not run.uuid:
                 continue
@@ -191,23 +192,7 @@ class Transactions:
                     f"later one up to number {run.last} again, {place}"
                 )
             self._executed.add(run.uuid, run.tag, run.first, run.last)
-            if is_key(run.uuid):
-                self._domain_ends[split_key(run.uuid)[0]] = run.last
-
-    def _check_rises(self, runs: list[Run], *, place: str) -> None:
-        """Check that numbers rise in each MariaDB domain, as a position includes all before it."""
-        ends: dict[int, int] = {}
-        for run in runs:
-            if not is_key(run.uuid):
-                return
-            domain, _ = split_key(run.uuid)
-            end = ends.get(domain, self._domain_ends.get(domain, 0))
-            if run.first <= end:
-                raise InconsistentTransactionError(
-                    f"the source sends {format_gtid(run.uuid, '', run.first)} after number {end} "
-                    f"of domain {domain}, {place}; set gtid_strict_mode=ON there"
-                )
-            ends[domain] = run.last
+        return falls
 
 
 def _last(start: _Start, end: int, crc: int) -> LastTransaction:

@@ -115,6 +115,7 @@ class FileRow(_message.Message):
     REPEATS_FIELD_NUMBER: _builtins.int
     FIRST_RECEIVED_FIELD_NUMBER: _builtins.int
     LAST_RECEIVED_FIELD_NUMBER: _builtins.int
+    FALLEN_FIELD_NUMBER: _builtins.int
     MISSING_BEFORE_FIELD_NUMBER: _builtins.int
     ordinal: _builtins.int
     epoch: _builtins.int
@@ -143,6 +144,8 @@ class FileRow(_message.Message):
     not record this. If such a version stored the beginning, `first_received` is of the first part after it.
     """
     last_received: _builtins.int
+    fallen: _builtins.str
+    """as in RelayState, at the same place as `previous_gtids`"""
     missing_before: _builtins.bytes
     """Encoded set of an accepted gap between the previous file and this one. `previous_gtids` includes it."""
     @_builtins.property
@@ -171,11 +174,12 @@ class FileRow(_message.Message):
         repeats: _builtins.bool = ...,
         first_received: _builtins.int = ...,
         last_received: _builtins.int = ...,
+        fallen: _builtins.str = ...,
         missing_before: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "cut_position", b"cut_position", "description", b"description", "end_position", b"end_position", "epoch", b"epoch", "first_index", b"first_index", "first_received", b"first_received", "first_time", b"first_time", "gaps", b"gaps", "last_index", b"last_index", "last_received", b"last_received", "last_time", b"last_time", "missing_before", b"missing_before", "name", b"name", "ordinal", b"ordinal", "previous_gtids", b"previous_gtids", "repeats", b"repeats", "served_name", b"served_name", "start", b"start", "start_position", b"start_position"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["closed", b"closed", "cut_position", b"cut_position", "description", b"description", "end_position", b"end_position", "epoch", b"epoch", "fallen", b"fallen", "first_index", b"first_index", "first_received", b"first_received", "first_time", b"first_time", "gaps", b"gaps", "last_index", b"last_index", "last_received", b"last_received", "last_time", b"last_time", "missing_before", b"missing_before", "name", b"name", "ordinal", b"ordinal", "previous_gtids", b"previous_gtids", "repeats", b"repeats", "served_name", b"served_name", "start", b"start", "start_position", b"start_position"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -291,6 +295,7 @@ class RelayState(_message.Message):
     JOURNAL_FIELD_NUMBER: _builtins.int
     CHOICE_FIELD_NUMBER: _builtins.int
     REMOVED_CHANNELS_FIELD_NUMBER: _builtins.int
+    FALLEN_FIELD_NUMBER: _builtins.int
     LIST_CHANGES_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     channel: _builtins.int
@@ -319,6 +324,8 @@ class RelayState(_message.Message):
     """only in a checkpoint, if the node had applied less than `index`"""
     whole_version: _builtins.int
     """for the start of a file, stored without users, servers and members: the version of the state with them"""
+    fallen: _builtins.str
+    """MariaDB: the last GTID of each domain in which that is not above all others, as in 0-1-8,2-1-5."""
     @_builtins.property
     def source(self) -> _command_pb2.ReceiverSession: ...
     @_builtins.property
@@ -447,11 +454,12 @@ class RelayState(_message.Message):
         journal: _abc.Iterable[_command_pb2.JournalLine] | None = ...,
         choice: _command_pb2.SourceChoice | None = ...,
         removed_channels: Global___RemovedChannels | None = ...,
+        fallen: _builtins.str = ...,
         list_changes: _abc.Iterable[Global___ListChange] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["choice", b"choice", "cluster_key", b"cluster_key", "file", b"file", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "mark", b"mark", "open_transaction", b"open_transaction", "peer_tls", b"peer_tls", "removed_channels", b"removed_channels", "server_certificate", b"server_certificate", "source", b"source", "source_config", b"source_config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gap", b"accepted_gap", "applied", b"applied", "audit", b"audit", "backups", b"backups", "channel", b"channel", "channels", b"channels", "choice", b"choice", "cluster_key", b"cluster_key", "ends_in_event", b"ends_in_event", "epoch", b"epoch", "executed", b"executed", "file", b"file", "first_file", b"first_file", "gap_keeps_files", b"gap_keeps_files", "index", b"index", "join_tokens", b"join_tokens", "journal", b"journal", "last_event_time", b"last_event_time", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "list_changes", b"list_changes", "mark", b"mark", "members", b"members", "name_epochs", b"name_epochs", "names_used", b"names_used", "next_sequence", b"next_sequence", "open_transaction", b"open_transaction", "others", b"others", "peer_tls", b"peer_tls", "purged", b"purged", "removed_channels", b"removed_channels", "restored_given_up", b"restored_given_up", "server_certificate", b"server_certificate", "servers", b"servers", "session", b"session", "source", b"source", "source_config", b"source_config", "source_uuids", b"source_uuids", "users", b"users", "version", b"version", "visible_index", b"visible_index", "visible_packets", b"visible_packets", "visible_position", b"visible_position", "whole_version", b"whole_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gap", b"accepted_gap", "applied", b"applied", "audit", b"audit", "backups", b"backups", "channel", b"channel", "channels", b"channels", "choice", b"choice", "cluster_key", b"cluster_key", "ends_in_event", b"ends_in_event", "epoch", b"epoch", "executed", b"executed", "fallen", b"fallen", "file", b"file", "first_file", b"first_file", "gap_keeps_files", b"gap_keeps_files", "index", b"index", "join_tokens", b"join_tokens", "journal", b"journal", "last_event_time", b"last_event_time", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "list_changes", b"list_changes", "mark", b"mark", "members", b"members", "name_epochs", b"name_epochs", "names_used", b"names_used", "next_sequence", b"next_sequence", "open_transaction", b"open_transaction", "others", b"others", "peer_tls", b"peer_tls", "purged", b"purged", "removed_channels", b"removed_channels", "restored_given_up", b"restored_given_up", "server_certificate", b"server_certificate", "servers", b"servers", "session", b"session", "source", b"source", "source_config", b"source_config", "source_uuids", b"source_uuids", "users", b"users", "version", b"version", "visible_index", b"visible_index", "visible_packets", b"visible_packets", "visible_position", b"visible_position", "whole_version", b"whole_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -12,7 +12,7 @@ from itertools import islice
 import numpy as np
 
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import is_key
+from kingbus.binlog.mariadb_gtid import Position, is_key
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.commit_times import MICROSECONDS
@@ -84,7 +84,21 @@ async def find_end(
         elif after is not None:
             end = await search.beside(after, is_after=True)
     assert end is not None, "`reading` raises if it ends early"
+    _check_rises(end)
     return end
+
+
+def _check_rises(end: LogEnd) -> None:
+    """MariaDB waits for a position by its number, so it would seem to be at this end too early."""
+    if end.fallen:
+        raise EndError(
+            f"the log has numbers up to {Position.of(end.executed)} before {end.fallen}, so a "
+            "server cannot be brought to exactly that end",
+            hint=(
+                "Choose an end that has the highest number of its domain so far, or apply the "
+                "files up to the position: kingbus binlog export"
+            ),
+        )
 
 
 async def find_moment(
@@ -101,6 +115,7 @@ async def find_moment(
     with log.reading():
         found = await _Search(log).at(until, received_until or 0.0)
     assert found is not None, "`reading` raises if it ends early"
+    _check_rises(found.end)
     return found
 
 

@@ -3,6 +3,7 @@
 Knows the GTID set executed up to each place. Must not know what is searched for.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
 import numpy as np
@@ -10,6 +11,8 @@ import numpy as np
 from kingbus.archive.file_stream import INDEX_BASE
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position, Run, split_key
+from kingbus.binlog.mariadb_order import fallen_of, position_of, server_ends
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.commit_times import MICROSECONDS, commit_times
 from kingbus.recovery.walk import FileWalk
@@ -40,6 +43,8 @@ class FileScan:
         if not encoded:
             raise PurgedWhileReadingError(f"{file.served_name} has been purged")
         self._executed = GtidSet.decode(encoded)  # before the last row
+        # MariaDB's position before and after the last row.
+        self._position = self._passed = position_of(self._executed, file.fallen)
         self._current: Row | None = None
         self._last: Row | None = None
         self._last_batch: ServedBatch | None = None
@@ -65,6 +70,14 @@ class FileScan:
         self._last_batch = await self.batch(row) if row.index >= INDEX_BASE else None
         if begins_transaction(row):
             self._last_begun, self._last_begun_batch = row, self._last_batch
+        self._position, self._passed = self._passed, self._passed.after(await self._in_order(row))
+
+    async def _in_order(self, row: Row) -> Iterable[Run]:
+        """A row's MariaDB GTIDs. Only its batch has the order of several servers of a domain."""
+        ends = server_ends(gtids_of(row.row.gtids))
+        if len({split_key(key)[0] for key in ends}) == len(ends):
+            return [(key, "", last, last) for key, last in ends.items()]
+        return (self._last_batch or await self.batch(row)).runs_before(row.row.packets)
 
     async def batch(self, row: Row) -> ServedBatch:
         return await self._walk.batch(row)
@@ -85,14 +98,15 @@ class FileScan:
             return await self.last_end()
         batch = await self.batch(row)
         executed = self._executed_before().copy()
-        return await self._end(batch, executed, stop=int(batch.transaction_packets[place]))
+        stop = int(batch.transaction_packets[place])
+        return await self._end(batch, executed, self._passed, stop=stop)
 
     async def last_end(self) -> LogEnd | None:
         """The end after the last transaction that was passed; None if there was none."""
         if self._last is None:
             return None
         batch = self._last_batch or await self.batch(self._last)
-        return await self._end(batch, self._executed.copy(), stop=self._last.row.packets)
+        return await self._end(batch, self._executed.copy(), self._position, stop=self._last.row.packets)
 
     async def start_before(self, row: Row, place: int) -> tuple[Row, int] | None:
         """Row and position of the transaction before one of the current row.
@@ -116,14 +130,11 @@ class FileScan:
         assert self._last_begun is not None
         return self._last_begun_batch or await self.batch(self._last_begun)
 
-    async def _end(self, batch: ServedBatch, executed: GtidSet, *, stop: int) -> LogEnd:
+    async def _end(self, batch: ServedBatch, executed: GtidSet, position: Position, *, stop: int) -> LogEnd:
         """The end after the last transaction before the packet `stop`."""
-        left = int(np.count_nonzero(batch.transaction_packets < stop))
-        for run in batch.meta.gtid_runs:
-            count = min(left, run.last - run.first + 1)
-            if count and run.uuid:
-                executed.add(run.uuid, run.tag, run.first, run.first + count - 1)
-            left -= count
+        runs = batch.runs_before(stop)
+        for run in runs:
+            executed.add(*run)
         stop = behind_transaction(batch, stop)
         committed = _last_time(batch, stop)
         if not committed and self._last_begun is not None:
@@ -135,6 +146,7 @@ class FileScan:
             position=position_at(batch, stop),
             executed=executed,
             time=committed // MICROSECONDS,
+            fallen=fallen_of(executed, position.after(runs)),
         )
 
 

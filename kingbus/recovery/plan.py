@@ -142,7 +142,7 @@ def plan_recovery(
             f"the backup contains transactions that the source never sent: {_short(unknown)}",
             hint="check whether it is a backup of another server, or of one with its own writes",
         )
-    if later := _beyond(backup, wanted):
+    if later := _beyond(backup, wanted, executed):
         raise PlanError(
             f"the backup was taken after that end: it already contains {_short(later)}",
             hint="restore an older backup",
@@ -176,13 +176,15 @@ def _unknown(backup: GtidSet, state: State) -> GtidSet:
     return found
 
 
-def _beyond(backup: GtidSet, end: GtidSet) -> GtidSet:
+def _beyond(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
     """The part of the backup after the end; of a MariaDB position, the transactions it names."""
     if flavor_of(backup) != MARIADB:
         return backup.subtract(end)
-    found = GtidSet()
-    for domain, (server, last) in Position.of(backup).beyond(Position.of(end)).last.items():
-        found.add(key_of(domain, server), "", last, last)
+    found, highest, later = GtidSet(), Position.of(end), executed.subtract(end)
+    for domain, (server, last) in Position.of(backup).last.items():
+        key = key_of(domain, server)
+        if last > highest.end_of(key) or later.contains_gtid(key, "", last):
+            found.add(key, "", last, last)
     return found
 
 

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 import trio
 
 from kingbus.binlog.gtid import GtidSet, GtidsHad
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.log_end import LogEnd
@@ -64,6 +65,11 @@ class EndedState:
     @property
     def executed(self) -> GtidSet:
         return self._end.executed
+
+    @property
+    def mariadb_position(self) -> Position:
+        """No log ends where a number has fallen: see `recovery.ends`."""
+        return Position.of(self._end.executed)
 
     @property
     def purged(self) -> GtidSet:

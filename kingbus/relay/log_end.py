@@ -13,7 +13,8 @@ class LogEnd:
 
     `ordinal` and `file` (the served name) are those of the file with that transaction, `position`
     is the end of the transaction, and `executed` is the GTID set executed up to there. `time` is
-    the transaction's time in seconds; 0 if unknown.
+    the transaction's time in seconds; 0 if unknown. `fallen` is as in the relay state; it is not
+    stored, because no recovery has such an end.
     """
 
     ordinal: int
@@ -21,6 +22,7 @@ class LogEnd:
     position: int
     executed: GtidSet
     time: int = 0
+    fallen: str = ""
 
     def to_record(self) -> command_pb2.LogEnd:
         """The record for the log."""

@@ -17,6 +17,7 @@ from kingbus.binlog.gtid import GtidSet, GtidsLeftOut
 from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT
 from kingbus.binlog.semi_sync import MARK, MARK_BYTES
 from kingbus.pb.command_pb2 import EventBatch
+from kingbus.state.batch_rows import Run, gtids_of
 from kingbus.state.command import LENGTH_BYTES, decode
 
 PACKET_HEADER: Final = 4
@@ -195,15 +196,19 @@ class ServedBatch:
             left -= count
         raise AssertionError("each transaction has a GTID run")
 
-    def gtids_before(self, packet: int) -> GtidSet:
-        """The transactions that begin before this packet."""
-        gtids, left = GtidSet(), int(np.searchsorted(self.transaction_packets, packet))
+    def runs_before(self, packet: int) -> list[Run]:
+        """The GTIDs of the transactions that begin before this packet, in their order."""
+        runs, left = [], int(np.searchsorted(self.transaction_packets, packet))
         for run in self.meta.gtid_runs:
             count = min(left, run.last - run.first + 1)
             if count and run.uuid:
-                gtids.add(run.uuid, run.tag, run.first, run.first + count - 1)
+                runs.append((run.uuid, run.tag, run.first, run.first + count - 1))
             left -= count
-        return gtids
+        return runs
+
+    def gtids_before(self, packet: int) -> GtidSet:
+        """The transactions that begin before this packet."""
+        return gtids_of(self.runs_before(packet))
 
     def cut(self, first: int, last: int, excluded: GtidsLeftOut, *, skipping: bool) -> list[Span]:
         """The packets from `first` to `last`, grouped by whether their transaction is `excluded`.

@@ -14,6 +14,7 @@ from typing import Final, Protocol, TypeVar
 import trio
 
 from kingbus.binlog.gtid import GtidSet, GtidsHad
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import BatchRow, FileRow
@@ -67,6 +68,8 @@ class ServedState(Protocol):
     def files(self) -> Sequence[FileRow]: ...
     @property
     def executed(self) -> GtidSet: ...
+    @property
+    def mariadb_position(self) -> Position: ...
     @property
     def purged(self) -> GtidSet: ...
     @property

@@ -157,6 +157,7 @@ class _Dump:
     async def open(self, begin: Begin) -> None:
         """Sends the first events and finds the first packet."""
         file = begin.file
+        self.session.note_file(file, self._relay.state)
         description: bytes | memoryview = file.description
         if not description:
             description = (await self._look_at(file.first_index, file.first_index)).event(0)
@@ -289,14 +290,14 @@ class _Dump:
         if refusal is not None:
             await self._out.flush()
             raise refusal
+        if session.needs_order(row):
+            session.note_order(row, await self._look_at(row.index, last_index))
         if not session.skips(row, first, file):
             if self._out.takes_files and session.is_whole(row, first, file):
                 await self._pass_whole(row, file, last_index)
             else:
                 batch = await self._batch(row.index, last_index)
                 await self._send(session.pieces(row, batch, first, file, state), batch, row)
-        if self._request.until is not None:
-            session.note_passed(row.row)
         self._index, self._packet = row.index, row.row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
@@ -305,6 +306,7 @@ class _Dump:
         """The dump continues in a file that starts with this row."""
         session = self.session
         self._progress.state = FINISHED_FILE
+        session.note_file(file, self._relay.state)
         refusal = session.gap_refusal(file, is_new=file.ordinal > self._newest[0])
         if refusal is not None:
             await self._out.flush()

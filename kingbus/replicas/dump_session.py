@@ -28,6 +28,7 @@ from kingbus.binlog.gtid import GtidSet, GtidsLeftOut
 from kingbus.binlog.header import FIRST_POSITION, BytesLike, EventHeader
 from kingbus.binlog.mariadb import UNTIL_REACHED, decode_gtid_list
 from kingbus.binlog.mariadb_gtid import Position, Window, is_key, split_key
+from kingbus.binlog.mariadb_order import position_of
 from kingbus.mysql import errors
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import BatchRow, FileRow
@@ -64,11 +65,9 @@ class DumpSession:
         self._adapter = Adapter(request)
         self._excluded: GtidsLeftOut | None = request.gtid_set
         self._given_up = GtidSet()
-        self._reached: dict[int, int] = {}  # last number sent or skipped of each MariaDB domain
-        if isinstance(request.gtid_set, Position) and request.until is not None:
-            self._excluded = Window(request.gtid_set, request.until)
-            ends = request.gtid_set.last
-            self._reached = {domain: number for domain, (_, number) in ends.items()}
+        self._window: Window | None = None
+        if isinstance(request.gtid_set, Position):
+            self._excluded = self._window = Window(request.gtid_set, request.until)
         self._first_file = ""  # for error messages
         self._first_position = 0
         self._adapts = False  # the file may have events that this client does not know
@@ -110,6 +109,7 @@ class DumpSession:
         if isinstance(self._request.gtid_set, Position):
             had = self._request.gtid_set.last
             self._unknown_domains = {domain: had[domain] for domain in begin.unknown_domains}
+            self._was_here = self._is_before_position()
         if position == FIRST_POSITION:
             return events
         stored_log_pos = EventHeader.decode(format_description).log_pos
@@ -155,7 +155,7 @@ class DumpSession:
         assert file.ordinal == self.file + 1
         end_position = self.position if left is None else left.end_position
         events = [] if self._request.counts_lengths else self._end_in(end_position)
-        self._owes_heartbeat = self._was_here = False
+        self._owes_heartbeat, self._was_here = False, self._is_before_position()
         self.file, self.position = file.ordinal, FIRST_POSITION
         self._skipping = False
         events.append(self._made.rotate_to(file, FIRST_POSITION))
@@ -206,7 +206,34 @@ class DumpSession:
             return None
         return refused(errors.equal_server_ids(self._request.server_id, self._made.file_name))
 
-    # -- MariaDB domains that the log did not have at the start ------------------------------
+    # -- MariaDB positions ------------------------------------------------------------------
+
+    def note_file(self, file: FileRow, state: ServedState) -> None:
+        """The dump is about to start in this file, or to enter it."""
+        window = self._window
+        if window is not None and any(place.ahead for place in window.places):
+            before = gtids_of(state.previous_gtids(file))
+            for place in window.places:
+                place.begin_file(before, position_of(before, file.fallen))
+
+    def needs_order(self, row: Row) -> bool:
+        """Whether a position lies in this row. Then call `note_order` before passing it."""
+        window = self._window
+        return window is not None and any(
+            place.ahead and place.is_in(gtids_of(row.row.gtids)) for place in window.places
+        )
+
+    def note_order(self, row: Row, batch: ServedBatch) -> None:
+        """Find the positions among the row's visible transactions."""
+        assert self._window is not None
+        self._looked_at = None
+        for place in self._window.places:
+            place.read(batch.runs_before(row.row.packets))
+
+    def _is_before_position(self) -> bool:
+        """Whether the dump has yet to come to the replica's position in a domain of the log."""
+        window = self._window
+        return window is not None and bool(window.had.ahead.keys() - self._unknown_domains.keys())
 
     def unknown_domain_in(self, row: Row) -> int | None:
         """A domain whose first transactions are in this row, while the replica has others of it."""
@@ -276,7 +303,7 @@ class DumpSession:
         With MariaDB the GTID_LIST shows it: that lists what was there when the file started.
         """
         had = self._request.gtid_set
-        if not isinstance(had, Position):
+        if self._was_here or not isinstance(had, Position):
             return self._was_here
         if batch.count < 2 or batch.event_type(1) != EventType.GTID_LIST:
             return False
@@ -469,23 +496,14 @@ class DumpSession:
             return self._made.start_again(self.position)
         return [self.heartbeat()] if self.may_beat else []
 
-    def note_passed(self, row: BatchRow) -> None:
-        """For `last_of_all`: the complete row was sent or skipped."""
-        for uuid, _, _, last in gtids_of(row.gtids).runs():
-            if is_key(uuid):
-                domain, _ = split_key(uuid)
-                self._reached[domain] = max(last, self._reached.get(domain, 0))
-
     def last_of_all(self) -> Made | None:
         """The last event of a dump that has reached the position `until`; None before that.
 
         Call it only outside a transaction, because the last transaction may continue over any
         number of rows.
         """
-        until = self._request.until
-        if until is None:
-            return None
-        if any(self._reached.get(each, 0) < end for each, (_, end) in until.last.items()):
+        until, window = self._request.until, self._window
+        if until is None or window is None or window.until is None or window.until.ahead:
             return None
         return self._made.gtid_list(until, self.position, UNTIL_REACHED)
 

@@ -71,8 +71,7 @@ def _begin(request: DumpRequest, state: ServedState) -> Begin:
             raise at_gap
     elif isinstance(request.gtid_set, Position):
         fitting = fit(request.gtid_set, request, state)
-        unknown_domains = fitting.unknown_domains
-        file = state.file_before(fitting.position)
+        file, unknown_domains = fitting.file, fitting.unknown_domains
     elif isinstance(had, GtidSet):
         _check_set(state, had)
         file = state.file_before(had)

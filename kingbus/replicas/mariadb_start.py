@@ -5,14 +5,17 @@ domain is checked separately. A domain that the log does not have at the start i
 first transaction arrives.
 """
 
+from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, is_key, key_of, split_key
+from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, is_key, key_of, split_key
+from kingbus.binlog.mariadb_order import passed_domains, position_of
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
-from kingbus.relay.served_rows import ServedState
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.served_rows import ServedState, gtids_of
 from kingbus.replicas.dump_request import DumpRequest, PerhapsBehindError, refused
 from kingbus.state.gaps import before_files
 
@@ -21,29 +24,28 @@ from kingbus.state.gaps import before_files
 class Fit:
     """A position that can be served."""
 
-    position: Position
-    """The part of the position that decides which file to start with."""
+    file: FileRow
+    """The file to start with."""
     unknown_domains: frozenset[int]
     """Domains that the log does not have yet, from another or an earlier source of the replica."""
 
 
 def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
     """Check the position. Raises DumpRefusedError, or PerhapsBehindError if this node may lag."""
-    executed = state.executed
-    ends, purged = Position.of(executed).last, Position.of(before_files(state))
-    forgotten = _forgotten(state, ends, purged)
-    looked_for = Position({**forgotten, **position.last} if forgotten else position.last)
-    if not looked_for.covers(purged):
+    executed, ends, files = state.executed, state.mariadb_position.last, state.files
+    looked_for = Position({**_forgotten(state), **position.last})
+    count = bisect_left(files, True, key=lambda file: begins_after(looked_for, file, state))
+    if not count:
         raise refused(errors.mariadb_state_purged())
-    written = {uuid: last for uuid, _, _, last in executed.runs()}
+    file = files[count - 1]
     for domain, (server, sequence) in sorted(position.last.items()):
-        if domain not in ends or purged.last.get(domain) == (server, sequence):
+        key, gtid = key_of(domain, server), f"{domain}-{server}-{sequence}"
+        if domain not in ends or executed.contains_gtid(key, "", sequence):
             continue
-        if executed.contains_gtid(key_of(domain, server), "", sequence):
-            continue
-        gtid = f"{domain}-{server}-{sequence}"
-        if sequence <= written.get(key_of(domain, server), 0):
-            # The log has numbers before and after this one, but not this one.
+        if _came_before(key, sequence, file, state):
+            raise refused(errors.mariadb_state_purged())
+        if executed.overlaps_run(key, "", sequence, SEQUENCE_MAX):
+            # The log has later numbers of this server, but not this one.
             if request.strict:
                 raise refused(errors.mariadb_missing(gtid))
             continue
@@ -51,30 +53,51 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
             continue  # the replica got it from another source; this log will receive it too
         if _is_past_until(request.until, domain, executed):
             continue
-        if sequence <= ends[domain][1]:
-            raise refused(errors.mariadb_diverged(gtid))
-        raise PerhapsBehindError(errors.mariadb_not_in_log(gtid))
+        # Even a number below the log's last one may still come.
+        is_below = sequence <= ends[domain][1]
+        error = errors.mariadb_diverged(gtid) if is_below else errors.mariadb_not_in_log(gtid)
+        raise PerhapsBehindError(error)
     return Fit(
-        position=looked_for,
+        file=file,
         unknown_domains=frozenset(domain for domain in position.last if domain not in ends),
     )
 
 
-def _forgotten(
-    state: ServedState, ends: Mapping[int, tuple[int, int]], purged: Position
-) -> dict[int, tuple[int, int]]:
+def begins_after(position: Position, file: FileRow, state: ServedState) -> bool:
+    """Whether a replica at this position lacks something from before the file."""
+    before = gtids_of(state.previous_gtids(file))
+    return bool(passed_domains(position, before, position_of(before, file.fallen)))
+
+
+def _came_before(key: bytes, sequence: int, file: FileRow, state: ServedState) -> bool:
+    """Whether a GTID that the log lacks may be from before its start, or from an accepted gap.
+
+    The relay was only told the position there, not the numbers of the domain's other servers.
+    """
+    listed = gtids_of(file.start.previous_gtids)
+    purged = Position.of(state.purged).end_of(key)
+    if purged and listed.contains_gtid(key, "", sequence):
+        return True
+    if state.executed.overlaps_run(key, "", 1, sequence):
+        return False
+    at_start = Position.of(before_files(state)).end_of(key)
+    return sequence < at_start or (purged > 0 and key in state.executed.uuids())
+
+
+def _forgotten(state: ServedState) -> dict[int, tuple[int, int]]:
     """Domains that the source has deleted, whose purged transactions replicas need not have.
 
     They are missing in the GTID_LIST of the source's newest file. This cannot be told if the relay
     does not have all of that file, or for a domain with later transactions.
     """
-    newest = state.files[-1]
+    first, newest = state.files[0], state.files[-1]
     if newest.gaps or newest.cut_position or not newest.start.previous_gtids:
         return {}
     known = Position.of(GtidSet.decode(newest.start.previous_gtids)).last
+    ends = state.mariadb_position.last
     return {
         domain: end
-        for domain, end in purged.last.items()
+        for domain, end in position_of(before_files(state), first.fallen).last.items()
         if domain not in known and ends[domain] == end
     }
 

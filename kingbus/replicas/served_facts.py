@@ -16,6 +16,7 @@ import trio
 from kingbus.addresses import Address
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL, Position
+from kingbus.binlog.mariadb_order import state_text
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
@@ -259,11 +260,11 @@ class ServedFacts(ClusterIdentity):
 
     def gtid_binlog_pos(self) -> str:
         """The last visible transaction of each MariaDB domain."""
-        return str(Position.of(self._state().executed))
+        return str(self._state().mariadb_position)
 
     def gtid_binlog_state(self) -> str:
         """The last visible transaction of each server in each MariaDB domain."""
-        return Position.every_end(self._state().executed)
+        return state_text(self._state().executed, self._state().mariadb_position)
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
         """The transactions before a position; None if no event of the log begins there."""
@@ -380,7 +381,7 @@ class _FactsAsOf(ServedFacts):
         return str(Position.of(self._end.executed))
 
     def gtid_binlog_state(self) -> str:
-        return Position.every_end(self._end.executed)
+        return state_text(self._end.executed, Position.of(self._end.executed))
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
         row = self._state().file_named(file) if file else None

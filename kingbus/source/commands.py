@@ -9,7 +9,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_POSITION
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.binlog.resume import ResumePoint
 from kingbus.mysql.commands import (
     BinlogDump,
@@ -97,7 +97,7 @@ def reachable(point: ResumePoint, version: str, flavor: str = MYSQL) -> ResumePo
 
 def mariadb_position(point: ResumePoint) -> str | None:
     """The position to set at MariaDB before a dump by GTID; otherwise None."""
-    return None if point.by_position else str(Position.of(point.executed))
+    return None if point.by_position else str(point.last_gtids)
 
 
 def dump_command(

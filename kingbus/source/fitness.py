@@ -196,7 +196,7 @@ def _strict_mode(facts: SourceFacts, survey: Survey) -> Check:
         name="gtid_strict_mode",
         value=value,
         verdict=WARNING,
-        problem="the relay stops at the first sequence number that does not rise in its domain",
+        problem="a write at a replica may reuse a sequence number, and strict replicas stop at it",
         hint=_set(facts, survey, "gtid_strict_mode", "ON"),
     )
 

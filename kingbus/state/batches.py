@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_order import fallen_after
 from kingbus.pb.command_pb2 import EventBatch, GtidRun
 from kingbus.pb.record_pb2 import BatchRow, FileRow, OpenTransaction
 from kingbus.state.batch_checks import fault_in_batch
@@ -79,6 +80,7 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
         start_position=meta.start_position,
         end_position=meta.start_position,
         previous_gtids=state.executed.encode(),
+        fallen=state.fallen,
         start=meta.file_start,
         missing_before=state.accepted_gap.encode() if state.gap_keeps_files else b"",
     )
@@ -139,6 +141,8 @@ def _count(state: RelayContents, meta: EventBatch, runs: list[Run], row: BatchRo
     for uuid, tag, first, last in runs:
         if uuid:
             state.executed.add(uuid, tag, first, last)
+    if state.fallen or meta.falls:
+        state.fallen = fallen_after(state.executed, state.fallen, runs)
     if runs and runs[-1][0]:
         uuid, tag, _, last = runs[-1]
         state.last_gtid_run = GtidRun(uuid=uuid, tag=tag, first=last, last=last)

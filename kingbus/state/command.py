@@ -29,6 +29,8 @@ CHOICE_VERSION: Final = 11
 """The first version that keeps in the log who the source is."""
 KEPT_FILES_VERSION: Final = 11
 """The first version that keeps the files before an accepted gap."""
+FALLING_VERSION: Final = 11
+"""The first version that serves a MariaDB domain whose numbers do not rise."""
 LENGTH_BYTES: Final = 4
 # The meta of a 16 MiB batch of the smallest events (about 30 bytes) is a little over 2 MiB of
 # packet offsets; a GTID run is at most about 80 bytes. Anything larger is damage, not a command.
@@ -53,6 +55,8 @@ def version_needed(command: Command) -> int:
     Where possible, commands are written in an older form, so that a cluster with members of two
     versions keeps working.
     """
+    if command.event_batch.falls:
+        return FALLING_VERSION
     if command.event_batch.received_time:
         return 4
     needed = _version_of_kind(command)

@@ -10,7 +10,8 @@ from typing import Final, TypeVar
 from google.protobuf.message import Message
 
 from kingbus.binlog.gtid import GtidSet, GtidsHad, MalformedGtidSetError, format_gtid
-from kingbus.binlog.mariadb_gtid import MYSQL, Position
+from kingbus.binlog.mariadb_gtid import MYSQL, Position, key_of
+from kingbus.binlog.mariadb_order import position_of, without
 from kingbus.binlog.resume import ResumePoint
 from kingbus.pb.command_pb2 import (
     AuditLine,
@@ -33,7 +34,7 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.backups import Backup
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.choice import decoded
-from kingbus.state.command import COMMAND_VERSION
+from kingbus.state.command import COMMAND_VERSION, FALLING_VERSION
 from kingbus.state.differing import DifferingSources
 from kingbus.state.packed_sets import PackedSets
 from kingbus.state.start_lists import ListChanges
@@ -52,6 +53,8 @@ class RelayContents:
         self.channel = channel
         self.index = 0
         self.executed = GtidSet()
+        self.fallen = ""
+        """What `executed` does not show of a MariaDB log's position; see `mariadb_order`."""
         self.purged = GtidSet()
         self.files: list[FileRow] = []
         """Rows between the first and the open file may lack their GTID sets: see `previous_gtids`.
@@ -127,6 +130,16 @@ class RelayContents:
         given_up = GtidSet() if self.choice is None else decoded(self.choice.given_up)
         given_up.update(self.restored_given_up)
         return given_up
+
+    @property
+    def mariadb_position(self) -> Position:
+        """The last visible GTID of each MariaDB domain, in the order of the log."""
+        return position_of(self.executed, self.fallen)
+
+    @property
+    def position_to_ask(self) -> Position:
+        """What a MariaDB source continues after: the position before what was given up."""
+        return without(self.mariadb_position, self.executed, self.given_up)
 
     @property
     def last_channel(self) -> int:
@@ -263,6 +276,9 @@ class RelayContents:
             dump_position=position if last is None else last.start_position,
             gtid_mode=gtid_mode,
             may_repeat=not by_position,
+            mariadb_position=self.position_to_ask,
+            # With a choice in the log, a member that is too old can only be a removed one.
+            may_fall=self.choice is not None or self.lowest_version(self.members) >= FALLING_VERSION,
             held_files={
                 **dict.fromkeys(self._names_of_epoch(), 0),
                 **{row.name: row.start.created for row in self.files if row.epoch == self.epoch},
@@ -336,7 +352,9 @@ def may_repeat(row: FileRow) -> bool:
         except MalformedGtidSetError:
             return True
     held = GtidSet.decode(row.previous_gtids)
-    ends = Position.of(held)
-    if ends.last:
-        return not Position.of(before).covers(ends)
+    if ends := position_of(held, row.fallen).last:
+        return not all(
+            before.contains_gtid(key_of(domain, server), "", number)
+            for domain, (server, number) in ends.items()
+        )
     return not before.contains(held)

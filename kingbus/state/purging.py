@@ -73,6 +73,7 @@ def _cut_here(state: RelayContents, description: bytes) -> StateRecord:
     row.cut_position = state.visible.position
     row.description = description
     row.previous_gtids = record.purged = record.executed
+    row.fallen = record.fallen
     record.first_file = row.ordinal
     record.visible_index, record.visible_packets = state.index, 0
     return record
@@ -89,7 +90,7 @@ def _cut_to(state: RelayContents, changes: Changes, cut: StateRecord) -> None:
     state.purged = state.purged.union(GtidSet.decode(cut.purged))  # a gap may follow the mark
     row.first_index, row.cut_position = cut.file.first_index, cut.file.cut_position
     row.description, row.repeats = cut.file.description, cut.file.repeats
-    row.previous_gtids = cut.file.previous_gtids
+    row.previous_gtids, row.fallen = cut.file.previous_gtids, cut.file.fallen
     if state.visible.index <= cut.index:
         state.visible = replace(state.visible, index=cut.index, packets=0)
         changes.visible_moved = True

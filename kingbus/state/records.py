@@ -30,6 +30,7 @@ from kingbus.state.command import (
     version_needed,
     version_of_user,
 )
+from kingbus.state.command import FALLING_VERSION
 from kingbus.state.contents import RelayContents, copy_of
 from kingbus.state.differing import DifferingSources
 from kingbus.state.journal import JOURNAL_VERSION
@@ -110,6 +111,7 @@ def _record_of_start(state: RelayContents) -> StateRecord:
         ends_in_event=state.ends_in_event,
         last_event_time=state.last_event_time,
         last_gtid=state.last_gtid_run,
+        fallen=state.fallen,
         accepted_gap=state.accepted_gap.encode() if state.accepted_gap else b"",
         gap_keeps_files=state.gap_keeps_files,
         restored_given_up=state.restored_given_up.encode() if state.restored_given_up else b"",
@@ -149,6 +151,8 @@ def _version_needed(state: RelayContents) -> int:
         needed.append(4)
     if state.choice is not None or state.restored_given_up:
         needed.append(CHOICE_VERSION)
+    if state.fallen:
+        needed.append(FALLING_VERSION)
     if state.backups:
         needed.append(BACKUPS_VERSION)
     if state.join_tokens:
@@ -243,6 +247,7 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
         )
     state.index = record.index
     state.executed = GtidSet.decode(record.executed)
+    state.fallen = record.fallen
     state.purged = GtidSet.decode(record.purged)
     state.session = record.session
     state.next_sequence = record.next_sequence

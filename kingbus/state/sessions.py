@@ -4,7 +4,8 @@ Each function returns why the command is ignored, or "" if it was applied.
 """
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MYSQL
+from kingbus.binlog.mariadb_gtid import MYSQL, Position
+from kingbus.binlog.mariadb_order import fallen_of
 from kingbus.pb.command_pb2 import (
     AcceptGap,
     HistoryDiffers,
@@ -145,6 +146,9 @@ def apply_accept_gap(state: RelayContents, changes: Changes, gap: AcceptGap) -> 
         return "none of these transactions is missing"
     end_session(state, changes)
     state.executed = state.executed.union(gtids)
+    if gap.keeps_files or state.fallen:  # other entries may be of versions that take the highest
+        last = {**Position.parse(state.fallen).last, **Position.of(gtids).last}
+        state.fallen = fallen_of(state.executed, Position(last))
     # Of several gaps in one place, one that drops the files decides.
     state.gap_keeps_files = gap.keeps_files and (state.gap_keeps_files or not state.accepted_gap)
     state.accepted_gap = state.accepted_gap.union(gtids)

@@ -1,13 +1,18 @@
 """Sources of MariaDB: GTID domains with places of their own, encryption, and a login of its own."""
 
+import itertools
 import os
 
+import pymysql
 import pytest
 
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.mariadb import MariaDBGtid
+from kingbus.binlog.mariadb_gtid import Position
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.installations import Installation
-from tests.support.mariadb import fetch_binlogs
+from tests.support.mariadb import dump, fetch_binlogs
 from tests.support.relayed_files import wait_for_end
 from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
@@ -153,3 +158,93 @@ def test_a_transaction_that_a_crash_cut_off_is_passed_over(
         workload.small_transactions(source, 3)
         wait_for_end(cluster, source)
         assert node.receiver_status()["error"] == ""
+
+
+def sent_from(port: int, position: str, *, until: str = "", **login: str) -> list[object]:
+    """The GTIDs of a dump that is not strict, or the error that ends it."""
+    told = ["SET @mariadb_slave_capability=4", f"SET @slave_connect_state='{position}'"]
+    told += [f"SET @slave_until_gtid='{until}'"] if until else []
+    events = dump(port, statements=told, **login)
+    if events[-1].startswith(b"ERR"):
+        return [events[-1]]
+    return [MariaDBGtid.decode(each) for each in events if each[4] == EventType.GTID_MARIADB]
+
+
+def test_numbers_need_not_rise(world: World, mariadb: Installation) -> None:
+    """With MariaDB's defaults the source is a replica that also writes: by ANALYZE TABLE, as a
+    second master, and by emptying a MEMORY table after a restart. Every position gives what it gives
+    at the source, and the relay resumes where the last number is not the highest."""
+    lax = ["gtid_strict_mode=OFF"]
+    primary, source, replica, strict = (
+        world.server(mariadb, name, server_id=number, extra=[] if name == "strict" else lax)
+        for number, name in enumerate(("primary", "source", "replica", "strict"), 1)
+    )
+    source.change_source(host=primary.host, port=primary.port)
+    source.start_replica()
+    primary.execute("CREATE DATABASE t")
+    primary.execute("CREATE TABLE t.a (a INT PRIMARY KEY)")
+    primary.execute("CREATE TABLE t.m (a INT) ENGINE=MEMORY")
+    cluster = world.cluster(count=1)
+    node = cluster.leader()
+    cluster.start_receiver(source, flavor="mariadb")
+    cluster.start_listeners()
+    login = {"user": LISTENER_USER, "password": LISTENER_PASSWORD}
+    for each in (replica, strict):
+        each.change_source(host="127.0.0.1", port=node.listen_port, **login)
+        each.start_replica()
+    rows, written = itertools.count(), ["0-1-3"]
+
+    def write(server: MySQLServer, count: int, domain: int = 0) -> None:
+        for _ in range(count):
+            gtid = insert(server, next(rows), domain)
+            wait_for(lambda gtid=gtid: gtid in source.gtid_executed().split(","), what=gtid)
+            written.append(source.gtid_executed())
+
+    def is_equal(server: MySQLServer) -> None:
+        wait_for(
+            lambda: replica.checksums() == server.checksums(),
+            what="the replica to be equal",
+            tolerate=(pymysql.err.MySQLError,),
+            explain=lambda: (replica.replica_errors(), node.receiver_status()),
+        )
+
+    write(primary, 1)
+    source.execute("ANALYZE TABLE t.a")
+    written.append(source.gtid_executed())
+    write(primary, 1, domain=7)
+    write(primary, 1)
+    source.execute("FLUSH BINARY LOGS")
+    write(source, 6)
+    write(primary, 2)
+    is_equal(source)
+    node.stop()
+    source.restart()
+    source.execute("SELECT * FROM t.m")
+    source.start_replica()
+    write(primary, 1)
+    node.start()
+    source.execute("FLUSH BINARY LOGS")
+    write(primary, 1)
+    is_equal(source)
+    wait_for(strict.replica_errors, what="the strict replica to stop, as it would at the source")
+    assert "out-of-order sequence number" in strict.replica_errors()[0]
+
+    wait_for_end(cluster, source)
+    asked = ["SELECT @@gtid_binlog_pos"] + [
+        f"SELECT BINLOG_GTID_POS('{file}', {event[1]})"
+        for file in source.binlog_files()
+        for event in source.execute(f"SHOW BINLOG EVENTS IN '{file}'")
+    ]
+    with (
+        pymysql.connect(host="127.0.0.1", port=node.listen_port, **login) as connection,
+        connection.cursor() as cursor,
+    ):
+        for question in asked:
+            cursor.execute(question)
+            found = cursor.fetchall()[0][0]
+            ours = found.decode() if isinstance(found, bytes) else found
+            assert Position.parse(ours) == Position.parse(source.value(question)), question
+    for position in ("", *written, "0-2-6,7-1-1", "0-2-2", "0-3-5,7-1-1", "0-1-12,7-1-1"):
+        for until in ("", written[8]) if position in written[:8] else ("",):
+            theirs = sent_from(source.port, position, until=until)
+            assert sent_from(node.listen_port, position, until=until, **login) == theirs, position

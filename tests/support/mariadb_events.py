@@ -48,11 +48,16 @@ class MariaDBFile(BinlogFile):
         return self
 
     def gtid_list(self, gtids=None):
-        """The last number of each domain and server; an empty one is padded, as MariaDB does."""
+        """The last number of each domain and server; an empty one is padded, as MariaDB does.
+
+        `gtids` is a set, or (domain, server, number) in the order of the list.
+        """
+        if not isinstance(gtids, list):
+            runs = sorted((gtids or GtidSet()).runs(), key=lambda run: (run[0][:12], run[3]))
+            gtids = [(*split_key(key), last) for key, _, _, last in runs]
         entries = [
             domain.to_bytes(4, "little") + server.to_bytes(4, "little") + last.to_bytes(8, "little")
-            for key, _, _, last in (gtids or GtidSet()).runs()
-            for domain, server in [split_key(key)]
+            for domain, server, last in gtids
         ]
         return self.add(
             EventType.GTID_LIST, len(entries).to_bytes(4, "little") + (b"".join(entries) or b"\0\0")

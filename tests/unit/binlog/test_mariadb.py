@@ -9,6 +9,7 @@ from kingbus.binlog.checksum import is_intact
 from kingbus.binlog.errors import (
     BeginsInsideError,
     DifferentFileError,
+    FallingNumberError,
     FatalSourceErrorPacket,
     GapError,
     HeadReceivedError,
@@ -26,6 +27,7 @@ from kingbus.binlog.ingest import IngestStream, ResumePoint
 from kingbus.binlog.mariadb import MariaDBGtid, decode_gtid_list, fake_gtid_list
 from kingbus.binlog.mariadb_compat import replacement, types_to_change
 from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position, key_of, split_key
+from kingbus.binlog.mariadb_order import state_text
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.source.commands import by_gtid
@@ -84,7 +86,8 @@ def test_gtids_are_written_as_mariadb_writes_them():
     uuid = "10000000-1111-2222-3333-444444444444:1-5"
     assert str(gtids(f"0-1-5,{uuid}")) in {f"0-1-5,{uuid}", f"{uuid},0-1-5"}
     assert format_gtid(key_of(7, 2101), "", 9) == "7-2101-9"
-    assert Position.every_end(gtids("0-1-3..5:8..9,0-2-5,1-1-1")) == "0-1-9,0-2-5,1-1-1"
+    several = gtids("0-1-3..5:8..9,0-2-5,1-1-1")
+    assert state_text(several, Position.of(several)) == "0-2-5,0-1-9,1-1-1"
 
 
 # Events -----------------------------------------------------------------------------------------
@@ -281,10 +284,9 @@ def test_another_nodes_file_shows_by_its_head_its_end_or_its_bytes():
     point = resumed(padded(40, 900))
     other_head = padded(40, 900, gtids_before=gtids("7-1-1"))
     closed = padded(40, 40).rotate("mdb-bin.000002")
-    following = MariaDBFile("mdb-bin.000002").begin(point.executed)
     for sent in (
         list(other_head.sent_to(point.executed))[:3],
-        [*closed.sent_to(point.executed), *following.sent_from(4)],
+        [*closed.sent_to(point.executed), *following(point.executed)],
     ):
         with pytest.raises(DifferentFileError):
             ingest(by_gtid(point), sent)
@@ -447,11 +449,24 @@ def test_a_file_that_begins_inside_gets_its_head_by_position_first():
         assert gaps == ([(head, skipped)] if had else [])
 
 
+def following(listed):
+    return MariaDBFile("mdb-bin.000002").begin(listed).sent_from(4)
+
+
 def test_what_cannot_be_relayed_is_refused_in_one_sentence():
-    """Numbers that do not rise in a domain, and what the source purged."""
-    file = MariaDBFile().begin().insert(5, server=1).insert(4, server=2)
-    with pytest.raises(InconsistentTransactionError, match="0-2-4 after number 5 of domain 0"):
+    """Numbers that do not rise for one server, or for members that are too old, and what the source
+    purged."""
+    file = MariaDBFile().begin().insert(5).insert(6, server=2).insert(4)
+    with pytest.raises(InconsistentTransactionError, match="0-1-4 after 0-1-5"):
         ingest(fresh(), file.sent_from(4))
+    file = MariaDBFile().begin().insert(5, server=1).insert(4, server=2)
+    with pytest.raises(FallingNumberError, match="0-2-4 after number 5"):
+        ingest(fresh(may_fall=False), file.sent_from(4))
+    with pytest.raises(GapError, match="0-2-4"):
+        ingest(fresh(), [*file.sent_from(4)][:-5] + [*following([(0, 1, 5), (0, 2, 4)])])
+    assert ingest(fresh(), [*file.sent_from(4), *following([(0, 1, 5), (0, 2, 4)])])
+    # The relay begins at a position that comes after a higher number.
+    assert ingest(fresh(executed=gtids("0-1-8")), following([(0, 1, 7), (0, 2, 10)]))
     file = MariaDBFile().begin(gtids("0-1-3,0-2-9"))
     with pytest.raises(GapError, match="0-2-"):
         ingest(fresh(executed=gtids("0-1-3")), file.sent_from(4))

@@ -1,0 +1,77 @@
+"""Follows the domains of a MariaDB source's stream: where each one is, and whether it has a gap."""
+
+from collections.abc import Sequence
+
+from kingbus.binlog.batch import Run
+from kingbus.binlog.errors import FallingNumberError, InconsistentTransactionError
+from kingbus.binlog.gtid import GtidSet, format_gtid
+from kingbus.binlog.mariadb_gtid import Position, is_key, key_of, split_key
+from kingbus.binlog.mariadb_order import passed_domains, server_ends
+from kingbus.binlog.resume import ResumePoint
+
+
+class Domains:
+    """The domains of one stream, from its resume point on."""
+
+    __slots__ = ("_ends", "_highest", "_last", "_may_fall", "_sought")
+
+    def __init__(self, resume: ResumePoint) -> None:
+        self._may_fall = resume.may_fall
+        self._last = dict(resume.last_gtids.last)
+        self._ends = server_ends(resume.executed)
+        highest = Position.of(resume.executed).last
+        self._highest = {domain: number for domain, (_, number) in highest.items()}
+        # Domains whose position the source has accepted, and of which it has sent nothing yet.
+        self._sought = set() if resume.by_position else set(self._last)
+
+    def take(self, runs: Sequence[Run], *, place: str) -> bool:
+        """The next transactions; returns whether one is not above all before it in its domain.
+
+        Raises InconsistentTransactionError, and then changes nothing.
+        """
+        if not runs or not is_key(runs[0].uuid):
+            return False
+        falls, ends, highest, last = False, dict(self._ends), dict(self._highest), {}
+        for run in runs:
+            if not is_key(run.uuid):
+                continue
+            domain, server = split_key(run.uuid)
+            if run.first <= highest.get(domain, 0):
+                self._check_fall(run, ends.get(run.uuid, 0), highest[domain], place)
+                falls = True
+            ends[run.uuid] = run.last
+            last[domain] = server, run.last
+            highest[domain] = max(run.last, highest.get(domain, 0))
+        self._ends, self._highest = ends, highest
+        self._last |= last
+        self._sought -= last.keys()
+        return falls
+
+    def _check_fall(self, run: Run, end: int, highest: int, place: str) -> None:
+        sent = format_gtid(run.uuid, "", run.first)
+        if run.first <= end:
+            raise InconsistentTransactionError(
+                f"the source sends {sent} after {format_gtid(run.uuid, '', end)}, {place}",
+                hint=(
+                    "The numbers of one server id must rise in a domain, or no replica finds its "
+                    "position. Two servers share that id, gtid_seq_no was set by hand, or this "
+                    "source has the transactions in another order than the one before it."
+                ),
+            )
+        if not self._may_fall:
+            raise FallingNumberError(
+                f"the source sends {sent} after number {highest} of its domain, {place}, which not "
+                "all members can serve"
+            )
+
+    def lacks(self, listed: GtidSet, last: Position) -> bool:
+        """Whether the relay lacks something before a file, by set and position of its GTID_LIST."""
+        passed = passed_domains(Position(self._last), listed, last)
+        for domain, (server, number) in last.last.items():
+            if number <= self._ends.get(key_of(domain, server), 0):
+                continue
+            # Otherwise the relay began after it, and the source has yet to come to that position.
+            is_higher = domain not in self._sought and number > self._highest.get(domain, 0)
+            if domain in passed or is_higher:
+                return True
+        return False

@@ -1,0 +1,94 @@
+"""The order of a MariaDB log, which its GTID set does not always show.
+
+A domain's position is its last GTID in the log. Numbers rise for each server of a domain, but
+without `gtid_strict_mode` one server's may follow higher ones of another. The *fallen* part of a
+position has the domains in which the last number is not above all others; it is stored as text
+beside the set. It is empty while numbers rise, and then the set alone gives the position.
+
+The rules are those of MariaDB's rpl_gtid.cc and sql_repl.cc.
+"""
+
+from collections.abc import Iterable
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position, Run, is_key, key_of, split_key
+
+
+def server_ends(gtids: GtidSet) -> dict[bytes, int]:
+    """The last number under each key of domain and server."""
+    if not any(map(is_key, gtids.uuids())):
+        return {}  # a MySQL set can have very many runs
+    return {key: last for key, _, _, last in gtids.runs() if is_key(key)}
+
+
+def position_of(gtids: GtidSet, fallen: str) -> Position:
+    """The position at the end of a log with this set."""
+    highest = Position.of(gtids)
+    return Position({**highest.last, **Position.parse(fallen).last}) if fallen else highest
+
+
+def _above(gtids: GtidSet, position: Position) -> set[bytes]:
+    """The keys of other servers than the position's, whose numbers are not below it."""
+    found = set()
+    for key, end in server_ends(gtids).items():
+        domain, server = split_key(key)
+        last = position.last.get(domain)
+        if last is not None and last[0] != server and last[1] <= end:
+            found.add(key)
+    return found
+
+
+def fallen_of(gtids: GtidSet, position: Position) -> str:
+    """The fallen part of the position of a log with this set."""
+    domains = {split_key(key)[0] for key in _above(gtids, position)}
+    return str(Position({domain: position.last[domain] for domain in domains}))
+
+
+def fallen_after(gtids: GtidSet, fallen: str, runs: Iterable[Run]) -> str:
+    """The fallen part after more transactions, in their order; `gtids` includes them."""
+    return fallen_of(gtids, Position.parse(fallen).after(runs))
+
+
+def ending_at(gtids: GtidSet, position: Position) -> GtidSet:
+    """The set without the servers that have numbers above the position, so that `Position.of` gives
+    the position. That is all that a source is told of its replica.
+    """
+    above = _above(gtids, position)
+    return gtids.only(gtids.uuids() - above) if above else gtids
+
+
+def without(position: Position, gtids: GtidSet, given_up: GtidSet) -> Position:
+    """The position of a log with this set, if it did not end with transactions that were given up.
+
+    Where numbers fell, the order of what remains is not known. A source that is asked for too early
+    a position sends a transaction again, which stops the receiver.
+    """
+    if not given_up:
+        return position
+    rest = Position.of(gtids.subtract(given_up)).last
+    last = {
+        domain: rest[domain] if given_up.contains_gtid(key_of(domain, end[0]), "", end[1]) else end
+        for domain, end in position.last.items()
+        if domain in rest
+    }
+    return Position(last)
+
+
+def state_text(gtids: GtidSet, position: Position) -> str:
+    """`gtid_binlog_state`: the last GTID of each server, and in each domain the position last."""
+    ends = [(*split_key(key), end) for key, end in server_ends(gtids).items()]
+    ends.sort(key=lambda each: (each[0], position.last.get(each[0]) == each[1:]))
+    return ",".join(f"{domain}-{server}-{end}" for domain, server, end in ends)
+
+
+def passed_domains(position: Position, gtids: GtidSet, last: Position) -> set[int]:
+    """The domains in which a log with this set, which ends at `last`, has something after the
+    position. A replica there cannot start with the file that follows.
+    """
+    ends = server_ends(gtids)
+    found = set()
+    for domain, end in last.last.items():
+        had = position.last.get(domain)
+        if had is None or (had != end and had[1] <= ends.get(key_of(domain, had[0]), 0)):
+            found.add(domain)
+    return found

@@ -1,0 +1,201 @@
+"""MariaDB logs whose numbers do not rise in a domain: a position is a place in the log's order."""
+
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+import trio
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kingbus.archive.keeping import Keep, outdated
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb import MariaDBGtid
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.pb.command_pb2 import (
+    AcceptGap,
+    Command,
+    MemberAttributes,
+    ReceiverSession,
+    SourceChoice,
+)
+from kingbus.recovery.ends import EndError, find_end
+from kingbus.recovery.plan import PlanError, plan_recovery
+from kingbus.relay.gtid_position import position_before
+from kingbus.source.commands import by_gtid, mariadb_position
+from kingbus.state.backups import Backup
+from kingbus.state.command import FALLING_VERSION, decode
+from tests.support.archived_node import ArchivedNode
+from tests.support.mariadb_events import MariaDBFile
+from tests.support.relay_node import Replica
+from tests.unit.archive.test_accepted_gaps import dumps_of
+from tests.unit.archive.test_restoring import Restored, planned
+from tests.unit.replicas.test_mariadb_dump import at, holding
+
+Gtid = tuple[int, int, int]
+ROTATE = None
+
+
+def files_of(*log: Gtid | None) -> list[MariaDBFile]:
+    """Files with these transactions; the last entry of a domain in a GTID_LIST is its position."""
+    files, state = [MariaDBFile().begin()], list[Gtid]()
+    for gtid in log:
+        if gtid is ROTATE:
+            name = f"mdb-bin.{len(files) + 1:06}"
+            files[-1].rotate(name)
+            files.append(MariaDBFile(name).begin(sorted(state, key=lambda each: each[0])))
+        else:
+            files[-1].insert(gtid[2], domain=gtid[0], server=gtid[1])
+            state = [*(each for each in state if each[:2] != gtid[:2]), gtid]
+    return files
+
+
+def position(log: list[Gtid]) -> Position:
+    return Position({domain: (server, number) for domain, server, number in log})
+
+
+def sent(replica: Replica) -> list[Gtid]:
+    assert replica.refusal is None
+    events = (each for each in replica.stored if each[4] == EventType.GTID_MARIADB)
+    return [(each.domain, each.server, each.sequence) for each in map(MariaDBGtid.decode, events)]
+
+
+@st.composite
+def logs(draw: st.DrawFn) -> list[Gtid | None]:
+    """Three servers write in two domains, and each counts for itself."""
+    step = st.tuples(st.integers(0, 1), st.integers(1, 3), st.sampled_from([1, 1, 1, 4]))
+    ends: dict[tuple[int, int], int] = {}
+    log: list[Gtid | None] = []
+    for domain, server, more in draw(st.lists(step, min_size=1, max_size=12)):
+        ends[domain, server] = ends.get((domain, server), 0) + more
+        log += [(domain, server, ends[domain, server]), *[ROTATE] * (draw(st.integers(0, 3)) == 0)]
+    return log
+
+
+@settings(max_examples=60, deadline=None)
+@given(log=logs(), batch_bytes=st.sampled_from([300, 700, 1 << 20]), data=st.data())
+def test_a_position_is_a_place_in_the_log(
+    log: list[Gtid | None], batch_bytes: int, data: st.DataObject
+) -> None:
+    """Each domain from any place up to any other: in the log, after a restart, after a purge, from
+    the archive, and in a log that is restored from it."""
+    gtids, files = [each for each in log if each], files_of(*log)
+    places = st.tuples(*[st.integers(0, len(gtids))] * 2)
+    starts, stops = data.draw(places), data.draw(st.none() | places)
+    purged = data.draw(st.integers(0, len(files) - 1))
+
+    def between(begins: tuple[int, ...], ends: tuple[int, ...] | None) -> list[Gtid]:
+        return [
+            gtid
+            for place, gtid in enumerate(gtids)
+            if begins[gtid[0]] <= place and (ends is None or place < ends[gtid[0]])
+        ]
+
+    until = None if stops is None else position(between((0, 0), stops))
+    request = at(str(position(between((0, 0), starts))), until=until, strict=True)
+    wanted = between(starts, stops)
+
+    async def main() -> None:
+        node = holding(*files, batch_bytes=batch_bytes)
+        digest = node.relay.state.digest()
+        node.restart()
+        state = node.relay.state
+        assert (state.mariadb_position, state.digest()) == (position(gtids), digest)
+        assert mariadb_position(by_gtid(state.resume_point())) == str(position(gtids))
+        assert sent(await node.dump(request)) == wanted
+        count = 0
+        for row, file in zip(state.files, files, strict=True):
+            for event in (each for each in file.events if each.gtid):
+                found = await position_before(node.relay, row, event.start)
+                assert found == position(gtids[:count])
+                count += 1
+        if not purged:
+            return
+        archive = ArchivedNode(node)
+        await archive.archive_all()
+        archive.purge(purged)
+        gone = sum(file.transactions for file in files[:purged])
+        is_too_old = bool(set(between(starts, None)) & set(gtids[:gone]))
+        assert ((await node.dump(request)).refusal is not None) == is_too_old
+        assert sent(await archive.dump(request)) == wanted
+
+    trio.run(main)
+
+
+TWO_MASTERS = [(0, 1, 1), (0, 2, 2), (0, 2, 3), (0, 1, 2), ROTATE, (0, 1, 3), (0, 1, 4), ROTATE]
+
+
+async def test_a_restored_log_has_the_order_of_its_start() -> None:
+    archive = ArchivedNode(holding(*files_of(*TWO_MASTERS)))
+    await archive.archive_all()
+    with TemporaryDirectory() as directory:
+        plan = planned(archive.store, first="mdb-bin.000002")
+        restored = Restored(Path(directory) / "data", plan, archive.store)
+        dump = dumps_of(restored)
+        assert sent(await dump(at("0-1-2"))) == [(0, 1, 3), (0, 1, 4)]
+        assert (await dump(at("0-2-3"))).refusal is not None
+        restored.close()
+
+
+async def test_a_backup_with_a_higher_number_may_need_a_file() -> None:
+    archive = ArchivedNode(holding(*files_of(*TWO_MASTERS, (0, 1, 5), ROTATE)))
+    await archive.archive_all()
+    for backup, free in (("0-2-3", 0), ("0-1-3", 1), ("0-1-4", 2)):
+        backups = [Backup(GtidSet.parse(backup), 0)]
+        found = outdated(archive.catalogue.files(), Keep(size=0), first_held=9, backups=backups, now=0)
+        assert len(found) == free, backup
+
+
+@pytest.mark.parametrize("batch_bytes", [300, 1 << 20])
+async def test_a_recovery_ends_only_where_a_server_can_tell(batch_bytes: int) -> None:
+    """MASTER_GTID_WAIT compares numbers. Nor is a backup from after the end taken for an older one."""
+    log = holding(*files_of(*TWO_MASTERS), batch_bytes=batch_bytes).relay
+    for gtid in ("0-1-2", "0-1-3"):
+        with pytest.raises(EndError, match=f"up to 0-.-3 before {gtid}"):
+            await find_end(log, after=GtidSet.parse(gtid))
+    assert await find_end(log, after=GtidSet.parse("0-1-4"))
+    end = await find_end(log, before=GtidSet.parse("0-1-2"))
+    with pytest.raises(PlanError, match="after that end"):
+        plan_recovery(log.state, GtidSet.parse("0-1-2"), end)
+
+
+def test_only_what_falls_needs_new_members() -> None:
+    """A log whose numbers rise is stored as ever, also with several servers."""
+    rising, fallen = (holding(*files_of((0, 1, 1), (0, 2, 2), (0, 1, last))) for last in (3, 2))
+    for node, is_new in ((rising, False), (fallen, True)):
+        needed = max(decode(entry.data)[0].version for entry in node.log.entries)
+        assert (needed >= FALLING_VERSION) == is_new
+        assert (node.relay.state.to_record().version >= FALLING_VERSION) == is_new
+    assert rising.relay.state.resume_point().may_fall
+    rising.command(Command(member_attributes=MemberAttributes(member_id=2, command_version=10)))
+    assert not rising.relay.state.resume_point().may_fall
+
+
+async def test_what_was_given_up_is_not_asked_of_the_source() -> None:
+    """A replica that has it goes on with the next source's transaction of the same number."""
+    node = holding(*files_of((0, 1, 10), (0, 1, 11)))
+    stray = GtidSet.parse("0-1-11..11")
+    choice = SourceChoice(number=1, address="b:3306", reason="failover", given_up=stray.encode())
+    node.command(Command(source_choice=choice))
+    assert mariadb_position(by_gtid(node.relay.state.resume_point())) == "0-1-10"
+    node = holding(*files_of((0, 1, 10), (0, 1, 11), (0, 2, 11)))
+    node.command(Command(source_choice=choice))
+    assert mariadb_position(by_gtid(node.relay.state.resume_point())) == "0-2-11"
+    assert sent(await node.dump(at("0-1-11"))) == [(0, 2, 11)]
+
+
+async def test_an_accepted_gap_may_end_below_the_highest_number() -> None:
+    node = holding(*files_of((0, 1, 1), (0, 2, 9)))
+    node.command(Command(accept_gap=AcceptGap(gtids=GtidSet.parse("0-1-4").encode(), keeps_files=True)))
+    node.command(Command(receiver_session=ReceiverSession(epoch=2, flavor="mariadb")))
+    assert mariadb_position(node.relay.state.resume_point()) == "0-1-4"
+
+
+async def test_a_position_from_before_the_start_is_no_hole() -> None:
+    """The relay began at 0-1-8, which came after 0-2-10; that server writes again later."""
+    file = MariaDBFile().begin([(0, 2, 10), (0, 1, 8)]).insert(9).insert(11, server=2)
+    node = holding(file, start="0-1-8")
+    assert sent(await node.dump(at("0-1-8"))) == [(0, 1, 9), (0, 2, 11)]
+    refusal = (await node.dump(at("0-2-10"))).refusal
+    assert refusal is not None and "too old" in refusal.message
