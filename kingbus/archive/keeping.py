@@ -84,7 +84,9 @@ def stored_bytes(file: ArchivedFile) -> int:
     return sum(file.chunks)
 
 
-def _is_in_all(file: ArchivedFile, following: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None) -> bool:
+def _is_in_all(
+    file: ArchivedFile, following: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None
+) -> bool:
     """Whether every backup has all transactions of the file, and so does not need it."""
     own = file.after.subtract(file.before).subtract(given_up or GtidSet())
     # Where MariaDB's numbers fall, a backup with a higher one may be from before the file's end.

@@ -20,6 +20,7 @@ from kingbus.archive.errors import DamagedError, StoreError
 from kingbus.archive.file_stream import FileStream
 from kingbus.archive.restoring import Plan, RestoreError, damage_hint
 from kingbus.archive.store import Store
+from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.membership.cluster import Cluster
 from kingbus.node.core import conf_state_of
 from kingbus.node.machine import AppliedBatch
@@ -82,6 +83,10 @@ class RestoredLog:
         state.skip(index)
         state.names_used = dict(self._plan.names)
         state.executed = self._plan.files[0].before.copy()
+        flavor = self._plan.sources[self._plan.files[0].row.epoch].flavor
+        if state.names_used and flavor == MARIADB:
+            # A log that has had files but no session counts as MySQL's.
+            state.source = ReceiverSession(flavor=flavor)
         state.fallen = self._plan.files[0].row.fallen
         state.purged = state.executed.copy()
         state.accepted_gap = missing_before(self._plan.files[0].row)

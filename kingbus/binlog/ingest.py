@@ -163,7 +163,9 @@ class IngestStream:
         self._stored = 0  # the end of the batches so far, or of what was stored before
         self._held = HeldPart(resume)
         self._domains = Domains(resume)
-        self._transactions = Transactions(resume.executed, self._domains, gtid_mode=resume.gtid_mode)
+        self._transactions = Transactions(
+            resume.executed, self._domains, gtid_mode=resume.gtid_mode
+        )
         self._large: LargeEvent | None = None
         self._builder = BatchBuilder(0)
 

@@ -196,7 +196,9 @@ class Sought:
             return None
         domain, server = split_key(run[0])
         wanted = self.ahead.get(domain)
-        return domain if wanted is not None and wanted[0] == server and wanted[1] <= run[3] else None
+        return (
+            domain if wanted is not None and wanted[0] == server and wanted[1] <= run[3] else None
+        )
 
     def read(self, runs: Iterable[Run]) -> None:
         """The next transactions, in their order."""

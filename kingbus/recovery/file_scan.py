@@ -106,7 +106,9 @@ class FileScan:
         if self._last is None:
             return None
         batch = self._last_batch or await self.batch(self._last)
-        return await self._end(batch, self._executed.copy(), self._position, stop=self._last.row.packets)
+        return await self._end(
+            batch, self._executed.copy(), self._position, stop=self._last.row.packets
+        )
 
     async def start_before(self, row: Row, place: int) -> tuple[Row, int] | None:
         """Row and position of the transaction before one of the current row.
@@ -130,7 +132,9 @@ class FileScan:
         assert self._last_begun is not None
         return self._last_begun_batch or await self.batch(self._last_begun)
 
-    async def _end(self, batch: ServedBatch, executed: GtidSet, position: Position, *, stop: int) -> LogEnd:
+    async def _end(
+        self, batch: ServedBatch, executed: GtidSet, position: Position, *, stop: int
+    ) -> LogEnd:
         """The end after the last transaction before the packet `stop`."""
         runs = batch.runs_before(stop)
         for run in runs:

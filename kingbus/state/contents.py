@@ -278,7 +278,8 @@ class RelayContents:
             may_repeat=not by_position,
             mariadb_position=self.position_to_ask,
             # With a choice in the log, a member that is too old can only be a removed one.
-            may_fall=self.choice is not None or self.lowest_version(self.members) >= FALLING_VERSION,
+            may_fall=self.choice is not None
+            or self.lowest_version(self.members) >= FALLING_VERSION,
             held_files={
                 **dict.fromkeys(self._names_of_epoch(), 0),
                 **{row.name: row.start.created for row in self.files if row.epoch == self.epoch},

@@ -26,11 +26,11 @@ from kingbus.state.backups import Backup
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.command import (
     CHOICE_VERSION,
+    FALLING_VERSION,
     KEPT_FILES_VERSION,
     version_needed,
     version_of_user,
 )
-from kingbus.state.command import FALLING_VERSION
 from kingbus.state.contents import RelayContents, copy_of
 from kingbus.state.differing import DifferingSources
 from kingbus.state.journal import JOURNAL_VERSION

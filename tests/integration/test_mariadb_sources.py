@@ -172,7 +172,7 @@ def sent_from(port: int, position: str, *, until: str = "", **login: str) -> lis
 
 def test_numbers_need_not_rise(world: World, mariadb: Installation) -> None:
     """With MariaDB's defaults the source is a replica that also writes: by ANALYZE TABLE, as a
-    second master, and by emptying a MEMORY table after a restart. Every position gives what it gives
+    second master, and by emptying a MEMORY table after a restart. Every position gives the same as
     at the source, and the relay resumes where the last number is not the highest."""
     lax = ["gtid_strict_mode=OFF"]
     primary, source, replica, strict = (

@@ -463,7 +463,7 @@ def test_what_cannot_be_relayed_is_refused_in_one_sentence():
     with pytest.raises(FallingNumberError, match="0-2-4 after number 5"):
         ingest(fresh(may_fall=False), file.sent_from(4))
     with pytest.raises(GapError, match="0-2-4"):
-        ingest(fresh(), [*file.sent_from(4)][:-5] + [*following([(0, 1, 5), (0, 2, 4)])])
+        ingest(fresh(), [*list(file.sent_from(4))[:-5], *following([(0, 1, 5), (0, 2, 4)])])
     assert ingest(fresh(), [*file.sent_from(4), *following([(0, 1, 5), (0, 2, 4)])])
     # The relay begins at a position that comes after a higher number.
     assert ingest(fresh(executed=gtids("0-1-8")), following([(0, 1, 7), (0, 2, 10)]))

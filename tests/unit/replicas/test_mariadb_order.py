@@ -143,13 +143,15 @@ async def test_a_backup_with_a_higher_number_may_need_a_file() -> None:
     await archive.archive_all()
     for backup, free in (("0-2-3", 0), ("0-1-3", 1), ("0-1-4", 2)):
         backups = [Backup(GtidSet.parse(backup), 0)]
-        found = outdated(archive.catalogue.files(), Keep(size=0), first_held=9, backups=backups, now=0)
+        found = outdated(
+            archive.catalogue.files(), Keep(size=0), first_held=9, backups=backups, now=0
+        )
         assert len(found) == free, backup
 
 
 @pytest.mark.parametrize("batch_bytes", [300, 1 << 20])
 async def test_a_recovery_ends_only_where_a_server_can_tell(batch_bytes: int) -> None:
-    """MASTER_GTID_WAIT compares numbers. Nor is a backup from after the end taken for an older one."""
+    """MASTER_GTID_WAIT compares numbers. A backup from after the end is not taken for older."""
     log = holding(*files_of(*TWO_MASTERS), batch_bytes=batch_bytes).relay
     for gtid in ("0-1-2", "0-1-3"):
         with pytest.raises(EndError, match=f"up to 0-.-3 before {gtid}"):
@@ -187,7 +189,9 @@ async def test_what_was_given_up_is_not_asked_of_the_source() -> None:
 
 async def test_an_accepted_gap_may_end_below_the_highest_number() -> None:
     node = holding(*files_of((0, 1, 1), (0, 2, 9)))
-    node.command(Command(accept_gap=AcceptGap(gtids=GtidSet.parse("0-1-4").encode(), keeps_files=True)))
+    node.command(
+        Command(accept_gap=AcceptGap(gtids=GtidSet.parse("0-1-4").encode(), keeps_files=True))
+    )
     node.command(Command(receiver_session=ReceiverSession(epoch=2, flavor="mariadb")))
     assert mariadb_position(node.relay.state.resume_point()) == "0-1-4"
 
