@@ -40,8 +40,10 @@ class Relay:
     def verdict(self, *, is_old_lost: bool) -> Verdict:
         """The relay need not wait for a lost source each time: the change asks it once more."""
         found = self._request.compare(self._member.api, ignores_old_source=is_old_lost)
+        # A writable server that does not replicate is attached like any other, unless it is in use.
+        is_late = found.get("code") == "stray" and not found["extra_transactions"]
         return Verdict(
-            verdict=found["verdict"],
+            verdict="behind" if is_late else found["verdict"],
             reason=found["reason"],
             hint=found["hint"],
             missing=found["missing_transactions"],
@@ -51,7 +53,8 @@ class Relay:
     def hears(self, address: str) -> bool:
         """Whether a server answers the relay at once. For any thread."""
         with suppress(AdminApiError):
-            found = self._get("/binlog/syncer/candidates", HEAR_SECONDS_MAX, to=address)
+            path = "/binlog/syncer/candidates"
+            found = self._get(path, HEAR_SECONDS_MAX, to=address, accept_loss="true")
             return any(each["verdict"] != "unreachable" for each in found)
         return False
 

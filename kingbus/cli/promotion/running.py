@@ -78,6 +78,8 @@ class Promotion:
         """The statements that bring the candidate back to how it was."""
         self._may_be_changed = False
         self._has_changed = False
+        self._was_refused = False
+        self._has_switched_on = False
         self._attachments = 0
         self._needs_tls = False
         self._created = ""
@@ -95,6 +97,7 @@ class Promotion:
             while not self._advance():
                 pass
         except (KingbusError, KeyboardInterrupt):
+            self._switch_off()
             self.notes = self._state()
             raise
         finally:
@@ -154,7 +157,7 @@ class Promotion:
         if relay.is_changed:
             self._note_change()
         old = self._look_at_old(relay, new)
-        verdict = self._relay.verdict(is_old_lost=old.reach is Reach.LOST)
+        verdict = self._relay.verdict(is_old_lost=old.reach is Reach.LOST and not self._was_refused)
         now = time.monotonic()
         progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
         if progress != self._progress or not verdict.missing:
@@ -181,7 +184,8 @@ class Promotion:
                 report=self._report,
             )
         if not relay.is_changed and relay.former != self._old.address:
-            self._scene = None
+            self._old.close()
+            self._old = None
             raise PromotionError(
                 f"the relay has changed to {relay.former} meanwhile", hint="kingbus source status"
             )
@@ -289,7 +293,7 @@ class Promotion:
         user, node = f"{USER_PREFIX}{new.server_id}", nodes[turn % len(nodes)]
         password, self._created = self._relay.create_user(user), user
         self._attachments += 1
-        self._undo += statements.detaching(new.dialect, [name])
+        self._undo[:0] = statements.detaching(new.dialect, [name])
         self._undo += [
             statements.start(new.dialect, link.name)
             for link in links
@@ -308,8 +312,7 @@ class Promotion:
         assert new.semi_sync is not None, "the plugin is installed"
         assert wanted is not None, "the step is due"
         settings = statements.fitting(wanted, new.semi_sync, is_pulled_from=scene.relay.is_changed)
-        if not new.semi_sync.is_enabled:
-            self._undo[:0] = statements.switching_off(new)
+        self._has_switched_on |= not new.semi_sync.is_enabled
         now = {**new.semi_sync.settings, **settings}
         self._run(
             statements.switching_on(new, settings),
@@ -338,6 +341,7 @@ class Promotion:
             self._may_be_changed = was_unsure
             if error.status != SOURCE_REFUSED:
                 raise
+            self._was_refused = True
             return error.explain()  # the next look says whether that is final
         self._note_change()
         self._report(f"the relay's source is {self._to}")
@@ -364,6 +368,19 @@ class Promotion:
         ]
         self.notes += _of_old_source(scene)
 
+    def _switch_off(self) -> None:
+        """After a failure: with semi-sync on, the candidate would not go on as a replica."""
+        if self._scene is None or self._may_be_changed or not self._has_switched_on:
+            return
+        off = statements.switching_off(self._scene.new)
+        try:
+            self._new.close()  # an interrupt may have left it in the middle of a statement
+            self._new.perform(off)
+        except KingbusError:
+            self._undo[:0] = off
+        else:
+            self._report(f"switched semi-sync off again at {self._to}")
+
     def _state(self) -> list[str]:
         """After a failure: the state of the servers, and the way back."""
         if self._may_be_changed:
@@ -372,7 +389,7 @@ class Promotion:
         if self._scene is None:
             return []
         old, notes = self._scene.old, []
-        facts = old.facts
+        facts = old.facts if self._old is not None else None
         if self._old is not None and facts is not None:
             facts = self._old.look(candidate=self._scene.new.uuid).facts or facts
         if facts is not None and facts.guards:
@@ -384,7 +401,9 @@ class Promotion:
             notes.append(f"{old.address} is still the source, and is writable")
         if self._undo:
             undo = "; ".join(dict.fromkeys(self._undo))
-            notes.append(f"to leave {self._to} a replica as it was, run there: {undo}")
+            notes.append(f"to undo the changes at {self._to}, run there: {undo}")
+        if self._created and self._scene.new.has_one_channel:
+            notes.append(f"then give {self._to} its source again: its only channel was replaced")
         if self._created:
             notes.append(f"unless you repeat the command: kingbus user drop {self._created}")
         return notes
