@@ -17,9 +17,8 @@ LOGIN_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 3.0
 GRACE_SECONDS: Final = 1.0
 """How long running statements may hold up the change to read-only, which holds up all others."""
-FENCE_SECONDS_MAX: Final = 10
+FENCE_SECONDS_MAX: Final = 5
 
-_UNKNOWN_THREAD: Final = 1094
 _LOCK_WAIT_TIMEOUT: Final = 1205
 _SERVERS_OWN: Final = frozenset(("system user", "event_scheduler"))
 _BLOCKED: Final = frozenset(
@@ -136,12 +135,14 @@ class OldSource:
                 if row["Id"] != own and not (spares_idle and row["Command"] == "Sleep")
             ]
             if ended := _kill(other, ids):
-                self._report(f"ended {ended} sessions at {self.address} that held up read_only")
+                self._report(f"read_only is held up at {self.address}; sessions ended: {ended}")
             if _ends(fenced):
                 return
         semi_sync = facts.semi_sync
-        if semi_sync is None or ended < len(ids) or not semi_sync.is_enabled:
+        if semi_sync is None or not semi_sync.is_enabled:
             return
+        if any(_may_be_committing(row) for row in _clients(other) if row["Id"] != own):
+            return  # the user may not end that session
         # A commit waits for semi-sync also after it was killed. Its client is gone, so it is not
         # confirmed if it is released now.
         if int(other.semi_sync_status(semi_sync.word).get("wait_sessions", 0)):
@@ -166,15 +167,16 @@ def _clients(server: Server) -> list[Row]:
     ]
 
 
+def _may_be_committing(row: Row) -> bool:
+    return row["Command"] != "Sleep" and row["State"] not in _BLOCKED
+
+
 def _kill(server: Server, ids: Iterable[int]) -> int:
     """How many of them are ended; the user may not end all."""
     ended = 0
     for each in ids:
-        try:
+        with contextlib.suppress(ServerRefusedError):
             server.ask(f"KILL CONNECTION {each}")
-        except ServerRefusedError as error:
-            ended += error.code == _UNKNOWN_THREAD
-        else:
             ended += 1
     return ended
 

@@ -38,6 +38,7 @@ STARVED_SECONDS: Final = 2.0
 """It doubles with each new attachment, because a large event shows no progress while it arrives."""
 FINISH_SECONDS: Final = 30.0
 """Granted after the change, however little of the time is left: nobody can write until the end."""
+SEAL_SECONDS_MAX: Final = 2
 _TLS_REQUIRED: Final = "(error 3159)"
 
 
@@ -270,7 +271,9 @@ class Promotion:
             self._run(statements.installing(new), f"installed the semi-sync plugin at {self._to}")
         finally:
             if statements.is_sealed(new):
-                self._new.ask("SET GLOBAL super_read_only = ON")
+                # A long statement of the applier holds this up; `read_only` is on all the same.
+                self._new.ask(f"SET SESSION lock_wait_timeout = {SEAL_SECONDS_MAX}")
+                self._new.attempt("SET GLOBAL super_read_only = ON")
 
     def _attach(self, new: ServerFacts, links: Sequence[Link]) -> None:
         turn = self._attachments
