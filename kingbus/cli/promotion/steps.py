@@ -108,10 +108,17 @@ def _check(scene: Scene) -> None:
 
 
 def _before_change(scene: Scene) -> Step:
+    relay, direct = scene.relay, _direct(scene)
+    is_fed = any(link.receives == "Yes" for link in direct)
+    if relay.status in {"stopped", "error"} and not is_fed and _undrained(scene):
+        raise PromotionError(
+            f"the relay lacks transactions of {scene.old.address}, and does not pull from it: "
+            + (relay.error or "the receiver is stopped"),
+            hint="kingbus source start; or go on without them: --accept-loss",
+        )
     step = _applying_own_log(scene) or _supplying(scene) or _fencing(scene) or _draining(scene)
     if step is not None:
         return step
-    direct = _direct(scene)
     # An old source that wakes up could still have a commit acknowledged by the candidate.
     receiving = tuple(link for link in direct if link.receives != "No")
     if receiving and not (scene.verdict.missing and scene.old.reach is Reach.ANSWERS):
@@ -177,13 +184,7 @@ def _fencing(scene: Scene) -> Step | None:
     step = _stopping_old_source(scene)
     if step is None or step.kind is not Kind.FENCE:
         return step
-    relay, verdict = scene.relay, scene.verdict
-    if relay.status in {"stopped", "error"} and _undrained(scene):
-        raise PromotionError(
-            f"the relay lacks transactions of {scene.old.address}, and does not pull from it: "
-            + (relay.error or "the receiver is stopped"),
-            hint="kingbus source start; or go on without them: --accept-loss",
-        )
+    verdict = scene.verdict
     if verdict.missing:
         flows = any(link.applies and link.receives == "Yes" for link in _ours(scene))
         is_close = verdict.seconds_behind is not None and verdict.seconds_behind <= CLOSE_SECONDS
