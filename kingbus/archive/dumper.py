@@ -166,10 +166,10 @@ class ArchiveDumper:
             return state.file_named(request.file_name) is None
         if request.gtid_set is None:
             return True  # from the oldest file on
-        if isinstance(request.gtid_set, Position):
-            return begins_after(request.gtid_set, state.files[0], state)
         # A recovery may need transactions that were given up after its end.
         given_up = state.given_up if request.end is None else GtidSet()
+        if isinstance(request.gtid_set, Position):
+            return begins_after(request.gtid_set, state.files[0], state, given_up)
         return not request.gtid_set.contains(before_files(state).subtract(given_up))
 
     def _is_fresh(self) -> bool:

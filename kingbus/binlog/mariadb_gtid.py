@@ -223,6 +223,13 @@ class Sought:
                 self._ends |= {key: end for key, _, _, end in runs if split_key(key)[0] == domain}
 
 
+class _Set(Protocol):
+    """The part of `gtid.GtidSet` that a window asks."""
+
+    def contains_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
+    def overlaps_run(self, uuid: bytes, tag: str, first: int, last: int) -> bool: ...
+
+
 class Window:
     """What a dump skips that goes from one position on, perhaps up to and including another.
 
@@ -230,9 +237,11 @@ class Window:
     transactions that `had` and `until` were told of, or in which neither `is_in`.
     """
 
-    __slots__ = ("had", "places", "until")
+    __slots__ = ("given_up", "had", "places", "until")
 
     def __init__(self, had: Position, until: Position | None = None) -> None:
+        self.given_up: _Set | None = None
+        """Skipped wherever they are."""
         self.had = Sought(had)
         self.until = None if until is None else Sought(until)
         self.places = (self.had,) if self.until is None else (self.had, self.until)
@@ -241,6 +250,8 @@ class Window:
         return SEQUENCE_MAX if self.until is None else self.until.end_of(uuid)
 
     def _leaves_out(self, uuid: bytes, first: int, last: int) -> bool:
+        if self.given_up is not None and self.given_up.contains_run(uuid, "", first, last):
+            return True
         return last <= self.had.end_of(uuid) or first > self._last_of(uuid)
 
     def contains(self, gtids: _Runs) -> bool:
@@ -255,4 +266,6 @@ class Window:
         return self._leaves_out(uuid, number, number)
 
     def overlaps_run(self, uuid: bytes, _tag: str, first: int, last: int) -> bool:
+        if self.given_up is not None and self.given_up.overlaps_run(uuid, "", first, last):
+            return True
         return first <= self.had.end_of(uuid) or last > self._last_of(uuid)

@@ -89,9 +89,13 @@ class DumpSession:
         return where_to_begin(self._request, state, caught_up=caught_up)
 
     def leave_out(self, given_up: GtidSet) -> None:
-        """From the next transaction on, these are not sent to a replica by GTID set."""
-        if given_up != self._given_up and isinstance(self._request.gtid_set, GtidSet):
-            self._given_up, self._looked_at = given_up, None
+        """From the next transaction on, these are not sent to a replica that uses GTIDs."""
+        if given_up == self._given_up:
+            return
+        self._given_up, self._looked_at = given_up, None
+        if self._window is not None:
+            self._window.given_up = given_up
+        else:
             self._excluded = self._request.not_needed(given_up)
 
     # -- files ------------------------------------------------------------------------------

@@ -8,10 +8,11 @@ first transaction arrives.
 from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import SEQUENCE_MAX, Position, is_key, key_of, split_key
-from kingbus.binlog.mariadb_order import passed_domains, position_of
+from kingbus.binlog.mariadb_order import passed_domains, position_of, without
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
@@ -34,7 +35,8 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
     """Check the position. Raises DumpRefusedError, or PerhapsBehindError if this node may lag."""
     executed, ends, files = state.executed, state.mariadb_position.last, state.files
     looked_for = Position({**_forgotten(state), **position.last})
-    count = bisect_left(files, True, key=lambda file: begins_after(looked_for, file, state))
+    is_late = partial(begins_after, looked_for, state=state, given_up=state.given_up)
+    count = bisect_left(files, True, key=is_late)
     if not count:
         raise refused(errors.mariadb_state_purged())
     file = files[count - 1]
@@ -63,10 +65,16 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
     )
 
 
-def begins_after(position: Position, file: FileRow, state: ServedState) -> bool:
-    """Whether a replica at this position lacks something from before the file."""
+def begins_after(position: Position, file: FileRow, state: ServedState, given_up: GtidSet) -> bool:
+    """Whether a replica at this position needs something from before the file."""
     before = gtids_of(state.previous_gtids(file))
-    return bool(passed_domains(position, before, position_of(before, file.fallen)))
+    last = position_of(before, file.fallen)
+    passed = passed_domains(position, before, last)
+    if passed and given_up:
+        passed &= passed_domains(
+            position, before.subtract(given_up), without(last, before, given_up)
+        )
+    return bool(passed)
 
 
 def _came_before(key: bytes, sequence: int, file: FileRow, state: ServedState) -> bool:

@@ -146,18 +146,23 @@ async def test_open_dumps_stop_there_too() -> None:
     assert is_stopped(await node.dump(by_gtid("a:1-3", is_server=True, server_id=77)), gtids(added))
 
 
+def go_on_with(node: RelayNode, file: MariaDBFile) -> None:
+    """A new epoch of a MariaDB log."""
+    session = ReceiverSession(epoch=2, source_uuid="mariadb-server-2", flavor="mariadb")
+    session.source_address = "b:3306"
+    node.command(Command(receiver_session=session))
+    stream = IngestStream(node.relay.state.resume_point())
+    for packet in packets_of(list(file.sent_from(4))):
+        stream.receive(packet)
+    for batch in stream.take(idle=True):
+        node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+
+
 async def test_a_mariadb_position_crosses_only_from_the_end_of_the_gap() -> None:
     node = holding(MariaDBFile().begin().insert(1).insert(2))
     missing = GtidSet.parse("0-1-3..4")
     accept(node, missing)
-    session = ReceiverSession(epoch=2, source_uuid="mariadb-server-1", flavor="mariadb")
-    node.command(Command(receiver_session=session))
-    stream = IngestStream(node.relay.state.resume_point())
-    following = MariaDBFile(name="mdb-bin.000003").begin(GtidSet.parse("0-1-4")).insert(5)
-    for packet in packets_of(list(following.sent_from(4))):
-        stream.receive(packet)
-    for batch in stream.take(idle=True):
-        node.commit(encode(Command(event_batch=batch.meta), batch.packets))
+    go_on_with(node, MariaDBFile(name="mdb-bin.000003").begin(GtidSet.parse("0-1-4")).insert(5))
     for request, count, stops in (
         (at("0-1-1"), 1, True),
         (at("0-1-2"), 0, True),
@@ -262,6 +267,29 @@ async def test_what_was_given_up_is_neither_sent_nor_needed(where: str) -> None:
     assert archive.dumps_of_log == 3
     early = await archive.dump(by_gtid("a:1"))
     assert early.refusal.code == 1236 if where == "nowhere" else sent(early) == [2, 3, 11, 12]
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+async def test_mariadb_replicas_go_on_with_and_without_it(is_purged: bool) -> None:
+    """The second source has used the number of 0-1-3 for a transaction of its own."""
+    node = holding(MariaDBFile().begin().insert(1).insert(2).insert(3))
+    choice = SourceChoice(number=1, address="b:3306", server_uuid="mariadb-server-2")
+    choice.given_up = GtidSet.parse("0-1-3..3").encode()
+    node.command(Command(source_choice=choice))
+    file = MariaDBFile(name="new.000001").begin(GtidSet.parse("0-1-2"))
+    go_on_with(node, file.insert(3, server=2).insert(4, server=2))
+    if is_purged:
+        ArchivedNode(node).purge(1)
+    for position, rest in (
+        ("0-1-1", [] if is_purged else [(1, 2), (2, 3), (2, 4)]),
+        ("0-1-2", [(2, 3), (2, 4)]),
+        ("0-1-3", [(2, 3), (2, 4)]),
+        ("0-2-3", [(2, 4)]),
+    ):
+        replica = await node.dump(at(position))
+        events = [each for each in replica.stored if each[4] == EventType.GTID_MARIADB]
+        assert [(each[5], each[19]) for each in events] == rest
+        assert replica.finished == bool(rest)
 
 
 async def test_it_stays_given_up_after_a_restore(tmp_path: Path) -> None:
