@@ -69,6 +69,12 @@ def _advertised(attributes: MemberAttributes | None, channel: int) -> Address | 
     return None
 
 
+def _refuses(status: NodeStatus, member_id: int) -> bool:
+    """Whether the member's process has ended. It delays no replica, and may soon be back."""
+    peer = status.peers.get(member_id)
+    return peer is not None and peer.facts is not None and peer.facts.is_down
+
+
 def source_nodes(
     state: RelayState,
     cluster: Cluster,
@@ -81,6 +87,7 @@ def source_nodes(
     """The nodes at which `listening` finds a listener, with what this node knows about each.
 
     Replicas leave a stuck node if there is a sound one; otherwise they get what is stored.
+    Only a majority expels a node, as in a group: the replicas of an isolated node need the others.
     """
     up = status.up
     voters = set(cluster.voters)
@@ -94,6 +101,7 @@ def source_nodes(
             is_up=serves if member.id == status.member_id else member.id in up,
             leads=member.id == status.leader_id,
             is_asked=member.id == status.member_id,
+            is_expelled=has_majority and member.id not in up and not _refuses(status, member.id),
             is_leaving=neighbours.is_leaving(member.id, state.channel),
             replicas=neighbours.replicas(member.id, state.channel),
         )

@@ -13,6 +13,8 @@ What the replica does with a row:
 * An UNREACHABLE member loses its replicas to the next one in the list.
 * A member that is RECOVERING stays in the list, but a replica that connects to it moves on to the
   next one.
+* Whatever its state, a listed member may be the one that the replica asks next. Until that answers,
+  or `replica_net_timeout` has passed, STOP REPLICA waits. So a silent node is not listed.
 * A member has no quorum, and loses its replicas, if it is itself in no other state than ONLINE or
   RECOVERING, or if that is true of half of the members.
 """
@@ -42,6 +44,8 @@ class SourceNode:
     is_asked: bool
     is_leaving: bool = False
     """Whether its replicas should move: it is about to close its listener, or stores nothing."""
+    is_expelled: bool = False
+    """Whether it is left out of the list: it is silent, and the answering node has a majority."""
     replicas: Sequence[str] | None = None
     """The attached replicas, by `Session.replica`; None if unknown."""
 
@@ -60,6 +64,7 @@ def group_members(
     so the others get ids of their own. If a node is `chosen` for the replica, it is the only
     SECONDARY. Otherwise the leader is the PRIMARY, so that replicas stay away from it.
     """
+    nodes = [node for node in nodes if not node.is_expelled]
     lost = sum(not node.is_up for node in nodes)
     unreached = "UNREACHABLE" if 2 * lost < len(nodes) else "RECOVERING"
 

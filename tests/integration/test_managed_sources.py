@@ -1,5 +1,8 @@
 """A MySQL replica that keeps a list of sources follows the cluster without being touched."""
 
+import os
+import signal
+
 import pytest
 
 from tests.support import workload
@@ -96,6 +99,17 @@ def test_a_replica_follows_nodes_that_die_join_and_leave(
         what="a status without errors",
         explain=replica.replica_errors,
     )
+
+    # A node that hangs would hold STOP REPLICA, so it is not listed meanwhile. The replica asks the
+    # first node of its list, and would wait a minute for that one.
+    hung = max((node for node in cluster if node not in {used, new}), key=lambda n: n.listen_port)
+    os.kill(hung.pid, signal.SIGSTOP)
+    try:
+        others = nodes - {(hung.host, hung.listen_port)}
+        wait_for(lambda: listed(replica) == others, what="the hung node to leave the list")
+    finally:
+        os.kill(hung.pid, signal.SIGCONT)
+    wait_for(lambda: listed(replica) == nodes, what="the hung node to return")
 
     # Whoever is no server is not told of a group, of which a tool might think that it can lead it.
     relay = {"host": new.host, "port": new.listen_port}

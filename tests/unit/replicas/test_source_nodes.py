@@ -1,5 +1,7 @@
 """Where replicas reach the members, as log, membership and connections say it."""
 
+from uuid import UUID
+
 import trio
 
 from kingbus.membership.cluster import Cluster
@@ -13,7 +15,7 @@ from kingbus.replicas.source_nodes import (
     listening,
     source_nodes,
 )
-from kingbus.sql.source_list import SourceNode
+from kingbus.sql.source_list import SourceNode, group_members
 from kingbus.state.relay_state import RelayState
 from kingbus.transport.peer import PeerFacts
 
@@ -30,12 +32,17 @@ def state_with(**addresses: str) -> RelayState:
 
 
 def seen_by_n1(
-    state: RelayState, connected: set[int], neighbours: Neighbours, isolation: Isolation
+    state: RelayState,
+    connected: set[int],
+    neighbours: Neighbours,
+    isolation: Isolation,
+    *,
+    ended: int = 0,
 ) -> dict[str, SourceNode]:
     peers = {
         member: PeerStatus(
             progress=None,
-            facts=PeerFacts(connected=member in connected),
+            facts=PeerFacts(connected=member in connected, is_down=member == ended),
             heard_seconds_ago=None,
         )
         for member in (N2, N3)
@@ -145,3 +152,16 @@ async def test_replicas_leave_a_stuck_node_only_for_a_sound_one(
         await trio.sleep(3)
         assert await taking(is_other_stuck=True) == ["n1"]
         nursery.cancel_scope.cancel()
+
+
+async def test_a_silent_node_leaves_the_list_until_it_is_back() -> None:
+    """One that refuses connections delays nobody, and an isolated node expels nobody."""
+    state = state_with(n1="10.0.0.1:1", n2="10.0.0.2:2", n3="10.0.0.3:3")
+    neighbours = Neighbours(transport=NoCalls(), member_id=N1, listeners=dict, connected=set)
+
+    def listed(connected: set[int], ended: int = 0) -> list[object]:
+        nodes = seen_by_n1(state, connected, neighbours, Isolation(float), ended=ended)
+        return [row[3] for row in group_members(list(nodes.values()), str(UUID(int=1)), "8.4.0")]
+
+    assert listed({N3}) == [1, 3]
+    assert listed({N2, N3}) == listed({N3}, ended=N2) == listed(set()) == [1, 2, 3]
