@@ -4,12 +4,12 @@ It runs on whichever node leads; `operations` brings a request there. The reply 
 that a node must have applied to see it.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from kingbus.admin.channel import Channel
 from kingbus.admin.cluster_settings import ClusterSettings
-from kingbus.admin.errors import BadRequestError, ConflictError, NotFoundError
+from kingbus.admin.errors import BadRequestError, ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.members import MemberOperations
 from kingbus.admin.rotation import Rotation
 from kingbus.admin.routes import OPERATIONS, Performers
@@ -35,7 +35,10 @@ class LeaderOperations:
         settings: ClusterSettings,
         channels: Callable[[], Mapping[str, Channel]],
         rotation: Rotation,
+        has_identity: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
+        """`has_identity` waits a moment for the server id and uuid of a new cluster."""
+        self._has_identity = has_identity
         self._node = node
         self._relays = relays
         self._members = members
@@ -57,6 +60,8 @@ class LeaderOperations:
         name, body = _without_channel(body)
         if name and not operation.takes_channel:
             raise BadRequestError(f"{method} {path} takes no channel")
+        if operation.takes_channel and self._has_identity and not await self._has_identity():
+            raise UnavailableError("the cluster is still starting", hint="repeating is safe")
         channel = channel_named(name, self._channels())
         performers = Performers(
             members=self._members,

@@ -321,6 +321,8 @@ class Operations:
 
     def replica_sources(self, channel: str = "") -> replies.ReplicaSourcesData:
         """The settings with which a replica follows the whole cluster."""
+        if not self._relays.state.has_identity:
+            raise UnavailableError("this node does not know the cluster's group name yet")
         facts = self._channel(channel).facts
         return replies.ReplicaSourcesData(
             group_name=facts.group_name,

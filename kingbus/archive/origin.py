@@ -32,6 +32,8 @@ class Origin:
     names: tuple[Names, ...] = ()
     given_up: str = ""
     """The GTID set that had been given up when the entry was written."""
+    identity: int = 0
+    """What the relay's server id and uuid are derived from; 0: from its cluster id."""
 
     @classmethod
     def of(cls, state: RelayState, row: FileRow, known: tuple[Names, ...] = ()) -> Self:
@@ -46,13 +48,16 @@ class Origin:
         if begin > end:
             begin, known = 0, ()
         names = packed(islice(state.names_used.items(), begin, end), known)
-        return cls(source=source, names=names, given_up=str(state.given_up))
+        given_up, identity = str(state.given_up), state.drawn_identity
+        return cls(source=source, names=names, given_up=given_up, identity=identity)
 
     def encode(self) -> dict[str, Any]:
         """The fields for the entry."""
         fields: dict[str, Any] = {"names_before": [list(each) for each in self.names]}
         if self.given_up:
             fields["gtids_given_up"] = self.given_up
+        if self.identity:
+            fields["identity"] = f"{self.identity:016x}"
         if self.source is not None:
             fields["source"] = {
                 "uuid": self.source.source_uuid,
@@ -87,7 +92,10 @@ class Origin:
                 variables=dict(told["variables"]),
             )
         given_up = str(GtidSet.parse(fields.get("gtids_given_up", "")))
-        return cls(source=source, names=names, given_up=given_up)
+        identity = int(fields.get("identity", "0"), 16)
+        if not 0 <= identity < 1 << 64:
+            raise ValueError("the identity is out of range")
+        return cls(source=source, names=names, given_up=given_up, identity=identity)
 
 
 def _without_session(session: ReceiverSession) -> ReceiverSession:

@@ -41,6 +41,7 @@ from kingbus.daemon.configured import (
     settings_of,
 )
 from kingbus.daemon.given_password import GivenPassword, Stored
+from kingbus.daemon.identity import IdentityDraw
 from kingbus.daemon.listener_tls import ListenerTls
 from kingbus.daemon.options import Options
 from kingbus.daemon.password_memory import PasswordMemory
@@ -95,13 +96,15 @@ class Extras:
 class Shared:
     """The objects that the channels of a node share.
 
-    `relays` applies the log of all channels. The cluster's server id is derived from `served_id`.
+    `relays` applies the log of all channels. The cluster's server id is derived from `served_id`,
+    unless the log has a drawn number.
     """
 
     options: Options
     node: Node
     relays: Relays
     served_id: int
+    identity: IdentityDraw
     operations: Callable[[], Operations]
     purger: Purger
     keys: KeyDistribution
@@ -147,6 +150,7 @@ class Channel:
         isolation = Isolation(trio.current_time)
         self.facts = ServedFacts(
             cluster_id=id_of_channel(shared.served_id, self.number),
+            drawn=self._drawn_identity,
             relay=relay,
             receiver=self.administration.receiver,
             listening=lambda: self.server.address,
@@ -196,6 +200,7 @@ class Channel:
         self.server.revoke(shared.tls.refused)
         self.server.server_of = self._server_of
         self.server.gone = self._gone
+        self.server.has_identity = shared.identity.wait
         self.listener = ListenerControl(
             server=self.server,
             member_id=shared.node.member_id,
@@ -251,6 +256,10 @@ class Channel:
         """Replicate those that have changed."""
         for each in self._passwords:
             await each.step()
+
+    def _drawn_identity(self) -> int:
+        drawn = self._shared.relays.state.drawn_identity
+        return drawn and id_of_channel(drawn, self.number)
 
     def _receiver_status(self) -> ReceiverStatus:
         return self.receiver.status()

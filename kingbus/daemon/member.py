@@ -76,6 +76,7 @@ from kingbus.daemon.configured import (
 )
 from kingbus.daemon.disk import NodeDisk
 from kingbus.daemon.endpoints import Endpoints
+from kingbus.daemon.identity import IdentityDraw
 from kingbus.daemon.listener_tls import ListenerTls
 from kingbus.daemon.measures import Measures
 from kingbus.daemon.new_voter import NewVoterCheck
@@ -301,11 +302,15 @@ class Member:
         self._transport.register(REPLICAS_METHOD, self._neighbours.handle_call)
         self._transport.register(DRAIN_METHOD, self._neighbours.handle_drain_call)
         self._passwords = PasswordMemory(self._directory)
+        self._draw = IdentityDraw(
+            self._node, lambda: self._relays.state, lambda: self._relays.changed
+        )
         shared = Shared(
             options=self._options,
             node=self._node,
             relays=self._relays,
             served_id=self._identity.served_id,
+            identity=self._draw,
             operations=lambda: self._operations,
             purger=self._purger,
             keys=self._keys,
@@ -400,6 +405,7 @@ class Member:
                 settings=self._cluster_settings,
                 channels=self._channels.all,
                 rotation=self._rotation,
+                has_identity=self._draw.wait,
             ),
             channels=self._channels.all,
             election_timeout=config.election_timeout,
@@ -685,7 +691,7 @@ class Member:
     async def _keep(self) -> None:
         """Do everything that follows from the applied configuration, or has to get into it."""
         steps = {
-            "cluster key": self._keys.step,
+            "cluster key": self._keep_key,
             "certificate": self._certificate.step,
             "certificates in use": self._certificates.look,
             "attributes": self._attributes.announce,
@@ -695,6 +701,11 @@ class Member:
             "recoveries": self._recoveries.step,
         }
         await reconcile(steps, lambda: self._relays.changed)
+
+    async def _keep_key(self) -> None:
+        """The key makes the identity final, so that is drawn first."""
+        if await self._draw.step():
+            await self._keys.step()
 
     async def _watch_leadership(self) -> None:
         while True:

@@ -121,7 +121,8 @@ def _steps(
 def _new_member(config: Config, index: int) -> tuple[Cluster, Identity]:
     """A cluster with this member alone, and a new id: old members must not take it for theirs.
 
-    Replicas and source know a cluster by the id that its first members had, so that one is kept.
+    Replicas and source know a cluster without a drawn identity by the id that its first members
+    had, so that one is kept.
     """
     former = Cluster.initial(config.cluster)
     member = former.named(config.name)

@@ -45,6 +45,7 @@ class Command(_message.Message):
     AUDIT_FIELD_NUMBER: _builtins.int
     CHANNEL_REMOVAL_FIELD_NUMBER: _builtins.int
     JOURNAL_FIELD_NUMBER: _builtins.int
+    DRAWN_IDENTITY_FIELD_NUMBER: _builtins.int
     SOURCE_CHOICE_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """1 to 11; state/command.py says which command needs which. A node stops with an error at a larger one."""
@@ -87,6 +88,8 @@ class Command(_message.Message):
     @_builtins.property
     def journal(self) -> Global___JournalLines: ...
     @_builtins.property
+    def drawn_identity(self) -> Global___DrawnIdentity: ...
+    @_builtins.property
     def source_choice(self) -> Global___SourceChoice: ...
     def __init__(
         self,
@@ -111,13 +114,14 @@ class Command(_message.Message):
         audit: Global___AuditLines | None = ...,
         channel_removal: Global___Channel | None = ...,
         journal: Global___JournalLines | None = ...,
+        drawn_identity: Global___DrawnIdentity | None = ...,
         source_choice: Global___SourceChoice | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_gap", b"accept_gap", "audit", b"audit", "backup_note", b"backup_note", "channel", b"channel", "channel_removal", b"channel_removal", "cluster_key", b"cluster_key", "event_batch", b"event_batch", "history_differs", b"history_differs", "join_token", b"join_token", "journal", b"journal", "kind", b"kind", "member_attributes", b"member_attributes", "peer_tls", b"peer_tls", "purge", b"purge", "receiver_session", b"receiver_session", "server_certificate", b"server_certificate", "server_config", b"server_config", "source_choice", b"source_choice", "source_config", b"source_config", "source_settings", b"source_settings", "user_changes", b"user_changes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_gap", b"accept_gap", "audit", b"audit", "backup_note", b"backup_note", "channel", b"channel", "channel_removal", b"channel_removal", "cluster_key", b"cluster_key", "drawn_identity", b"drawn_identity", "event_batch", b"event_batch", "history_differs", b"history_differs", "join_token", b"join_token", "journal", b"journal", "kind", b"kind", "member_attributes", b"member_attributes", "peer_tls", b"peer_tls", "purge", b"purge", "receiver_session", b"receiver_session", "server_certificate", b"server_certificate", "server_config", b"server_config", "source_choice", b"source_choice", "source_config", b"source_config", "source_settings", b"source_settings", "user_changes", b"user_changes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_gap", b"accept_gap", "audit", b"audit", "backup_note", b"backup_note", "channel", b"channel", "channel_removal", b"channel_removal", "cluster_key", b"cluster_key", "event_batch", b"event_batch", "history_differs", b"history_differs", "join_token", b"join_token", "journal", b"journal", "kind", b"kind", "member_attributes", b"member_attributes", "peer_tls", b"peer_tls", "purge", b"purge", "receiver_session", b"receiver_session", "server_certificate", b"server_certificate", "server_config", b"server_config", "source_choice", b"source_choice", "source_config", b"source_config", "source_settings", b"source_settings", "user_changes", b"user_changes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_gap", b"accept_gap", "audit", b"audit", "backup_note", b"backup_note", "channel", b"channel", "channel_removal", b"channel_removal", "cluster_key", b"cluster_key", "drawn_identity", b"drawn_identity", "event_batch", b"event_batch", "history_differs", b"history_differs", "join_token", b"join_token", "journal", b"journal", "kind", b"kind", "member_attributes", b"member_attributes", "peer_tls", b"peer_tls", "purge", b"purge", "receiver_session", b"receiver_session", "server_certificate", b"server_certificate", "server_config", b"server_config", "source_choice", b"source_choice", "source_config", b"source_config", "source_settings", b"source_settings", "user_changes", b"user_changes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["event_batch", "receiver_session", "source_config", "server_config", "member_attributes", "purge", "cluster_key", "user_changes", "accept_gap", "channel", "history_differs", "server_certificate", "source_settings", "backup_note", "join_token", "peer_tls", "audit", "channel_removal", "journal", "source_choice"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["event_batch", "receiver_session", "source_config", "server_config", "member_attributes", "purge", "cluster_key", "user_changes", "accept_gap", "channel", "history_differs", "server_certificate", "source_settings", "backup_note", "join_token", "peer_tls", "audit", "channel_removal", "journal", "drawn_identity", "source_choice"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -1017,6 +1021,28 @@ class Advertised(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Advertised: _TypeAlias = Advertised  # noqa: Y015
+
+@_typing.final
+class DrawnIdentity(_message.Message):
+    """What the server ids and uuids of a new cluster are derived from, in place of the cluster id."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """random, not 0"""
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["number", b"number"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DrawnIdentity: _TypeAlias = DrawnIdentity  # noqa: Y015
 
 @_typing.final
 class PeerTls(_message.Message):

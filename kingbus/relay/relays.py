@@ -64,6 +64,7 @@ CONFIGURATION: Final = frozenset(
         "channel",
         "channel_removal",
         "cluster_key",
+        "drawn_identity",
         "member_attributes",
         "peer_tls",
         "server_certificate",

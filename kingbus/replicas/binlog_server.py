@@ -12,7 +12,7 @@ The tasks::
 
 import ssl
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from typing import Protocol
 
 import trio
@@ -120,6 +120,8 @@ class BinlogServer:
         self.channel = channel
         self.server_of: Callable[[int], BinlogServer | None] = lambda _number: None
         """Returns the server of another channel, for users that are bound to that channel."""
+        self.has_identity: Callable[[], Awaitable[bool]] | None = None
+        """Waits a moment for the server id and uuid of a new cluster."""
         self.gone: Callable[[], MySQLError | None] = lambda: None
         """Returns the error for replicas when there is nothing to read any more."""
         self._handed_over: set[Connection] = set()

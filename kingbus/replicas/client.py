@@ -38,6 +38,7 @@ from kingbus.mysql.errors import (
     MySQLError,
     ProtocolError,
     access_denied,
+    internal_error,
     server_shutdown,
     unknown_command,
 )
@@ -290,6 +291,10 @@ class Client:
             await self._farewell(access_denied(login.name, connection.host, using_password=True))
             return False
         server = self._server
+        if server.has_identity and not await server.has_identity() and self._is_server:
+            # A replica would remember a server uuid that is about to change.
+            await self._farewell(internal_error("this node is still starting; try again later"))
+            return False
         codec = self._protocol.compression()
         facts = server.facts if connection.end is None else server.facts.as_of(connection.end)
         session = Session(

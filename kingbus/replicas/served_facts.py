@@ -1,14 +1,15 @@
 """The properties that this node reports as a source: identity, version, GTID sets, files, receiver.
 
-The cluster's server id and server uuid are derived from the cluster id, so every node computes the
-same ones. `sql.queries` answers statements from these facts. Values that replicas read are never
-None.
+The cluster's server id and server uuid are derived from a number in the log, or from the cluster id,
+so every node computes the same ones. `sql.queries` answers statements from these facts. Values that
+replicas read are never None.
 """
 
 import hashlib
 import socket
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cache
 from typing import Protocol
 
 import trio
@@ -38,12 +39,14 @@ UNKNOWN_VERSION = "8.4.0-kingbus"
 """In the greeting while no source is known. Replicas of all versions accept it."""
 
 
+@cache
 def derive_server_id(cluster_id: int) -> int:
     """A cluster's server id, between 2^30 and 2^31: operators rarely choose ids in that range."""
     digest = hashlib.sha1(b"kingbus server id" + cluster_id.to_bytes(8, "big"))  # noqa: S324
     return int.from_bytes(digest.digest()[:4], "big") & 0x3FFFFFFF | 0x40000000
 
 
+@cache
 def derive_server_uuid(cluster_id: int) -> str:
     """A cluster's server uuid."""
     digest = hashlib.sha1(b"kingbus server uuid" + cluster_id.to_bytes(8, "big"))  # noqa: S324
@@ -53,13 +56,24 @@ def derive_server_uuid(cluster_id: int) -> str:
 class ClusterIdentity:
     """The cluster's server id and uuid, as the source and replicas see them, equal on every node.
 
-    The source's configuration can override the derived ones.
+    The source's configuration can override the derived ones. `drawn` returns the number that
+    replaces the cluster id, or 0; see `daemon.identity`.
     """
 
-    def __init__(self, cluster_id: int, state: Callable[[], RelayState]) -> None:
-        self._derived_id = derive_server_id(cluster_id)
-        self._derived_uuid = derive_server_uuid(cluster_id)
+    def __init__(
+        self, cluster_id: int, state: Callable[[], RelayState], drawn: Callable[[], int] = int
+    ) -> None:
+        self._cluster_id = cluster_id
         self._state = state
+        self._drawn = drawn
+
+    @property
+    def _derived_id(self) -> int:
+        return derive_server_id(self._drawn() or self._cluster_id)
+
+    @property
+    def _derived_uuid(self) -> str:
+        return derive_server_uuid(self._drawn() or self._cluster_id)
 
     @property
     def server_id(self) -> int:
@@ -155,6 +169,7 @@ class ServedFacts(ClusterIdentity):
         others: Callable[[], Mapping[str, "ServedFacts"]] = dict,
         source_nodes: Callable[[], Sequence[SourceNode]] = tuple,
         advertised: Callable[[], Address | None] = lambda: None,
+        drawn: Callable[[], int] = int,
     ) -> None:
         """`others` returns the facts of other channels that are shown here, by name, `source_nodes`
         the nodes that serve this channel's replicas, and `advertised` where replicas reach this
@@ -165,7 +180,7 @@ class ServedFacts(ClusterIdentity):
         self.source_nodes = source_nodes
         self._spreading = Spreading()
         self._others = others
-        super().__init__(cluster_id, lambda: relay.state)
+        super().__init__(cluster_id, lambda: relay.state, drawn)
         self._relay = relay
         self._receiver = receiver
         self._listening = listening

@@ -21,6 +21,8 @@ COMMAND_VERSION: Final = 11
 accepted gaps, sources by position, MariaDB sources, compressed connections and the source's
 settings in a session; version 3 named channels; versions 4 to 11 what `version_needed` lists.
 """
+IDENTITY_VERSION: Final = 11
+"""The first version that draws the identity of a new cluster at random."""
 ADVERTISED_VERSION: Final = 7
 """The first version that knows the addresses at which replicas reach members."""
 FOLLOW_VERSION: Final = 10
@@ -67,6 +69,8 @@ def _version_of_kind(command: Command) -> int:
     match command.WhichOneof("kind"):
         case "source_choice":
             return CHOICE_VERSION
+        case "drawn_identity":
+            return IDENTITY_VERSION
         case "journal":
             return 9
         case "channel_removal":

@@ -9,6 +9,7 @@ from typing import Final
 from kingbus.pb.command_pb2 import (
     Channel,
     ClusterKey,
+    DrawnIdentity,
     MemberAttributes,
     PeerTls,
     ServerCertificate,
@@ -111,6 +112,13 @@ def apply_channel_removal(state: RelayContents, changes: Changes, gone: Channel)
         _drop(state, users, key)
     state.users = users
     changes.removed_channel = copy_of(gone)
+    return ""
+
+
+def apply_identity(state: RelayContents, drawn: DrawnIdentity) -> str:
+    if state.has_identity:
+        return "the cluster already has an identity"
+    state.drawn_identity = drawn.number
     return ""
 
 

@@ -74,6 +74,8 @@ class RelayContents:
         self.members: dict[int, MemberAttributes] = {}
         self.users: Mapping[str, User] = {}
         """By name; replaced by another object at each change."""
+        self.drawn_identity = 0
+        """What server ids and uuids are derived from; 0: the cluster id. Only for channel 0."""
         self.cluster_key: ClusterKey | None = None
         self.server_certificate: ServerCertificate | None = None
         self.peer_tls: PeerTls | None = None
@@ -116,6 +118,15 @@ class RelayContents:
     def is_empty(self) -> bool:
         """Whether there has never been a file. There may still be a start set."""
         return not self.names_used
+
+    @property
+    def has_identity(self) -> bool:
+        """Whether server ids and uuids are final; only for channel 0.
+
+        Without a drawn number they are once there is a key, without which no source is stored, or
+        a file, as in a restored log.
+        """
+        return bool(self.drawn_identity) or self.cluster_key is not None or not self.is_empty
 
     @property
     def flavor(self) -> str:

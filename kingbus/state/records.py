@@ -27,6 +27,7 @@ from kingbus.state.changes import VisibleEnd
 from kingbus.state.command import (
     CHOICE_VERSION,
     FALLING_VERSION,
+    IDENTITY_VERSION,
     KEPT_FILES_VERSION,
     version_needed,
     version_of_user,
@@ -103,6 +104,7 @@ def _record_of_start(state: RelayContents) -> StateRecord:
         servers=[state.servers[key] for key in sorted(state.servers)],
         members=[state.members[key] for key in sorted(state.members)],
         users=[state.users[key] for key in sorted(state.users)],
+        drawn_identity=state.drawn_identity,
         cluster_key=state.cluster_key,
         server_certificate=state.server_certificate,
         peer_tls=state.peer_tls,
@@ -153,6 +155,8 @@ def _version_needed(state: RelayContents) -> int:
         needed.append(CHOICE_VERSION)
     if state.fallen:
         needed.append(FALLING_VERSION)
+    if state.drawn_identity:
+        needed.append(IDENTITY_VERSION)
     if state.backups:
         needed.append(BACKUPS_VERSION)
     if state.join_tokens:
@@ -259,6 +263,7 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     state.servers = {server.member_id: copy_of(server) for server in record.servers}
     state.members = {member.member_id: copy_of(member) for member in record.members}
     state.users = {key_of(user): copy_of(user) for user in record.users}
+    state.drawn_identity = record.drawn_identity
     state.cluster_key = copy_of(record.cluster_key) if record.HasField("cluster_key") else None
     if record.HasField("server_certificate"):
         state.server_certificate = copy_of(record.server_certificate)

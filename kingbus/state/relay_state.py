@@ -38,6 +38,7 @@ from kingbus.state.configuration import (
     apply_channel,
     apply_channel_removal,
     apply_cluster_key,
+    apply_identity,
     apply_member,
     apply_peer_tls,
     apply_server,
@@ -104,6 +105,8 @@ class RelayState(RelayContents):
                 reason = apply_channel(self, command.channel)
             case "channel_removal" if not self.channel:
                 reason = apply_channel_removal(self, changes, command.channel_removal)
+            case "drawn_identity" if not self.channel:
+                reason = apply_identity(self, command.drawn_identity)
             case "cluster_key" if not self.channel:
                 reason = apply_cluster_key(self, command.cluster_key)
             case "server_certificate" if not self.channel:

@@ -1,0 +1,60 @@
+"""Gives a new cluster the random number from which its server ids and uuids are derived.
+
+The cluster id cannot serve: it follows from `initial-cluster`, so it is the same wherever one
+manifest is deployed. The first leader draws the number before it announces the cluster key. A log
+that has the key without a number keeps what is derived from the cluster id.
+"""
+
+import secrets
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from kingbus.admin.proposing import propose
+from kingbus.node.node import Node
+from kingbus.pb.command_pb2 import Command, DrawnIdentity
+from kingbus.state.command import version_needed
+from kingbus.state.relay_state import RelayState
+
+MEMBERS_SECONDS_MAX: Final = 3.0
+"""How long the first leader waits for all members to say which version they run."""
+WAIT_SECONDS_MAX: Final = 5.0
+"""How long a client waits for the identity."""
+
+
+class IdentityDraw:
+    """`state` returns the default channel's state, `changed` an event for its next change."""
+
+    def __init__(
+        self, node: Node, state: Callable[[], RelayState], changed: Callable[[], trio.Event]
+    ) -> None:
+        self._node = node
+        self._state = state
+        self._changed = changed
+        self._give_up_at: float | None = None
+
+    async def step(self) -> bool:
+        """Draw the number if it is time; False while the key has to wait for it. KingbusErrors."""
+        state, node = self._state(), self._node
+        if state.has_identity:
+            return True
+        if not node.leadership.is_ready:
+            return False
+        command = Command(drawn_identity=DrawnIdentity(number=1 + secrets.randbits(63)))
+        members = [member.id for member in node.cluster]
+        if state.lowest_version(members) < version_needed(command):
+            return True  # an older member could only derive the identity from the cluster id
+        if self._give_up_at is None:
+            self._give_up_at = trio.current_time() + MEMBERS_SECONDS_MAX
+        if set(members) - set(state.members) and trio.current_time() < self._give_up_at:
+            return False
+        await propose(node, state, command)
+        return True
+
+    async def wait(self) -> bool:
+        """Wait a moment until this node knows the identity; returns whether it does."""
+        with trio.move_on_after(WAIT_SECONDS_MAX):
+            while not self._state().has_identity:
+                await self._changed().wait()
+        return self._state().has_identity

@@ -1,0 +1,68 @@
+"""When a cluster draws its identity, and that it is final."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+
+from kingbus.daemon import identity
+from kingbus.daemon.identity import MEMBERS_SECONDS_MAX, IdentityDraw
+from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity, MemberAttributes
+from kingbus.state.command import COMMAND_VERSION, IDENTITY_VERSION
+from kingbus.state.relay_state import RelayState
+from tests.support.relay_logs import binlog
+from tests.support.relay_node import RelayNode
+
+DRAWN = Command(drawn_identity=DrawnIdentity(number=7))
+
+
+def leader_of(state: RelayState, monkeypatch: pytest.MonkeyPatch, *versions: int) -> IdentityDraw:
+    """Of three members; the first ones have announced these versions."""
+
+    async def propose(_node: object, cluster: RelayState, command: Command) -> None:
+        assert cluster.apply(cluster.index + 1, command).accepted
+
+    monkeypatch.setattr(identity, "propose", propose)
+    for member, version in enumerate(versions):
+        state.members[member] = MemberAttributes(member_id=member, command_version=version)
+    members = [SimpleNamespace(id=each) for each in range(3)]
+    node: Any = SimpleNamespace(leadership=SimpleNamespace(is_ready=True), cluster=members)
+    return IdentityDraw(node, lambda: state, trio.Event)
+
+
+async def test_each_new_cluster_draws_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    states = RelayState(), RelayState()
+    for state in states:
+        draw = leader_of(state, monkeypatch, *[COMMAND_VERSION] * 3)
+        assert await draw.step() and await draw.step() and await draw.wait()
+    assert len({0, *(state.drawn_identity for state in states)}) == 3
+
+
+async def test_a_late_member_is_waited_for_a_moment(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    """It may be too old for a drawn identity; then the cluster has none."""
+    for is_old in (True, False):
+        state = RelayState()
+        draw = leader_of(state, monkeypatch, COMMAND_VERSION, COMMAND_VERSION)
+        assert not await draw.step()
+        if is_old:
+            state.members[2] = MemberAttributes(command_version=IDENTITY_VERSION - 1)
+        else:
+            await trio.sleep(MEMBERS_SECONDS_MAX)
+        assert await draw.step()
+        assert bool(state.drawn_identity) != is_old
+
+
+def test_an_identity_that_may_have_been_seen_stays() -> None:
+    """That of a cluster with a key, of a restored log, and one that was drawn before."""
+    with_key, restored, drawn = RelayNode(), RelayNode(), RelayNode()
+    with_key.command(Command(cluster_key=ClusterKey(key_id="k")))
+    restored.hold(binlog(1, range(1, 3)))
+    drawn.command(Command(drawn_identity=DrawnIdentity(number=5)))
+    for node, number in ((with_key, 0), (restored, 0), (drawn, 5)):
+        state = node.relay.state
+        assert not state.apply(state.index + 1, DRAWN).accepted
+        assert RelayState.from_record(state.to_record()).drawn_identity == number
+    assert drawn.relay.state.to_record().version == IDENTITY_VERSION
