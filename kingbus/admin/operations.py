@@ -329,6 +329,7 @@ class Operations:
             flavor=facts.flavor,
             version=facts.version,
             by_position=facts.gtid_mode != "ON",
+            primary_ids=facts.primary_ids(),
             nodes=[
                 replies.SourceNodeData(
                     name=node.name,

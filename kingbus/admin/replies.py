@@ -348,6 +348,8 @@ class ReplicaSourcesData(Data):
     version: str
     by_position: bool
     """Whether replicas can only attach by file and position."""
+    primary_ids: list[int]
+    """MariaDB: the server ids of all sources so far, and of those who wrote their transactions."""
     nodes: list[SourceNodeData]
 
 

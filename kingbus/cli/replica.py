@@ -111,6 +111,22 @@ def forget(
     say(f"{replica} is forgotten")
 
 
+def _demotion(primary_ids: list[int]) -> str:
+    """The statement that adds what a former MariaDB primary wrote to its gtid_slave_pos.
+
+    Otherwise it would ask for its own transactions, skip them, and hide those that the relay never
+    received. It does nothing on any other server: an ordinary replica would lose its position over
+    a local write, and the variable cannot be set while another connection replicates. That is why
+    MASTER_DEMOTE_TO_SLAVE, which 10.10 added, is not used.
+    """
+    ids = ", ".join(str(int(each)) for each in primary_ids)
+    return (
+        f"EXECUTE IMMEDIATE IF(@@GLOBAL.server_id IN ({ids}) AND "
+        "@@GLOBAL.gtid_current_pos <> @@GLOBAL.gtid_slave_pos, "
+        "'SET GLOBAL gtid_slave_pos = @@GLOBAL.gtid_current_pos', 'DO 0')"
+    )
+
+
 def _statements(
     found: dict[str, Any],
     nodes: list[dict[str, Any]],
@@ -154,6 +170,8 @@ def _statements(
         settings = [f"SET {scope} {dialect.net_timeout} = {net_timeout}"]
         word = "SOURCE" if attach.startswith("CHANGE REPLICATION") else "MASTER"
         attach += f", {word}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"
+    if dialect.is_mariadb and found.get("primary_ids"):
+        settings.append(_demotion(found["primary_ids"]))
     if for_channel:
         if not dialect.has_channels:
             raise UsageError(f"MySQL {version} replicates from one source only")

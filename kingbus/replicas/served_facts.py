@@ -1,6 +1,6 @@
 """The properties that this node reports as a source: identity, version, GTID sets, files, receiver.
 
-The cluster's server id and server uuid are derived from a number in the log, or from the cluster id,
+The cluster's server id and server uuid are derived from a number in the log or the cluster id,
 so every node computes the same ones. `sql.queries` answers statements from these facts. Values that
 replicas read are never None.
 """
@@ -16,7 +16,7 @@ import trio
 
 from kingbus.addresses import Address
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MYSQL, Position
+from kingbus.binlog.mariadb_gtid import MYSQL, Position, is_key, split_key
 from kingbus.binlog.mariadb_order import state_text
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
@@ -26,7 +26,7 @@ from kingbus.relay.gtid_position import position_before
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.replicas.spreading import Spreading
-from kingbus.source.facts import POSITION, reported_address
+from kingbus.source.facts import POSITION, mariadb_uuid, reported_address
 from kingbus.sql.administration import Administration, Note
 from kingbus.sql.binlog_events import read_binlog_events
 from kingbus.sql.queries import BinlogEventRow
@@ -281,6 +281,14 @@ class ServedFacts(ClusterIdentity):
         """The last visible transaction of each server in each MariaDB domain."""
         return state_text(self._state().executed, self._state().mariadb_position)
 
+    def primary_ids(self) -> list[int]:
+        """The ids of the MariaDB servers that have been a source, or have written a transaction."""
+        state = self._state()
+        found = {split_key(key)[1] for key in state.executed.uuids() if is_key(key)}
+        ids = (each.rpartition("-")[2] for each in state.source_uuids)
+        named = {int(each) for each in ids if each.isdecimal()}
+        return sorted(found | {each for each in named if mariadb_uuid(each) in state.source_uuids})
+
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
         """The transactions before a position; None if no event of the log begins there."""
         state = self._state()
@@ -321,12 +329,6 @@ class ServedFacts(ClusterIdentity):
         """Bytes that can still be written before this file is purged; None if it is not stored."""
         row = self._state().file_named(file)
         return None if row is None else self._until_purge(row.first_index)
-
-    @property
-    def is_restored(self) -> bool:
-        """Whether nothing was received since the log was restored from an archive."""
-        source = self._state().source
-        return source is not None and not source.member_id
 
     async def receiver(self) -> ReceiverFacts | None:
         """The receiver's status for SHOW REPLICA STATUS."""

@@ -24,6 +24,10 @@ def test_a_mariadb_source_has_mariadb_replicas() -> None:
     for version in ("", "10.5", "11.4.2-MariaDB"):
         attach, start = _statements(found, NODES, "repl", version, "", tls=False)
         assert "MASTER_USE_GTID=slave_pos" in attach and start == "START SLAVE"
+    demotion, attach, _ = _statements(
+        found | {"primary_ids": [1, 7]}, NODES, "repl", "", "", tls=False
+    )
+    assert "server_id IN (1, 7)" in demotion and attach.startswith("CHANGE MASTER")
     with pytest.raises(UsageError, match="does not know the GTIDs"):
         _statements(FOUND, NODES, "repl", "10.11.18-MariaDB", "", tls=False)
 
