@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from kingbus.admin.listener import ListenerControl
 from kingbus.admin.source import SourceOperations
+from kingbus.admin.source_report import SourceReporter
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.file_content import FileChunk
 from kingbus.replicas.served_facts import ServedFacts
@@ -26,6 +27,8 @@ class Channel(Protocol):
     def listener(self) -> ListenerControl: ...
     @property
     def source(self) -> SourceOperations: ...
+    @property
+    def reporter(self) -> SourceReporter: ...
     @property
     def facts(self) -> ServedFacts: ...
     @property

@@ -67,6 +67,7 @@ class LeaderOperations:
             members=self._members,
             settings=self.settings,
             source=channel.source,
+            reporter=lambda: channel.reporter,
             archive=channel.archive,
             rotation=self._rotation,
         )

@@ -21,6 +21,8 @@ from kingbus.admin.recoveries import STORE as STORE_RECOVERY
 from kingbus.admin.roles import Role
 from kingbus.admin.rotation import Rotation
 from kingbus.admin.source import SourceOperations
+from kingbus.admin.source_report import PATH as SOURCE_REPORT
+from kingbus.admin.source_report import SourceReporter
 from kingbus.admin.users import CHANGE_USERS, STORE_USER
 from kingbus.binlog.gtid import GtidSet
 from kingbus.membership.cluster import Cluster
@@ -60,6 +62,7 @@ class Performers:
     members: MemberOperations
     settings: ClusterSettings
     source: SourceOperations
+    reporter: Callable[[], SourceReporter]
     rotation: Rotation
     archive: "Archiver | None" = None
 
@@ -647,6 +650,12 @@ BETWEEN_MEMBERS: Final = (
         method="PUT",
         path=SET_ATTRIBUTES,
         perform=lambda by, body: by.settings.set_attributes(body),
+    ),
+    Operation(
+        method="GET",
+        path=SOURCE_REPORT,
+        takes_channel=True,
+        perform=lambda by, _body: by.reporter().report(),
     ),
     Operation(method="GET", path=ARCHIVE_END, perform=lambda by, _: by.archive_end()),
 )

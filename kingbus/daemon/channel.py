@@ -18,6 +18,7 @@ what its failure means.
 
 import random
 import socket
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -31,6 +32,7 @@ from kingbus.admin.cluster_key import KeyDistribution
 from kingbus.admin.listener import ListenerControl
 from kingbus.admin.operations import Operations
 from kingbus.admin.source import SourceOperations
+from kingbus.admin.source_report import SourceReporter, ask_leader
 from kingbus.admin.sql import SqlAdministration
 from kingbus.credentials import Credentials
 from kingbus.daemon.configured import (
@@ -65,6 +67,7 @@ from kingbus.replicas.neighbours import Neighbours
 from kingbus.replicas.served_facts import ReceiverStatus, ServedFacts
 from kingbus.replicas.shared_sender import SharedSender
 from kingbus.replicas.source_nodes import Isolation, source_nodes
+from kingbus.replicas.source_reports import SourceReports
 from kingbus.replicas.start_search import CATCH_UP_SECONDS_MAX
 from kingbus.source.connection import SourceConnection
 from kingbus.source.receiver import Receiver
@@ -219,6 +222,14 @@ class Channel:
             keys=shared.keys,
             purger=shared.purger,
         )
+        self.reporter = SourceReporter(
+            state=lambda: relay.state,
+            receiver=self.receiver,
+            is_receiving=lambda: self.receiver.status().status == "running",
+            password_of=self.source.password_of,
+            clock=time.time,
+        )
+        self._reports = SourceReports(lambda: ask_leader(shared.operations().forward, name))
         self._settings = settings_of(shared.options, name)
         self._configured_source = ConfiguredSource(
             self._settings, node=shared.node, relay=relay, source=self.source, keys=shared.keys
@@ -287,6 +298,7 @@ class Channel:
             catch_up=self._shared.node,
             catch_up_seconds_max=server.wait_for_catch_up if server else CATCH_UP_SECONDS_MAX,
             sender=self._sender,
+            reports=self._reports,
         )
 
     # --- running --------------------------------------------------------------------------------
@@ -298,6 +310,7 @@ class Channel:
         """
         async with trio.open_nursery() as nursery:
             await nursery.start(self._sender.run)
+            nursery.start_soon(self._reports.run)
             await nursery.start(self.server.run)
             async with trio.open_nursery() as working:
                 self._working = working.cancel_scope

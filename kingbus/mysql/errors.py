@@ -521,10 +521,19 @@ def equal_server_uuids(uuid: str) -> MySQLError:
 
 
 def not_received_yet() -> MySQLError:
-    """1105: the replica is ahead of a relay that is still behind its source."""
+    """1105: the replica is ahead of a relay that may still be behind its source."""
     return internal_error(
         "The replica has more than this relay, which has not received yet all that its source has; "
         "try again later"
+    )
+
+
+def replaced_meanwhile(what: str) -> MySQLError:
+    """1236: what a replica waited for has arrived, but is not what the replica has."""
+    shown = what if len(what) <= _SET_LENGTH_MAX else f"{what[:_SET_LENGTH_MAX]}..."
+    return fatal_dump_error(
+        f"The replica has transactions that the source has lost: while it waited for {shown}, the "
+        "relay received others under that name. Rebuild the replica: if started, it would diverge"
     )
 
 

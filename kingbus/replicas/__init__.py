@@ -9,6 +9,7 @@
 | `client_dump`, `replica_acks` | a dump on a client's connection, and semi-sync acknowledgements |
 | `dump_command`, `dump_request` | what a client asks for |
 | `start_search`, `dump_start`, `mariadb_start` | where a dump starts, or why it is refused |
+| `head_start`, `source_reports` | replicas that are ahead of the relay, and what the source has |
 | `dump`, `dump_session` | the dump, and which events it sends |
 | `gap_stops` | the error at an accepted gap |
 | `made_events`, `adapting` | artificial events, and events that a client does not know |

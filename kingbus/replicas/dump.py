@@ -48,6 +48,7 @@ from kingbus.replicas.made_events import Made, Piece
 from kingbus.replicas.mariadb_start import ends_of
 from kingbus.replicas.next_packets import NextPackets
 from kingbus.replicas.shared_sender import SharedSender
+from kingbus.replicas.source_reports import SourceReports
 from kingbus.replicas.start_search import (
     CATCH_UP_SECONDS_MAX,
     ClusterReads,
@@ -81,17 +82,21 @@ async def run_dump(
     catch_up: ClusterReads | None = None,
     catch_up_seconds_max: float = CATCH_UP_SECONDS_MAX,
     sender: SharedSender | None = None,
+    reports: SourceReports | None = None,
 ) -> None:
     """Sends the requested events. Returns only at the end of a non-blocking dump.
 
     The caller ends the stream: with an EOF packet if this returns, with an ERR packet if it raises
     DumpRefusedError, both numbered `progress.next_sequence`. With `catch_up` None there is no
-    cluster to ask, so this node has everything there is. `sender` is the one of this relay.
+    cluster to ask, so this node has everything there is. `sender` and `reports` are those of this
+    relay.
     """
     if request.end is not None:
         # Everything up to the end is here: the node that knows the end has applied it.
         relay, catch_up, sender = _until(request.end, relay, progress), None, None
-    start = StartSearch(relay, request, identity=identity, progress=progress)
+    start = StartSearch(
+        relay, request, identity=identity, progress=progress, sink=sink, reports=reports
+    )
     with _reading(relay, start.session):
         begin = await start.wait(catch_up, catch_up_seconds_max)
         if begin is not None:

@@ -13,6 +13,7 @@ from kingbus.relay.log_end import LogEnd
 STARTING: Final = "Waiting to start"
 WAITING_FOR_FIRST_FILE: Final = "Waiting for the first file of the source"
 CATCHING_UP: Final = "Waiting for this node to catch up"
+WAITING_FOR_SOURCE: Final = "Waiting for the relay to receive what the replica has"
 SENDING: Final = "Sending binlog event to replica"
 FINISHED_FILE: Final = "Finished reading one binlog; switching to next binlog"
 ALL_SENT: Final = "Source has sent all binlog to replica; waiting for more updates"
@@ -133,8 +134,12 @@ def parse_position(text: str) -> Position:
 
 
 class PerhapsBehindError(Exception):
-    """The dump is refused, unless this node turns out to lag behind the cluster."""
+    """The dump is refused, unless this node turns out to lag behind the cluster or the source.
 
-    def __init__(self, error: MySQLError) -> None:
+    `extra` are the transactions that the replica is ahead by; None if it names a file.
+    """
+
+    def __init__(self, error: MySQLError, extra: GtidSet | None = None) -> None:
         super().__init__(str(error))
+        self.extra = extra
         self.refusal = refused(error)

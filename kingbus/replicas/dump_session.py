@@ -98,6 +98,19 @@ class DumpSession:
         else:
             self._excluded = self._request.not_needed(given_up)
 
+    def hold(
+        self, name: str, position: int, file: FileRow, format_description: BytesLike
+    ) -> list[Made]:
+        """The events after which a client that waits for its start accepts heartbeats.
+
+        They put it at this name and position, and describe events as in `file`. `open` may follow.
+        """
+        rotate = self._made.rotate_to(FileRow(served_name=name), position)
+        self._made.describe(file.start, format_description)
+        self.position = position
+        described = format_description_for_dump(format_description, from_start=False, log_pos=0)
+        return [rotate, Made(event=described)]
+
     # -- files ------------------------------------------------------------------------------
 
     def open(self, begin: Begin, format_description: BytesLike) -> list[Made]:

@@ -30,6 +30,8 @@ class Behind:
     """The client has more than this node, which may only lag. Check that first."""
 
     refusal: DumpRefusedError
+    extra: GtidSet | None = None
+    """What it is ahead by; None if it names a file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +51,7 @@ def where_to_begin(
 ) -> Begin | Behind | Hold:
     """Where to start. Raises DumpRefusedError.
 
-    `caught_up`: this node has all that the cluster has.
+    `caught_up`: this node has all that there is.
     """
     if not state.files:
         return Hold()
@@ -58,7 +60,7 @@ def where_to_begin(
     except PerhapsBehindError as behind:
         if caught_up:
             raise behind.refusal from None
-        return Behind(refusal=behind.refusal)
+        return Behind(refusal=behind.refusal, extra=behind.extra)
 
 
 def _begin(request: DumpRequest, state: ServedState) -> Begin:
@@ -110,7 +112,7 @@ def _check_set(state: ServedState, gtids: GtidSet) -> None:
         raise refused(errors.gtid_mode_not_on("OFF"))  # the caller's error names the mode
     extra = gtids.only(source_uuids(state)).subtract(state.executed)
     if extra:
-        raise PerhapsBehindError(errors.replica_has_more(str(extra)))
+        raise PerhapsBehindError(errors.replica_has_more(str(extra)), extra)
     missing = state.purged.subtract(gtids)
     if missing and missing.overlaps(before_files(state)):  # a later gap stops it when it gets there
         raise refused(errors.purged_required(str(gtids), str(missing)))

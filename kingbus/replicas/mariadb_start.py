@@ -58,7 +58,9 @@ def fit(position: Position, request: DumpRequest, state: ServedState) -> Fit:
         # Even a number below the log's last one may still come.
         is_below = sequence <= ends[domain][1]
         error = errors.mariadb_diverged(gtid) if is_below else errors.mariadb_not_in_log(gtid)
-        raise PerhapsBehindError(error)
+        extra = GtidSet()
+        extra.add(key, "", sequence, sequence)
+        raise PerhapsBehindError(error, extra)
     return Fit(
         file=file,
         unknown_domains=frozenset(domain for domain in position.last if domain not in ends),

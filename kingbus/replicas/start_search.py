@@ -1,6 +1,8 @@
 """Finds where a dump starts, and waits if this node may not have received that part yet.
 
-`dump_start` decides; this module asks the relay, the cluster and the receiver for the facts.
+`dump_start` and `head_start` decide; this module asks the relay, the cluster and the source for the
+facts. A replica that is ahead gets no transaction while it waits, so its start is judged against
+the log that contains what it has.
 """
 
 import math
@@ -10,31 +12,42 @@ from typing import Final, Protocol, runtime_checkable
 
 import trio
 
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import FIRST_POSITION, EventHeader
+from kingbus.binlog.mariadb_gtid import Position, key_of
 from kingbus.errors import KingbusError
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import PurgedWhileReadingError, Readable
+from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row, gtids_of
+from kingbus.replicas.dump_output import DumpSink, Output
 from kingbus.replicas.dump_request import (
     CATCHING_UP,
     WAITING_FOR_FIRST_FILE,
+    WAITING_FOR_SOURCE,
     DumpProgress,
     DumpRequest,
     refused,
 )
 from kingbus.replicas.dump_session import DumpSession
 from kingbus.replicas.dump_start import Begin, Behind, Hold, refusal_in_gap
+from kingbus.replicas.head_start import CLOCK_SECONDS, HeadStart, Prospect
 from kingbus.replicas.same_server import refusal_at_start
+from kingbus.replicas.source_reports import SourceReport, SourceReports
 from kingbus.sql.replica_status import ReceiverFacts
 
 CATCH_UP_SECONDS_MAX: Final = 30.0
-"""Default of `server.wait-for-catch-up`: how long a replica that is ahead of this node waits."""
+"""Default of `server.wait-for-catch-up`: how long a replica that is ahead of this node waits while
+nobody can say whether the source has its transactions."""
 RETRY_SECONDS: Final = 0.5
 """Between retries while the cluster has no leader."""
-LOOK_SECONDS: Final = 1.0
-"""How long to watch whether a source that seems to have sent everything still sends something."""
-FRESH_SECONDS: Final = 3.0
-"""Events are at most this old if the receiver has caught up with the source."""
+LOOK_SECONDS: Final = (0.02, 1.0)
+REPORT_SECONDS: Final = (0.5, 5.0)
+"""The least and the most between two looks at a waiting replica, and between two reports for it.
+Both grow with the time that it has waited."""
+ANSWER_SECONDS_MAX: Final = 1.0
+"""How long a dump that could start waits for what the source says."""
+ROWS: Final = 256
 
 
 class ServedIdentity(Protocol):
@@ -68,18 +81,8 @@ class KnowsReceiver(Protocol):
         ...
 
 
-@runtime_checkable
-class KnowsRestore(Protocol):
-    """An identity that also knows the origin of the log."""
-
-    @property
-    def is_restored(self) -> bool:
-        """Whether the log was restored from an archive, and no source has continued it yet."""
-        ...
-
-
 class StartSearch:
-    """Finds the start of one dump, before anything is sent."""
+    """Finds the start of one dump. Without `reports` the cluster has all that there is."""
 
     def __init__(
         self,
@@ -88,93 +91,191 @@ class StartSearch:
         *,
         identity: ServedIdentity,
         progress: DumpProgress,
+        sink: DumpSink,
+        reports: SourceReports | None,
     ) -> None:
         self.session = DumpSession(request, server_id=identity.server_id)
         self._identity = identity
         self._relay = relay
         self._request = request
         self._progress = progress
+        self._out = Output(sink, progress, gather_bytes=0, marks=request.semi_sync)
+        self._reports = reports
+        self._arrived = trio.current_time()
+        self._own_clock = SourceReport(clock=int(time.time()), asked_at=self._arrived)
+        self._head_start: HeadStart | None = None
+        self._extra: GtidSet | None = None  # what the replica was last found to be ahead by,
+        self._seen_index = 0  # and where the log ended then
+        self._give_up_at = math.inf
+        self._is_held = False
 
     async def wait(self, node: ClusterReads | None, seconds_max: float) -> Begin | None:
         """Where to start; None for a non-blocking dump of an empty log.
 
-        Sends nothing before it returns or raises DumpRefusedError: a replica that gets an event
-        before an error reconnects at once, again and again.
+        Sends nothing until a heartbeat is due: a replica that gets an event before an error
+        reconnects at once, again and again.
         """
-        caught_up = node is None
-        expects_more = is_current = False
-        give_up_at = math.inf
+        is_current = False
         while True:
             visible = self._relay.state.visible
-            out_of_time = trio.current_time() >= give_up_at
-            is_certain = caught_up or (out_of_time and not expects_more)
-            match self.session.start(self._relay.state, caught_up=is_certain):
+            out_of_time = trio.current_time() >= self._give_up_at
+            match await self._start(caught_up=node is None):
                 case Begin() as begin:
                     refusal = await self._equal_to_source()
                     if refusal is None:
+                        await self._check_arrived(begin)
                         return await self._settled(begin)
                     if node is None or is_current or out_of_time:
                         raise refused(refusal)
                     # The cluster may have another source since then.
-                    give_up_at = min(give_up_at, trio.current_time() + seconds_max)
-                    with trio.move_on_at(give_up_at):
-                        is_current = await self._catch_up(node)
+                    is_current = await self._catch_up(node, seconds_max)
                 case Hold():
                     if self._request.non_blocking:
                         return None
                     self._progress.state = WAITING_FOR_FIRST_FILE
                     await self._relay.wait_beyond(visible)
+                case Behind() as behind if is_current:
+                    self._judge(behind, seconds_max)
+                    await self._keep_alive()
+                    with trio.move_on_at(min(self._beats_at, self._next_look)):
+                        await self._relay.wait_beyond(visible)
                 case Behind() if out_of_time:
                     # After this error a replica reconnects; error 1236 would stop it for good.
                     raise refused(errors.not_received_yet())
                 case Behind():
                     assert node is not None
                     self._progress.state = CATCHING_UP
-                    if give_up_at == math.inf:
-                        give_up_at = trio.current_time() + seconds_max
-                    with trio.move_on_at(give_up_at):
-                        # In this order, so that what arrives from the source meanwhile is included.
-                        expects_more = await self._expects_more()
-                        caught_up = await self._catch_up(node) and not expects_more
-                        if expects_more:
-                            await trio.sleep(RETRY_SECONDS)
+                    is_current = await self._catch_up(node, seconds_max)
+
+    # -- ahead of the whole cluster ---------------------------------------------------------
+
+    def _judge(self, behind: Behind, seconds_max: float) -> None:
+        """Raise DumpRefusedError unless the replica is to wait."""
+        if self._reports is None:
+            raise behind.refusal
+        state, now = self._relay.state, trio.current_time()
+        self._progress.state = WAITING_FOR_SOURCE
+        self._head_start = self._head_start or HeadStart(state, self._arrived)
+        self._extra, self._seen_index = behind.extra, state.visible.index
+        report = self._reports.since(self._arrived, age_max=self._pause(REPORT_SECONDS))
+        if report is None:
+            return
+        prospect = self._head_start.prospect(behind.extra, report, state)
+        if prospect is Prospect.NEVER:
+            raise behind.refusal
+        # A client that wants the log only up to its end is not kept for a relay that stands still.
+        may_stay = prospect is Prospect.COMING and not self._request.non_blocking
+        if may_stay or prospect is Prospect.PENDING:
+            self._give_up_at = now + seconds_max
+        elif now >= self._give_up_at:
+            raise refused(errors.not_received_yet())
+
+    def _pause(self, limits: tuple[float, float]) -> float:
+        return min(max(limits[0], (trio.current_time() - self._arrived) / 4), limits[1])
+
+    @property
+    def _next_look(self) -> float:
+        return trio.current_time() + self._pause(LOOK_SECONDS)
+
+    @property
+    def _beats_at(self) -> float:
+        period = self._request.heartbeat_period_s
+        if not period or self._request.checksum is None or not self.session.may_beat:
+            return math.inf
+        return self._out.sent_at + max(period, LOOK_SECONDS[0])
+
+    async def _keep_alive(self) -> None:
+        """Send a heartbeat if one is due. Replicas accept it only after the start of a dump."""
+        if trio.current_time() < self._beats_at:
+            return
+        if not self._is_held:
+            request, file = self._request, self._relay.state.files[-1]
+            description: bytes | memoryview = file.description
+            if not description:
+                batches = await self._relay.read_batches(file.first_index, file.first_index)
+                description = batches[file.first_index].event(0)
+            name = request.file_name or file.served_name
+            position = request.position if request.file_name else FIRST_POSITION
+            self._out.add(self.session.hold(name, position, file, description))
+            self._is_held = True
+        await self._out.send([self.session.heartbeat()] if self.session.may_beat else [])
+
+    async def _check_arrived(self, begin: Begin) -> None:
+        """Raise DumpRefusedError if what the replica waited for is not what it has.
+
+        Only its GTIDs or its position are known, but it cannot have had what was written later.
+        """
+        head_start, extra = self._head_start, self._extra
+        if head_start is None or head_start.is_assured(self._relay.state):
+            return
+        if extra is None:
+            what, written = f"file {begin.file.served_name}", begin.file.start.created
+            if head_start.is_of_other_source(begin.file):
+                raise refused(errors.replaced_meanwhile(what))
+        else:
+            what, written = f"'{extra}'", await self._time_of(extra)
+        if trio.current_time() - self._arrived <= CLOCK_SECONDS:
+            return  # a later time could only come from another clock
+        if head_start.arrived_at_source is None:
+            head_start.note_clock(await self._answer() or self._own_clock)
+        if head_start.is_later(written):
+            raise refused(errors.replaced_meanwhile(what))
+
+    async def _answer(self) -> SourceReport | None:
+        """A report for which the source has answered, if there is one soon."""
+        assert self._reports is not None
+        with trio.move_on_after(ANSWER_SECONDS_MAX):
+            while True:
+                report = self._reports.since(self._arrived, age_max=self._pause(REPORT_SECONDS))
+                if report is not None and (report.coming is not None or not report.has_source):
+                    return report if report.has_source else None
+                await trio.sleep(LOOK_SECONDS[0])
+        return None
+
+    async def _start(self, *, caught_up: bool) -> Begin | Behind | Hold:
+        """`DumpSession.start`. A MariaDB replica is also ahead in a domain that the log lacks
+        altogether, if the source has it.
+        """
+        found = self.session.start(self._relay.state, caught_up=caught_up)
+        had = self._request.gtid_set
+        if self._reports is None or not isinstance(had, Position):
+            return found
+        if not isinstance(found, Begin) or not found.unknown_domains:
+            return found
+        report = await self._answer()
+        found = self.session.start(self._relay.state, caught_up=caught_up)
+        if report is not None and report.coming and isinstance(found, Begin):
+            for domain in sorted(found.unknown_domains):
+                gtid = str(Position({domain: had.last[domain]}))
+                server, sequence = had.last[domain]
+                extra = GtidSet()
+                extra.add(key_of(domain, server), "", sequence, sequence)
+                if report.coming.contains(extra):
+                    return Behind(refusal=refused(errors.mariadb_not_in_log(gtid)), extra=extra)
+        return found
+
+    async def _time_of(self, gtids: GtidSet) -> int:
+        """The time of the last of these transactions, which have just arrived; 0 if unknown."""
+        last: Row | None = None
+        after, end = self._seen_index - 1, self._relay.state.visible.index
+        while after < end and (rows := await self._relay.read_rows(after, ROWS)):
+            last = next((row for row in rows[::-1] if gtids.meets(gtids_of(row.row.gtids))), last)
+            after = rows[-1].index
+        if last is None:
+            return 0
+        batch = (await self._relay.read_batches(last.index, last.index))[last.index]
+        for packet in map(int, batch.transaction_packets[::-1]):
+            transaction = batch.transaction_before(packet + 1)
+            if transaction is not None and gtids.contains_gtid(*transaction):
+                return EventHeader.decode(batch.event(packet)).timestamp
+        return 0
+
+    # -- the start --------------------------------------------------------------------------
 
     async def _equal_to_source(self) -> MySQLError | None:
         identity = self._identity
         receiver = identity.receiver if isinstance(identity, KnowsReceiver) else None
         return await refusal_at_start(self._relay, self._request, receiver)
-
-    async def _expects_more(self) -> bool:
-        """Whether the receiver is still behind its source.
-
-        Replicas can be ahead of a relay whose log was started again or restored from an old copy.
-        """
-        if isinstance(self._identity, KnowsRestore) and self._identity.is_restored:
-            return True
-        if not isinstance(self._identity, KnowsReceiver):
-            return False
-        told = await self._identity.receiver()
-        if told is None:
-            return False
-        if told.state == "stopped":
-            # Also for a moment after an election, and while it changes to another source.
-            config = self._relay.state.source_config
-            return config is not None and config.started
-        if told.state != "running":
-            return told.state == "connecting"
-        if told.seconds_behind:
-            return True
-        # Sometimes the source is waited for while the relay catches up. Then old events still
-        # arrive.
-        had = self._end()
-        await trio.sleep(LOOK_SECONDS)
-        age = time.time() - self._relay.state.files[-1].last_time
-        return self._end() != had and age > FRESH_SECONDS
-
-    def _end(self) -> tuple[int, int]:
-        """The end of the log, including an open transaction."""
-        last = self._relay.state.files[-1]
-        return last.ordinal, last.last_index
 
     async def _settled(self, begin: Begin) -> Begin:
         """Choose between the two positions that a replica may really have."""
@@ -200,14 +301,17 @@ class StartSearch:
             return False  # the dump will notice that too
         return batches[row.index].packet_at(position) is not None
 
-    async def _catch_up(self, node: ClusterReads) -> bool:
+    async def _catch_up(self, node: ClusterReads, seconds_max: float) -> bool:
         """Wait until this node has applied everything committed; False without a leader."""
         visible = self._relay.state.visible
-        try:
-            await node.wait_applied(await node.read_index())
-        except KingbusError:
-            # Without a leader, what the replica needs may still arrive.
-            with trio.move_on_after(RETRY_SECONDS):
-                await self._relay.wait_beyond(visible)
-            return False
-        return True
+        self._give_up_at = min(self._give_up_at, trio.current_time() + seconds_max)
+        with trio.move_on_at(self._give_up_at):
+            try:
+                await node.wait_applied(await node.read_index())
+            except KingbusError:
+                # Without a leader, what the replica needs may still arrive.
+                with trio.move_on_after(RETRY_SECONDS):
+                    await self._relay.wait_beyond(visible)
+            else:
+                return True
+        return False

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from kingbus.admin.source_report import has_source
 from kingbus.archive import restored_log
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
@@ -24,7 +25,6 @@ from tests.support.memory_store import MemoryStore
 from tests.support.relay_logs import UUID_A, UUID_B, BinlogFile, gtids, packets_of
 from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position, run_inline
 from tests.unit.archive.test_archiver import files_of
-from tests.unit.replicas.test_served_facts import facts_of
 
 SEGMENT_BYTES = 1 << 20
 
@@ -351,6 +351,6 @@ async def test_replicas_that_are_ahead_are_kept_until_a_source_comes(tmp_path: P
     """They had more than the archive, and error 1236 would stop them for good."""
     archive, node = await archive_of(2)
     restored = Restored(tmp_path / "data", planned(archive.store), archive.store)
-    assert facts_of(restored).is_restored  # type: ignore[arg-type]
-    assert not facts_of(node).is_restored
+    assert has_source(restored.relay.state)
+    assert not has_source(node.relay.state)
     restored.close()

@@ -1,6 +1,5 @@
 """Binlog dumps as conversations: what a replica is sent, packet by packet."""
 
-import math
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
@@ -17,7 +16,6 @@ from kingbus.relay.relays import Relays
 from kingbus.replicas import dump
 from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
-from kingbus.sql.replica_status import ReceiverFacts
 from kingbus.state.command import encode
 from tests.support.relay_logs import (
     FORMAT_DESCRIPTION,
@@ -735,108 +733,8 @@ async def test_catching_up_has_a_limit(autojump_clock: trio.testing.MockClock) -
         by_gtid("a:1-3"), catch_up=Cluster(node, leader_after=10**9), catch_up_seconds_max=7.0
     )
 
-    assert replica.refusal is not None and not replica.raw
+    assert replica.refusal is not None and replica.refusal.code == 1105 and not replica.raw
     assert 7 <= trio.current_time() - begun <= 8
-
-
-class Receiving:
-    """An identity with a receiver that has caught up with its source after so many questions."""
-
-    server_id = 1
-    is_restored = False
-
-    def __init__(
-        self, state: str, seconds_behind: int | None, *, answers: float = math.inf
-    ) -> None:
-        self._facts = ReceiverFacts(
-            state=state, host="db", port=3306, user="repl", seconds_behind=seconds_behind
-        )
-        self._answers = answers
-
-    async def receiver(self) -> ReceiverFacts:
-        self._answers -= 1
-        return self._facts if self._answers >= 0 else replace(self._facts, state="stopped")
-
-
-@pytest.mark.parametrize(
-    ("state", "seconds_behind", "comes_back"),
-    [
-        ("connecting", None, True),
-        ("running", 5, True),
-        ("running", 0, False),
-        ("stopped", None, False),
-        ("error", None, False),
-    ],
-)
-async def test_a_replica_ahead_of_a_relay_that_still_receives_comes_back(
-    state: str, seconds_behind: int | None, comes_back: bool, autojump_clock: object
-) -> None:
-    """1236 would stop it for good, and the relay is about to have what it has."""
-    node, file, _ = behind()
-    for request in (by_gtid("a:1-3"), by_position(file.name, file.end)):
-        replica = await node.dump(
-            request,
-            identity=Receiving(state, seconds_behind),
-            catch_up=Cluster(node),
-            catch_up_seconds_max=7.0,
-        )
-        assert replica.refusal is not None and not replica.raw
-        assert replica.refusal.code == (1105 if comes_back else 1236)
-
-
-async def test_a_replica_ahead_of_a_receiver_that_has_yet_to_start_comes_back(
-    autojump_clock: object,
-) -> None:
-    """Right after an election, the new leader's receiver is still stopped."""
-    node, _, _ = behind()
-    node.relay.state.source_config = SourceConfig(started=True, addresses=["db:3306"])
-    replica = await node.dump(
-        by_gtid("a:1-3"),
-        identity=Receiving("stopped", None),
-        catch_up=Cluster(node),
-        catch_up_seconds_max=7.0,
-    )
-    assert replica.refusal is not None and replica.refusal.code == 1105
-
-
-async def test_a_replica_ahead_of_a_restored_log_comes_back(autojump_clock: object) -> None:
-    """Until a source has continued that log, it may get whatever a replica has."""
-    node, file, _ = behind()
-    identity = Receiving("stopped", None)
-    for is_restored, code in ((True, 1105), (False, 1236)):
-        identity.is_restored = is_restored
-        for request in (by_gtid("a:1-3"), by_position(file.name, file.end)):
-            replica = await node.dump(
-                request, identity=identity, catch_up=Cluster(node), catch_up_seconds_max=7.0
-            )
-            assert replica.refusal is not None and not replica.raw
-            assert replica.refusal.code == code
-
-
-async def test_a_relay_that_has_caught_up_with_its_source_is_certain(
-    autojump_clock: object,
-) -> None:
-    """What a replica has that the source has not stays an error that it stops at."""
-    node, _, _ = behind()
-    identity = Receiving("running", 5, answers=3)
-    replica = await node.dump(by_gtid("a:1-4"), identity=identity, catch_up=Cluster(node))
-    assert replica.refusal is not None and "more GTIDs" in replica.refusal.message
-
-
-async def test_a_source_that_is_slower_than_the_relay_looks_caught_up_with(
-    autojump_clock: object,
-) -> None:
-    """There is nothing to be read at the moment, and what came is old: more is on its way."""
-    node, _, entry = behind()
-    request = by_gtid("a:1-4", non_blocking=False)
-    options = {"identity": Receiving("running", 0), "catch_up": Cluster(node)}
-    async with node.dumping(request, **options) as replica:
-        await trio.sleep(0.2)
-        node.commit(entry)
-        await trio.sleep(2)  # the cluster has answered
-        assert replica.refusal is None
-        await trio.sleep(5)
-        assert replica.refusal is not None and replica.refusal.code == 1236
 
 
 async def test_what_arrives_meanwhile_ends_the_wait(autojump_clock: trio.testing.MockClock) -> None:

@@ -23,6 +23,7 @@ from kingbus.state.command import encode
 from tests.support.events import packets_of
 from tests.support.mariadb_events import ROWS, TABLE_MAP, XID, MariaDBFile, some_of_everything
 from tests.support.relay_node import RelayNode, by_position
+from tests.unit.replicas.test_dump import Cluster
 
 FILE = "mdb-bin.000001"
 GTID_LIST = str(int(EventType.GTID_LIST))
@@ -291,6 +292,30 @@ async def test_a_domain_that_comes_later_is_looked_at_then(
     assert domains == [0, 0] + [5] * (3 - had_of_it) if not text else set(domains) == {0}
     again = (await feed.node.dump(request)).refusal if text else None
     assert bool(again) == bool(text)
+
+
+async def test_a_replica_waits_for_a_domain_that_only_the_source_has(
+    autojump_clock: object,
+) -> None:
+    """Served at once, it would be refused at that domain's first transaction."""
+    file, count = two_domains(server=1, first=1)
+    feed = Feeding(file, count)
+
+    async def ask() -> SourceReport:
+        return SourceReport(coming=GtidSet.parse("5-1-3"))
+
+    reports = SourceReports(ask)
+    options = {"catch_up": Cluster(feed.node), "reports": reports}
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reports.run)
+        async with feed.node.dumping(at("0-1-1,5-1-2", non_blocking=False), **options) as replica:
+            await trio.sleep(60)
+            assert not replica.raw
+            feed.go_on()
+            await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+    gtids = [event for event in replica.stored if event[4] == EventType.GTID_MARIADB]
+    assert [int.from_bytes(event[27:31], "little") for event in gtids] == [0, 0, 5]
 
 
 async def test_who_ignores_duplicates_may_be_ahead() -> None:

@@ -1,0 +1,198 @@
+"""Replicas that are ahead of the whole cluster: who waits, who is refused, and with which error."""
+
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from typing import Any
+
+import pytest
+import trio
+
+from kingbus.replicas.dump_request import WAITING_FOR_SOURCE, DumpRequest
+from kingbus.replicas.source_reports import SourceReport, SourceReports
+from tests.support.relay_logs import UUID_A, UUID_B, BinlogFile, gtids, packets_of
+from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position
+
+NOW = 2000
+"""By the source's clock; the files' own times are earlier."""
+PATIENCE = 7.0
+WAITS = {"non_blocking": False, "heartbeat_period_s": 1.0}
+
+
+class Scene:
+    """A relay with two of its source's three transactions, and a leader that says `told`."""
+
+    def __init__(self, told: SourceReport) -> None:
+        self.told = told
+        self.questions = 0
+        self.reports = SourceReports(self._ask)
+        self.node = RelayNode()
+        self.file = BinlogFile("binlog.000001", UUID_A, gtids(""))
+        self.file.transaction(1)
+        self.file.transaction(2)
+        self.node.hold(self.file)
+        self.file.transaction(3)
+
+    async def _ask(self) -> SourceReport:
+        self.questions += 1
+        await trio.sleep(0.01)
+        return self.told
+
+    async def read_index(self) -> int:
+        return 0
+
+    async def wait_applied(self, _index: int) -> None:
+        await trio.lowlevel.checkpoint()
+
+    def request(self, kind: str, **more: Any) -> DumpRequest:
+        if kind == "gtid":
+            return by_gtid("a:1-3", **more)
+        return by_position(self.file.name, self.file.end, **more)
+
+    @asynccontextmanager
+    async def attached(self, request: DumpRequest, count: int = 1) -> AsyncIterator[Replica]:
+        options = {"catch_up": self, "catch_up_seconds_max": PATIENCE, "reports": self.reports}
+        replicas = [Replica(request) for _ in range(count)]
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.reports.run)
+            for each in replicas:
+                nursery.start_soon(lambda each=each: each.attach(self.node, **options))
+            yield replicas[0]
+            nursery.cancel_scope.cancel()
+        replicas[0].check()
+
+
+def having(coming: str, **more: Any) -> SourceReport:
+    return SourceReport(coming=gtids(coming), clock=NOW, **more)
+
+
+def code_of(replica: Replica) -> int | None:
+    return replica.refusal.code if replica.refusal is not None else None
+
+
+@pytest.mark.parametrize("kind", ["gtid", "position"])
+async def test_it_waits_with_heartbeats_for_what_the_source_has(
+    kind: str, autojump_clock: object
+) -> None:
+    """For any time, also when the source falls silent, and then gets only what it lacks."""
+    scene = Scene(having("a:3-4"))
+    request = scene.request(kind, **WAITS)
+    async with scene.attached(request) as replica:
+        await trio.sleep(5 * PATIENCE)
+        scene.told = SourceReport()
+        await trio.sleep(5 * PATIENCE)
+        place = f"{scene.file.name}:{request.position}"
+        assert replica.kinds[:2] == [f"rotate* {place}", "15"]
+        assert set(replica.kinds[2:]) == {f"beat1 {place}"} and len(replica.kinds) > 9 * PATIENCE
+        assert replica.progress.state == WAITING_FOR_SOURCE
+
+        scene.file.transaction(4)
+        scene.node.batch(scene.file, packets_of(scene.file.events)[10:])
+        await trio.sleep(0.1)
+        transactions = [event for event in replica.stored if event[4] not in {15, 35}]
+        assert transactions == [event.data for event in scene.file.events[-4:]]
+        assert replica.refusal is None
+
+
+@pytest.mark.parametrize(
+    ("kind", "told", "code"),
+    [
+        ("gtid", having(""), 1236),
+        ("gtid", having("b:3", is_receiving=True), 1236),
+        ("gtid", SourceReport(has_source=False), 1236),
+        ("gtid", SourceReport(), 1105),
+        ("gtid", SourceReport(is_receiving=True, quiet_seconds=0.1), 1236),
+        ("gtid", having("a:3", quiet_seconds=0.1), None),
+        ("position", having("", is_receiving=True, quiet_seconds=0.1), 1236),
+        ("position", having("", is_receiving=True, quiet_seconds=1000), None),
+        ("position", replace(having("", is_receiving=True), clock=500), 1236),
+        ("position", having(""), 1105),
+        ("position", SourceReport(), 1105),
+    ],
+)
+async def test_only_evidence_stops_a_replica_for_good(
+    kind: str, told: SourceReport, code: int | None, autojump_clock: object
+) -> None:
+    """The source's set; or a receiver that has got past the moment when the replica came."""
+    scene = Scene(told)
+    async with scene.attached(scene.request(kind, non_blocking=False)) as replica:
+        await trio.sleep(3 * PATIENCE)
+        assert code_of(replica) == code and not replica.raw
+
+
+async def test_a_client_that_reads_to_the_end_is_not_kept(autojump_clock: object) -> None:
+    scene = Scene(having("a:3"))
+    async with scene.attached(scene.request("gtid")) as replica:
+        await trio.sleep(2 * PATIENCE)
+        assert code_of(replica) == 1105
+
+
+async def test_an_earlier_report_refuses_nobody(autojump_clock: object) -> None:
+    """The source may have written the replica's transactions since."""
+    scene = Scene(having(""))
+    async with scene.attached(scene.request("gtid")):
+        await trio.sleep(1)
+    scene.told = having("a:3")
+    async with scene.attached(scene.request("gtid", **WAITS)) as replica:
+        await trio.sleep(PATIENCE)
+        assert replica.refusal is None
+
+
+async def test_a_failover_to_a_source_without_them_ends_the_wait(autojump_clock: object) -> None:
+    scene = Scene(having("a:3"))
+    async with scene.attached(scene.request("gtid", **WAITS)) as replica:
+        await trio.sleep(60)
+        scene.node.session(epoch=2, uuid=UUID_B)
+        following = BinlogFile("new.000001", UUID_B, gtids("a:1-2"))
+        following.transaction(1)
+        scene.node.hold(following)
+        scene.told = having("")
+        await trio.sleep(7)
+        assert replica.refusal is not None and str(gtids("a:3")) in replica.refusal.message
+        assert [event[4] for event in replica.stored] == [15]
+
+
+@pytest.mark.parametrize("is_clock_known", [True, False])
+@pytest.mark.parametrize(("age", "code"), [(5, None), (-5, 1236)])
+async def test_what_was_written_after_it_came_is_not_what_it_has(
+    age: int, code: int | None, is_clock_known: bool, autojump_clock: object
+) -> None:
+    """The source crashes, and may lose the transaction and use its GTID again."""
+    scene = Scene(having("a:3") if is_clock_known else SourceReport())
+    written = (NOW if is_clock_known else int(time.time())) - age
+    async with scene.attached(scene.request("gtid", **WAITS)) as replica:
+        await trio.sleep(5)
+        scene.node.session()
+        following = BinlogFile("binlog.000002", UUID_A, gtids("a:1-2"))
+        following.time = written - 1
+        following.transaction(3)
+        following.time = written + 60
+        following.transaction(4)
+        scene.node.hold(following)
+        await trio.sleep(2)
+        assert code_of(replica) == code
+        assert (following.events[-1].data in replica.stored) == (code is None)
+
+
+@pytest.mark.parametrize(
+    ("epoch", "created", "code"), [(1, NOW, None), (2, NOW, 1236), (1, NOW + 5, 1236)]
+)
+async def test_a_file_of_that_name_may_be_another_file(
+    epoch: int, created: int, code: int | None, autojump_clock: object
+) -> None:
+    """That of the next source, or of a source that was put back."""
+    scene = Scene(having("a:3"))
+    async with scene.attached(by_position("binlog.000002", **WAITS)) as replica:
+        await trio.sleep(5)
+        scene.node.session(epoch=epoch)
+        scene.node.hold(BinlogFile("binlog.000002", UUID_A, gtids("a:1-2"), created=created))
+        await trio.sleep(2)
+        assert code_of(replica) == code
+
+
+async def test_many_replicas_share_the_questions(autojump_clock: object) -> None:
+    scene = Scene(having("a:3"))
+    async with scene.attached(scene.request("gtid", **WAITS), count=20):
+        await trio.sleep(60)
+    assert scene.questions < 30
