@@ -71,8 +71,8 @@ log-level: info
 #   user: repl                        # needs REPLICATION SLAVE
 #   password-file: /etc/kingbus/source.password   # first line; or KINGBUS_SOURCE_PASSWORD
 #   semi-sync: false                  # true: acknowledge transactions once a majority has them on disk
-#   server-id: 0                      # shown to source and replicas; 0: derived from the cluster id
-#   server-uuid: ""                   # shown to source and replicas; empty: derived from the cluster id
+#   server-id: 0                      # shown to source and replicas; 0: the cluster's own
+#   server-uuid: ""                   # shown to source and replicas; empty: the cluster's own
 #   start-from: earliest              # earliest, now, or a GTID set (mode position: or a file)
 #   mode: gtid                        # or position, for a source without GTIDs; fixed by the first file
 #   flavor: mysql                     # mysql or mariadb; fixed by the cluster's first source

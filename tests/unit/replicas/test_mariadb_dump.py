@@ -19,6 +19,7 @@ from kingbus.relay.served_rows import Row
 from kingbus.replicas.dump_request import DumpRequest
 from kingbus.replicas.dump_session import DumpSession
 from kingbus.replicas.dump_start import Begin
+from kingbus.replicas.source_reports import SourceReport, SourceReports
 from kingbus.state.command import encode
 from tests.support.events import packets_of
 from tests.support.mariadb_events import ROWS, TABLE_MAP, XID, MariaDBFile, some_of_everything
