@@ -8,6 +8,7 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.source_reports import SourceReport
@@ -25,6 +26,15 @@ class Prospect(Enum):
     """The running receiver is about to show it."""
     UNKNOWN = auto()
     NEVER = auto()
+
+
+def _is_beyond(coming: GtidSet, executed: GtidSet) -> bool:
+    """Whether the relay has yet to receive some of these.
+
+    A MariaDB source's set also has numbers that other servers took, which never come.
+    """
+    ends = Position.of(coming)
+    return not (Position.of(executed).covers(ends) if ends.last else executed.contains(coming))
 
 
 class HeadStart:
@@ -62,7 +72,7 @@ class HeadStart:
             return Prospect.NEVER
         if extra is not None and report.coming is not None:
             return Prospect.COMING if report.coming.contains(extra) else Prospect.NEVER
-        if report.coming is not None and not state.executed.contains(report.coming):
+        if report.coming is not None and _is_beyond(report.coming, state.executed):
             return Prospect.COMING
         # Without sets to compare, the receiver has to get past the moment when the replica came.
         if self.is_later(state.files[-1].last_time):
