@@ -321,8 +321,6 @@ class Operations:
 
     def replica_sources(self, channel: str = "") -> replies.ReplicaSourcesData:
         """The settings with which a replica follows the whole cluster."""
-        if not self._relays.state.has_identity:
-            raise UnavailableError("this node does not know the cluster's group name yet")
         facts = self._channel(channel).facts
         return replies.ReplicaSourcesData(
             group_name=facts.group_name,
@@ -340,6 +338,7 @@ class Operations:
                     leaving=node.is_leaving,
                 )
                 for node in facts.source_nodes()
+                if self._relays.state.has_identity  # before that, the group name may change
             ],
         )
 
