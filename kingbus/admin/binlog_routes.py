@@ -74,9 +74,21 @@ def source_routes(operations: Operations) -> APIRouter:
         return await success_of_much(await operations.source_status(channel))
 
     async def candidates(
-        request: Request, to: str | None = None, channel: ChannelName = ""
+        request: Request,
+        *,
+        to: str | None = None,
+        accept_errant: str = "",
+        accept_loss: bool = False,
+        accept_unproven: bool = False,
+        channel: ChannelName = "",
     ) -> Response:
-        asked: dict[str, Any] = {"channel": channel} if channel else {}
+        given = {
+            "channel": channel,
+            "accept_errant": accept_errant,
+            "accept_loss": accept_loss,
+            "accept_unproven": accept_unproven,
+        }
+        asked: dict[str, Any] = {name: value for name, value in given.items() if value}
         if to is not None:
             return await forward(operations, request, asked | {"to": to})
         replicas = await operations.cluster_status.replica_addresses(channel)

@@ -1,58 +1,71 @@
-"""Failover to another source, and accepting a gap: the operator's choices when a source is lost.
+"""Failover to another source on an operator's request.
 
-Owns the order of the steps, which makes them safe. Everything is compared before anything changes.
-While the receiver is held, nothing more arrives from the old source, so the new one can be checked
-for completeness. Must not know how a source is queried.
+Owns the order of the steps, which makes them safe: drain the old source, hold the receiver so that
+nothing more arrives, let the new source catch up, store the choice. Whether each step is done is
+for `source.decision` to say.
 
-At every step the log has a source to pull from, the old one or the new one; the hold exists only in
-this process. If this leader dies in between, the next one continues to pull.
+The choice is one entry of the log; the hold exists only in this process. So if this leader dies,
+the next one pulls from the old source before that entry, and from the new one after it.
 """
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
 from typing import Final
 
 import trio
 
+from kingbus.admin import schema
 from kingbus.admin.errors import (
     BadRequestError,
     ConflictError,
     SourceRefusedError,
     UnavailableError,
 )
-from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceConfig
+from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.source.candidates import SourceCheckError
-from kingbus.source.comparing import never_received
-from kingbus.source.facts import POSITION, SourceFacts, purged_gap
+from kingbus.secrets import Secret
+from kingbus.source.candidates import Compared, seconds_to_wait
+from kingbus.source.connection import HEARTBEAT_SECONDS
+from kingbus.source.decision import UNCOMPARED, Decision, Former, Occasion, suspects_of
+from kingbus.source.facts import POSITION, SourceFacts
 from kingbus.source.following import better_members, fixed_role
 from kingbus.source.group import OUTSIDE, candidates_of
-from kingbus.source.history import HistoryDiffersError, gap_behind, lost_in
+from kingbus.source.history import never_received
+from kingbus.source.inquiry import Examined, Login
 from kingbus.source.receiver import Receiver
-from kingbus.state.command import KEPT_FILES_VERSION
+from kingbus.source.records import choice_after
+from kingbus.state.choice import FAILOVER, encoded
 from kingbus.state.contents import copy_of
 
 _log = get_logger("admin")
 
 CHECK_SECONDS_MAX: Final = 5.0
+DRAIN_SECONDS_MAX: Final = 3.0
 WAIT_SECONDS_MAX: Final = 5.0
-"""How long the receiver is held until the new source has everything that the relay has. Both limits
+"""How long the receiver is held until the new source has everything that the relay has. All limits
 together must be shorter than the time that another member waits for the leader's answer."""
-LOOK_BACK_SECONDS_MAX: Final = 2.0
 HALT_SECONDS_MAX: Final = 2.0
 """The limit until the receiver has closed its connection to a source."""
 TAKE_SECONDS_MAX: Final = 5.0
-"""How long the answer waits for the first session with the new source."""
+"""How long the answer waits for events from the new source."""
 ANSWER_SECONDS_MAX: Final = 18.0
 """It does not wait beyond this time after the request, because the member that asked gives up."""
-_POLL_SECONDS: Final = 0.3
-_TAKEN_POLL_SECONDS: Final = 0.02
+ALIVE_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
+"""A source that sends no heartbeat for so long, and lets nobody log in, is lost."""
+GONE_SECONDS: Final = 0.5
+"""For the login at a source that is silent already."""
+QUIET_SECONDS: Final = 1.0
+"""An old source that is writable must not have committed for so long."""
+_POLL_SECONDS: Final = 0.05
+_MAY_PASS: Final = frozenset({"undrained", "lagging", UNCOMPARED})
 
 
 class SourceFailover:
-    """Both operations for one channel. `propose` returns when the command is applied here."""
+    """For one channel. `propose` returns when the command is applied here."""
 
     def __init__(
         self,
@@ -65,16 +78,28 @@ class SourceFailover:
         self._receiver = receiver
         self._propose = propose
 
-    # -- another source ---------------------------------------------------------------------
+    async def compare(
+        self, stored: SourceConfig, password: str, wanted: schema.CompareCandidates
+    ) -> list[Compared]:
+        """What a failover to each known server would come to, or to `wanted.to` alone."""
+        occasion = _occasion(wanted)
+        addresses = [*candidates_of(stored, self._relay.state.source), *wanted.replicas]
+        logins = [
+            _login(stored, password, each, wanted)
+            for each in dict.fromkeys([wanted.to] if wanted.to else addresses)
+        ]
+        if wanted.to and not wanted.accept_loss:
+            occasion = await self._with_others(logins[0], occasion)
+        return await self._receiver.candidates.compare(logins, occasion)
 
     async def fail_over(
-        self, stored: SourceConfig, password: str, *, present: str, to: str
+        self, stored: SourceConfig, password: str, wanted: schema.Failover
     ) -> tuple[str, list[str]]:
-        """Pull from `to`; if empty, from the candidate after `present`.
+        """Pull from `wanted.to`; without it, from the candidate after the present source.
 
         Returns the new address, and notes about what the operator still has to do. The other
-        candidates stay, after the new one. If the new source refuses, or lacks transactions of the
-        relay and does not get them soon, nothing changes: SourceRefusedError names the set.
+        candidates stay, after the new one. If the decision is not to change, nothing changes, and
+        SourceRefusedError says why.
         """
         if stored.mode == POSITION:
             raise ConflictError(
@@ -82,76 +107,156 @@ class SourceFailover:
                 hint="start again with an empty relay",
             )
         answer_at = trio.current_time() + ANSWER_SECONDS_MAX
-        known = candidates_of(stored, self._relay.state.source)
-        is_refused = self._receiver.status().status in {"connecting", "error"}
-        address = _chosen(known, present or stored.addresses[0], to, is_refused=is_refused)
-        wanted = with_addresses(stored, [address, *(a for a in stored.addresses if a != address)])
-        wanted.started = True
-        alone = with_addresses(stored, [address])
-        await self._check(alone, password, may_lag=True)
+        before = self._receiver.records.choice(stored)
+        address = wanted.to or next_candidate(
+            candidates_of(stored, self._relay.state.source), before.address
+        )
+        if not address:
+            raise BadRequestError("no other candidate is stored", hint="name one: --to HOST:PORT")
+        login, occasion = _login(stored, password, address, wanted), _occasion(wanted)
+        examined = await self._examine(login, occasion)
+        if self._is_done(stored, examined):
+            raise ConflictError(f"the cluster already pulls from {address}")
+        _refuse_unless(examined.decision, _MAY_PASS)
+        first = await self._with_others(login, occasion)
+        if not wanted.accept_loss:
+            await self._drain(login, first)
         with self._receiver.held():
             mark = await self._wait_for_receiver(stored)
-            facts = await self._wait_until_fit(alone, password)
+            last = await self._asked_again(login, first)
+            examined = await self._wait_until_fit(login, occasion if wanted.accept_loss else last)
+            facts = examined.report.facts
+            assert facts is not None
             _refuse_other_role(stored, facts)
             if self._relay.state.source_config is not mark:
                 # Another member was the leader meanwhile, and its settings may have been changed.
                 raise ConflictError("the source's settings were changed meanwhile")
-            await self._propose(Command(source_config=wanted))
-            self._receiver.take_first()
-        _log.warning("source failover", source=address, before=present)
-        notes = _promotion(address, facts)
-        if present and present != address:
-            notes += await self._only_in_old_source(with_addresses(stored, [present]), password)
-        return address, notes + await self._wait_until_taken(address, answer_at)
+            await self._receiver.records.settle(facts.server_uuid)
+            await self._receiver.records.choose(_choice(examined, wanted))
+            config = with_addresses(
+                stored, [address, *(a for a in stored.addresses if a != address)]
+            )
+            config.started = True
+            await self._propose(Command(source_config=config))
+        _log.warning("source failover", source=address, before=before.address)
+        notes = _promotion(address, facts) + self._left_behind(last.former, facts)
+        return address, notes + await self._wait_until_pulled(address, answer_at)
 
-    async def _wait_until_taken(self, address: str, answer_at: float) -> list[str]:
-        """Wait until the log has a session with this source; returns a note if it has none.
+    def _is_done(self, stored: SourceConfig, examined: Examined) -> bool:
+        """Whether the receiver pulls from this server, and there is nothing to store."""
+        status, address = self._receiver.status(), examined.report.address
+        is_stored = stored.started and stored.addresses[0] == address == status.address
+        if not is_stored or status.status != "running":
+            return False
+        facts = examined.report.facts
+        return facts is None or examined.known.choice.server_uuid in {"", facts.server_uuid.lower()}
 
-        Until then only this process knows the choice, and another leader would return to the former
-        source.
-        """
-        with trio.move_on_at(min(answer_at, trio.current_time() + TAKE_SECONDS_MAX)):
-            while True:
-                source = self._relay.state.source
-                if source is not None and source.source_address == address:
-                    return []
-                await trio.sleep(_TAKEN_POLL_SECONDS)
-        note = (
-            f"no session with {address} has begun yet. If the relay pulls from another source"
-            f" later, repeat the failover with --to {address}"
+    # -- the old source -----------------------------------------------------------------------
+
+    async def _with_others(self, login: Login, occasion: Occasion) -> Occasion:
+        """The occasion with what the old source and the other stored candidates have."""
+        chosen = self._receiver.records.choice(login.config).address
+        others: list[SourceFacts] = []
+
+        async def ask(address: str) -> None:
+            with trio.move_on_after(QUIET_SECONDS), contextlib.suppress(KingbusError):
+                others.append(await self._receiver.inquiry.facts(replace(login, address=address)))
+
+        async with trio.open_nursery() as nursery:
+            for address in set(login.config.addresses) - {chosen, login.address}:
+                nursery.start_soon(ask, address)
+            former = await self._former(replace(login, address=chosen))
+            if former.facts is not None:
+                nursery.cancel_scope.cancel()
+        return replace(occasion, former=former, others=tuple(others))
+
+    async def _former(self, login: Login) -> Former:
+        """What the source has. If it cannot be asked, its dump shows whether it is alive."""
+        receiver, link = self._receiver, self._receiver.link()
+        seconds = ALIVE_SECONDS
+        if link.silent_seconds >= ALIVE_SECONDS:
+            seconds = GONE_SECONDS
+        elif not (link.is_running or link.failures):
+            seconds = seconds_to_wait(login.config, CHECK_SECONDS_MAX) / 2  # nothing else is known
+        refusal = ""
+        with trio.move_on_after(seconds):
+            try:
+                facts = await receiver.inquiry.facts(login)
+            except KingbusError as error:
+                refusal = str(error) if "(error " in str(error) else ""
+            else:
+                if receiver.records.choice(login.config).server_uuid in {
+                    "",
+                    facts.server_uuid.lower(),
+                }:
+                    return Former(address=login.address, facts=facts)
+        link = receiver.link()
+        if link.is_running and link.silent_seconds < ALIVE_SECONDS:
+            doubt = "" if link.is_quiet else refusal or f"{login.address} is still sending some"
+            return Former(address=login.address, doubt=doubt)
+        return Former(address=login.address, doubt=refusal)
+
+    async def _asked_again(self, login: Login, occasion: Occasion) -> Occasion:
+        """With what the old source has by now, if it has answered before."""
+        before = occasion.former
+        if before is None or before.facts is None:
+            return occasion
+        now = await self._former(replace(login, address=before.address))
+        if now.facts is None:
+            return occasion
+        is_written_to = (
+            not now.facts.read_only and now.facts.gtid_executed != before.facts.gtid_executed
         )
-        return [note]
+        return replace(occasion, former=replace(now, is_written_to=is_written_to))
 
-    async def _only_in_old_source(self, old: SourceConfig, password: str) -> list[str]:
-        """The transactions that only the old source has, if it can still be queried."""
-        facts: SourceFacts | None = None
-        with trio.move_on_after(LOOK_BACK_SECONDS_MAX), contextlib.suppress(SourceCheckError):
-            facts = await self._receiver.ask_facts(old, password)
-        if facts is None:
-            return []
-        left = never_received(facts, self._relay.state.executed)
-        if not left:
-            return []
-        return [f"{facts.address} has transactions that the relay never received: {left}"]
+    async def _drain(self, login: Login, occasion: Occasion) -> None:
+        """Wait a moment until nothing is left at the old source; raises if something is."""
+        former, began = occasion.former, trio.current_time()
+        if former is not None and former.facts is not None and not former.facts.read_only:
+            await trio.sleep(QUIET_SECONDS)
+            occasion = await self._asked_again(login, occasion)
+        while former is not None and (former.facts or former.doubt or occasion.others):
+            decision = (await self._examine(login, occasion)).decision
+            if decision.code != "undrained":
+                _refuse_unless(decision, _MAY_PASS)
+                return
+            if not login.config.started:
+                raise ConflictError(
+                    f"{decision.text}, but the receiver is stopped",
+                    hint=f"kingbus source start, and repeat. To go on without them: kingbus source "
+                    f"failover --to {login.address} --accept-loss",
+                )
+            is_hopeless = former.facts is None or (
+                occasion.former is not None and occasion.former.is_written_to
+            )
+            if is_hopeless or trio.current_time() - began >= DRAIN_SECONDS_MAX:
+                raise SourceRefusedError(decision.text, hint=decision.hint)
+            await trio.sleep(_POLL_SECONDS)
 
-    async def _check(
-        self, alone: SourceConfig, password: str, *, may_lag: bool
-    ) -> SourceFacts | None:
-        """The source's facts; None if it lacks transactions of the relay, and that is allowed."""
+    def _left_behind(self, former: Former | None, facts: SourceFacts) -> list[str]:
+        """What an operator has accepted to lose."""
+        if former is None or former.facts is None or (facts.group is not None and facts.group.role):
+            return []
+        left = never_received(former.facts, self._relay.state.executed.union(facts.gtid_executed))
+        return (
+            [f"{former.address} has transactions that the relay never received: {left}"]
+            if left
+            else []
+        )
+
+    # -- the new source -----------------------------------------------------------------------
+
+    async def _examine(self, login: Login, occasion: Occasion) -> Examined:
         try:
             with trio.fail_after(CHECK_SECONDS_MAX):
-                return await self._receiver.check_source(alone, password)
-        except SourceCheckError as error:
-            if may_lag and error.is_behind:
-                return None
-            raise SourceRefusedError(str(error), hint=error.hint) from error
+                return await self._receiver.candidates.examine(login, occasion, waits=False)
         except trio.TooSlowError:
             raise SourceRefusedError(
-                f"{alone.addresses[0]} did not answer within {CHECK_SECONDS_MAX:.0f} s",
+                f"{login.address} did not answer within {CHECK_SECONDS_MAX:.0f} s",
                 hint=(
                     "A failover cannot wait longer, whatever source.connect-timeout says. If its "
                     "logins take long, promote it once it has caught up, and: kingbus source stop, "
-                    f"kingbus source set --addr {alone.addresses[0]}, kingbus source start"
+                    f"kingbus source set --addr {login.address}, kingbus source start"
                 ),
             ) from None
 
@@ -174,124 +279,63 @@ class SourceFailover:
             await self._propose(Command(source_config=stored))
         return self._relay.state.source_config
 
-    async def _wait_until_fit(self, alone: SourceConfig, password: str) -> SourceFacts:
-        """Wait until the source has everything in the relay, which receives nothing more."""
+    async def _wait_until_fit(self, login: Login, occasion: Occasion) -> Examined:
+        """Wait until the server has everything in the relay, which receives nothing more."""
         give_up_at = trio.current_time() + WAIT_SECONDS_MAX
         while True:
-            is_late = trio.current_time() >= give_up_at
-            facts = await self._check(alone, password, may_lag=not is_late)
-            if facts is not None:
-                return facts
+            examined = await self._examine(login, occasion)
+            decision, facts = examined.decision, examined.report.facts
+            if decision.pulls:
+                return examined
+            if (
+                decision.code == UNCOMPARED
+                and facts is not None
+                and not suspects_of(examined.known, facts)
+            ):
+                return examined  # it is slow to search; the receiver compares before it pulls
+            # Only a server that replicates from the old source can get more of it now.
+            is_late = trio.current_time() >= give_up_at or (
+                decision.code == "undrained" and examined.report.is_attached
+            )
+            _refuse_unless(decision, () if is_late else _MAY_PASS)
             await trio.sleep(_POLL_SECONDS)
 
-    # -- a gap ------------------------------------------------------------------------------
-
-    def _told_against(self, gtids: GtidSet, *, running: str) -> HistoryDiffers | None:
-        """What the present source lost; else `gtids`, if a server that is to replace it lacks them.
-
-        That one may not be stored yet: a failover to it is refused until this is accepted.
-        """
-        source, differing = self._relay.state.source, self._relay.state.differing
-        differs = differing.against(source.source_uuid) if source is not None else None
-        if differs is not None or running:
-            return differs
-        return next((each for each in differing.records() if lost_in(each) == gtids), None)
-
-    async def _keep_theirs(
-        self, differs: HistoryDiffers, stored: SourceConfig, password: str, gtids: GtidSet
-    ) -> None:
-        """Continue with a source that lost `gtids`, which must be exactly the reported set.
-
-        What it has written after everything that the relay served becomes a gap. So a replica with
-        the lost transactions is refused, and one that was rebuilt is accepted.
-        """
-        address, lost = differs.source_address, lost_in(differs)
-        if not lost:
-            raise ConflictError(differs.reason, hint=HistoryDiffersError(differs).hint)
-        if gtids != lost:
-            raise ConflictError(
-                f"what {address} lost is {lost}, and not {gtids}", hint="accept exactly that set"
-            )
-        try:
-            facts = await self._receiver.ask_facts(with_addresses(stored, [address]), password)
-        except SourceCheckError as error:
-            raise SourceRefusedError(str(error), hint=error.hint) from error
-        if facts.server_uuid.lower() != differs.source_uuid:
-            raise ConflictError(f"{address} is another server now", hint="kingbus source start")
-        gap = gap_behind(facts, self._relay.state.executed)
-        if not gap:
-            raise ConflictError(
-                f"{address} has not written more than the relay has yet, so a replica with the "
-                "lost transactions could not be distinguished from a rebuilt one",
-                hint="repeat this once the source has written more",
-            )
-        await self._propose(Command(accept_gap=AcceptGap(gtids=gap.encode())))
-        if self._relay.state.differing.against(differs.source_uuid) is not None:
-            settled = HistoryDiffers(source_uuid=differs.source_uuid, settled=True)
-            await self._propose(Command(history_differs=settled))
-        _log.warning("lost transactions were accepted", lost=str(lost), source=address)
-        if stored.started:
-            await self._propose(Command(source_config=stored))
-
-    async def accept_gap(
-        self, stored: SourceConfig, password: str, gtids: GtidSet, *, running: str = ""
-    ) -> None:
-        """Continue without exactly this set, which the source has purged and the relay lacks.
-
-        Raises ConflictError for any other set, because transactions that the source still has would
-        be lost. So would those that another candidate has, if the relay is pulling from it
-        (`running`). If the present source's history differs from the stored one, the set is what
-        that source lost.
-        """
-        if stored.mode == POSITION:
-            raise ConflictError("accepting a gap is not available yet for a source without GTIDs")
-        differs = self._told_against(gtids, running=running)
-        if differs is not None:
-            await self._keep_theirs(differs, stored, password, gtids)
-            return
-        try:
-            facts = await self._receiver.ask_facts(stored, password)
-        except SourceCheckError as error:
-            raise SourceRefusedError(str(error), hint=error.hint) from error
-        state = self._relay.state
-        if state.is_empty:
-            raise ConflictError(
-                "the relay is empty and has no gap", hint="choose where it starts: --start-from"
-            )
-        missing = purged_gap(facts, state.executed)
-        if not missing:
-            raise ConflictError(f"{facts.address} has purged nothing that the relay lacks")
-        if running:
-            raise ConflictError(
-                f"the relay pulls from {running}, where nothing is missing",
-                hint="wait, or stop it first: kingbus source stop",
-            )
-        wanted = gtids.subtract(state.executed)
-        if wanted != missing:
-            raise ConflictError(
-                f"the gap at {facts.address} is {missing}, and not {wanted or 'empty'}",
-                hint="accept exactly that set, or pull from a source that still has it",
-            )
-        keeps = state.lowest_version(state.members) >= KEPT_FILES_VERSION
-        await self._propose(
-            Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps))
-        )
-        _log.warning("a gap was accepted", gtids=str(missing), source=facts.address)
-        if stored.started:
-            # The receiver waits for an operator, who has now said to try again.
-            await self._propose(Command(source_config=stored))
+    async def _wait_until_pulled(self, address: str, answer_at: float) -> list[str]:
+        """Wait until events come from the new source; returns a note if they do not."""
+        with trio.move_on_at(min(answer_at, trio.current_time() + TAKE_SECONDS_MAX)):
+            while self._receiver.status().status != "running":  # noqa: ASYNC110 - it has no event
+                await trio.sleep(_POLL_SECONDS / 5)
+            return []
+        error = self._receiver.status().error
+        return [f"no session with {address} has begun yet: {error or 'see kingbus source status'}"]
 
 
-def _chosen(addresses: list[str], present: str, to: str, *, is_refused: bool) -> str:
-    """The address to take. `is_refused`: the receiver does not pull from the present one."""
-    if to:
-        if to == present and to == addresses[0] and not is_refused:
-            raise ConflictError(f"the cluster already pulls from {to}")
-        return to
-    found = next_candidate(addresses, present)
-    if not found:
-        raise BadRequestError("no other candidate is stored", hint="name one: --to HOST:PORT")
-    return found
+def _login(stored: SourceConfig, password: str, address: str, wanted: schema.Accepting) -> Login:
+    try:
+        accepted = GtidSet.parse(wanted.accept_errant)
+    except MalformedGtidSetError as error:
+        raise BadRequestError(f"accept_errant must be a GTID set: {error}") from None
+    return Login(config=stored, address=address, password=Secret(password), accepted=accepted)
+
+
+def _occasion(wanted: schema.Accepting) -> Occasion:
+    return Occasion(is_failover=True, is_operator=True, accepts_unproven=wanted.accept_unproven)
+
+
+def _refuse_unless(decision: Decision, codes: Iterable[str]) -> None:
+    if not decision.pulls and decision.code not in codes:
+        raise SourceRefusedError(decision.text, hint=decision.hint)
+
+
+def _choice(examined: Examined, wanted: schema.Accepting) -> SourceChoice:
+    """The choice of a server that an operator has named, also if it was the source before."""
+    named = Decision(action="change", code=FAILOVER)
+    choice = choice_after(examined.known, examined.report, named)
+    choice.accepted, choice.accepted_unproven = (
+        encoded(examined.known.accepted),
+        wanted.accept_unproven,
+    )
+    return choice
 
 
 def next_candidate(addresses: list[str], present: str) -> str:

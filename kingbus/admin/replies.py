@@ -142,6 +142,24 @@ class LeaderData(Data):
     name: str
 
 
+class ProblemData(Data):
+    """Something that is wrong at a server, whose address is `subject`."""
+
+    code: str
+    severity: Literal["warning", "degraded", "down"]
+    subject: str
+    text: str
+    action: str
+
+
+class RetiredData(Data):
+    """A former source. It has no address if that leads to its successor."""
+
+    mysql_addr: str | None
+    server_uuid: str
+    semi_sync: dict[str, str] | None
+
+
 class SyncerStatusData(Data):
     """The receiver, as the leader sees it; never a password."""
 
@@ -177,6 +195,20 @@ class SyncerStatusData(Data):
     """How long the source keeps closed files: 0 if not at all; null if for ever, or unknown."""
     follows: str | None = None
     """In a replication group: primary, secondary or any."""
+    code: str | None = None
+    """Of the last decision on the source."""
+    hint: str = ""
+    """The ways on from that decision, with which `error` ends."""
+    chosen_because: str | None = None
+    """named, failover, promoted, moved or peer."""
+    retired: list[RetiredData] = []
+    given_up_gtid_set: str = ""
+    problems: list[ProblemData] = []
+    commits_are_safe: bool | None = None
+    """Whether a commit that the source confirms now is in the relay; null without semi-sync, and
+    while that is unknown."""
+    source_semi_sync: dict[str, str] | None = None
+    """The source's last known settings."""
 
 
 class FailoverData(Data):
@@ -194,6 +226,7 @@ class CandidateData(Data):
 
     mysql_addr: str
     verdict: CandidateVerdict
+    code: str = ""
     reason: str
     hint: str
     version: str | None

@@ -395,9 +395,9 @@ SOURCE: Final = (
         name="fail_over",
         role=Role.OPERATE,
         summary="Pull from another source",
-        description="Compares relay and new source, stops the receiver, waits some seconds until "
-        "the new source has everything, and pulls from there. If the new source refuses, nothing "
-        "changes.",
+        description="Drains the old source if it answers, holds the receiver, waits some seconds "
+        "until the new source has everything, compares their transactions, and pulls from there. "
+        "If that is refused, nothing changes.",
         body=schema.Failover,
         body_is_optional=True,
         reply=replies.Reply[replies.FailoverData],
@@ -447,6 +447,29 @@ SOURCE: Final = (
             ),
             answer=lambda _applied, _body: "",
         ),
+    ),
+    Operation(
+        method="PUT",
+        path="/binlog/syncer/give-up",
+        name="give_up",
+        role=Role.OPERATE,
+        summary="Continue with a source that lacks stray transactions",
+        description="The set must be exactly what the relay has and the next source lacks. "
+        "Replicas that have applied these transactions keep them; the others never get them.",
+        body=schema.GiveUp,
+        failures=(*CHANGE, 502),
+        takes_channel=True,
+        perform=lambda by, wanted: by.source.give_up(wanted),
+    ),
+    Operation(
+        method="DELETE",
+        path="/binlog/syncer/candidates",
+        name="forget_candidate",
+        role=Role.OPERATE,
+        summary="Stop asking a candidate or a former source",
+        body=schema.ForgetCandidate,
+        takes_channel=True,
+        perform=lambda by, wanted: by.source.forget_candidate(wanted),
     ),
     Operation(
         method="GET",

@@ -428,13 +428,23 @@ class ChangeUsers(Body):
         return [user.name for user in self.users]
 
 
-class Failover(OfChannel):
+class Accepting(OfChannel):
+    """What an operator accepts of a failover: these errant transactions of the new source, the loss
+    of what only other servers have, a new source whose transactions cannot be compared.
+    """
+
+    accept_errant: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
+    accept_loss: bool = False
+    accept_unproven: bool = False
+
+
+class Failover(Accepting):
     """The source to change to; by default the candidate after the present one."""
 
     to: HostPort | None = None
 
 
-class CompareCandidates(OfChannel):
+class CompareCandidates(Accepting):
     """The stored candidates and these `replicas`, or one address alone."""
 
     to: HostPort | None = None
@@ -445,6 +455,18 @@ class AcceptGap(OfChannel):
     """Transactions that the relay will never have, exactly as an error named them."""
 
     gtid_set: Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
+
+
+class GiveUp(OfChannel):
+    """Transactions that the relay has and the next source lacks, exactly as an error named them."""
+
+    gtid_set: Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
+
+
+class ForgetCandidate(OfChannel):
+    """An address that is no longer to be asked."""
+
+    mysql_addr: HostPort
 
 
 def _backup_name(value: object) -> str:

@@ -18,6 +18,7 @@ from kingbus.admin.failover import SourceFailover, next_candidate, with_addresse
 from kingbus.admin.member_warnings import small_reserve
 from kingbus.admin.proposing import propose
 from kingbus.admin.source_change import changed_source, merged_source
+from kingbus.admin.source_gaps import SourceGaps
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.mariadb_gtid import MYSQL
 from kingbus.errors import KingbusError
@@ -74,6 +75,7 @@ class SourceOperations:
         self._keys = keys
         self._purger = purger
         self._failover = SourceFailover(relay=log, receiver=receiver, propose=self._propose)
+        self._gaps = SourceGaps(relay=log, receiver=receiver, propose=self._propose)
         # Checks take seconds, and two requests must not decide with the same state.
         self._source_lock = trio.Lock()
 
@@ -118,7 +120,7 @@ class SourceOperations:
                 )
             config, password = self._wanted_source(wanted(stored))
             await self._propose_source(config, password)
-        size = await self._receiver.ask_binlog_size(config, password)
+        size = await self._receiver.candidates.ask_binlog_size(config, password)
         return small_reserve(self._node.cluster, self._relays.state.members, size or 0)
 
     async def stop(self) -> str:
@@ -148,11 +150,8 @@ class SourceOperations:
             config = self._stored_source()
             if self._stored_password() == wanted.mysql_password:
                 return ""
-            present = self._receiver.status().address
-            address = present if present in config.addresses else config.addresses[0]
-            asked = with_addresses(config, [address])
             try:
-                await self._receiver.ask_facts(asked, wanted.mysql_password)
+                await self._receiver.ask_facts(config, wanted.mysql_password)
             except KingbusError as error:
                 raise SourceRefusedError(str(error), hint=error.hint) from error
             await self._propose_password(config, wanted.mysql_password)
@@ -199,10 +198,7 @@ class SourceOperations:
         """Pull from another source."""
         async with self._source_lock:
             address, notes = await self._failover.fail_over(
-                self._stored_source(),
-                self._stored_password(),
-                present=self._receiver.status().address,
-                to=wanted.to or "",
+                self._stored_source(), self._stored_password(), wanted
             )
         return replies.FailoverData(mysql_addr=address, notes=notes).model_dump()
 
@@ -212,35 +208,47 @@ class SourceOperations:
         if stored.mode == POSITION:
             raise ConflictError("without GTIDs it is unknown what another server has")
         addresses = candidates_of(stored, self._channel_log.state.source)
-        present = self._receiver.status().address or addresses[0]
-        found = await self._receiver.comparison.compare(
-            stored,
-            self._stored_password(),
-            [wanted.to] if wanted.to else [*addresses, *wanted.replicas],
-            present=present,
-        )
-        following = next_candidate(addresses, present)
-        # Some clients that register as replicas are not servers.
-        shown = [each for each in found if each.version or each.address in [*addresses, wanted.to]]
+        found = await self._failover.compare(stored, self._stored_password(), wanted)
+        following = next_candidate(addresses, self._receiver.records.choice(stored).address)
         return await trio.to_thread.run_sync(
             lambda: [
                 views.candidate(each, stored=stored.addresses, following=following).model_dump()
-                for each in shown
+                for each in found
             ]
         )
 
     async def accept_gap(self, wanted: schema.AcceptGap) -> str:
         """Continue without lost transactions."""
-        try:
-            gtids = GtidSet.parse(wanted.gtid_set)
-        except MalformedGtidSetError as error:
-            raise BadRequestError(f"gtid_set must be a GTID set: {error}") from None
+        gtids = _gtid_set(wanted.gtid_set)
         async with self._source_lock:
             now = self._receiver.status()
             running = now.address if now.status == "running" else ""
-            await self._failover.accept_gap(
+            await self._gaps.accept_gap(
                 self._stored_source(), self._stored_password(), gtids, running=running
             )
+        return ""
+
+    async def give_up(self, wanted: schema.GiveUp) -> str:
+        """Continue with a source that lacks these transactions."""
+        gtids = _gtid_set(wanted.gtid_set)
+        async with self._source_lock:
+            await self._gaps.give_up(self._stored_source(), self._stored_password(), gtids)
+        return ""
+
+    async def forget_candidate(self, wanted: schema.ForgetCandidate) -> str:
+        """Take an address off the list of candidates. A retired server stays retired."""
+        async with self._source_lock:
+            stored = self._stored_source()
+            chosen = self._receiver.records.choice(stored).address
+            if wanted.mysql_addr == chosen:
+                raise ConflictError(
+                    f"{chosen} is the source", hint="kingbus source failover --to HOST:PORT"
+                )
+            if wanted.mysql_addr in stored.addresses:
+                # The chosen one goes first: putting another there would name it as the source.
+                left = dict.fromkeys([chosen, *stored.addresses])
+                del left[wanted.mysql_addr]
+                await self._propose(Command(source_config=with_addresses(stored, list(left))))
         return ""
 
     def _stored_source(self) -> SourceConfig:
@@ -261,9 +269,15 @@ class SourceOperations:
     async def replace(self, config: SourceConfig, password: str) -> None:
         """Replace the stored source with the one on the command line, unless they are equal.
 
-        The stored password of the same user is kept; see `daemon.given_password`.
+        The stored password of the same user is kept; see `daemon.given_password`. So are the stored
+        addresses if the command line still names one from before a failover.
         """
         async with self._source_lock:
+            stored = self._channel_log.state.source_config
+            if stored is not None and stored.addresses:
+                retired = {each.address for each in self._receiver.records.choice(stored).retired}
+                if set(config.addresses) <= {*stored.addresses[1:], *retired}:
+                    config = with_addresses(config, list(stored.addresses))
             if not self.is_stored(config, None):
                 kept = self.password_of(config.user)
                 await self._propose_source(config, password if kept is None else kept.reveal())
@@ -351,7 +365,7 @@ class SourceOperations:
     async def _check_source(self, config: SourceConfig, password: str) -> None:
         try:
             with trio.fail_after(SOURCE_CHECK_SECONDS_MAX + 0.5):
-                await self._receiver.check_source(config, password)
+                await self._receiver.candidates.check_source(config, password)
         except trio.TooSlowError:
             raise SourceRefusedError(
                 f"{config.addresses[0]} did not answer within {SOURCE_CHECK_SECONDS_MAX:.0f} s"
@@ -415,6 +429,13 @@ class SourceOperations:
         assert kind in {"source_config", "accept_gap", "history_differs"}, kind
         getattr(command, kind).channel = self._channel
         await propose(self._node, self._relays.state, command)
+
+
+def _gtid_set(text: str) -> GtidSet:
+    try:
+        return GtidSet.parse(text)
+    except MalformedGtidSetError as error:
+        raise BadRequestError(f"gtid_set must be a GTID set: {error}") from None
 
 
 def checked_start(start_from: str, mode: str) -> str:

@@ -30,6 +30,7 @@ class Verdict:
     reason: str
     has_majority: bool = True
     """Whether enough voters are up for a leader."""
+    has_leader: bool = True
 
     @property
     def exit_code(self) -> int:
@@ -61,21 +62,22 @@ def verdict_of(
         counted += f" ({', '.join(lost)} down)"
     if up < needed:
         reason = f"{counted}; {needed} voters are needed"
-        return Verdict(status=DOWN, reason=reason, has_majority=False)
+        return Verdict(status=DOWN, reason=reason, has_majority=False, has_leader=False)
     if not any(member["isLeader"] for member in members):
-        return Verdict(status=DOWN, reason=f"{counted}, and there is no leader")
+        return Verdict(status=DOWN, reason=f"{counted}, and there is no leader", has_leader=False)
     spare = up - needed
     faults = [f"{counted}; {_can_lose(spare)}"] if lost else []
     for channel, each in {"": source, **named}.items():
-        if fault := _source_fault(each):
-            faults.append(f"channel {channel}: {fault}" if channel else fault)
+        found = (*_problems(each, "down"), _source_fault(each), *_problems(each, "degraded"))
+        faults += [f"channel {channel}: {fault}" if channel else fault for fault in found if fault]
     faults += [f"GET {path} failed: {error}" for path, error in failed.items()]
     if told is not None:
         faults += _silent(told, lost)
         faults += _faults_of_members(told)
         faults += _faults_of_replicas(told)
     if faults:
-        return Verdict(status=DEGRADED, reason="; ".join(faults))
+        is_down = any(_problems(each, "down") for each in (source, *named.values()))
+        return Verdict(status=DOWN if is_down else DEGRADED, reason="; ".join(faults))
     return Verdict(status=OK, reason=f"{counted}; {_can_lose(spare)}")
 
 
@@ -127,6 +129,11 @@ def _can_lose(spare: int) -> str:
     if not spare:
         return "one more failure stops the cluster"
     return f"{spare} more {'failure is' if spare == 1 else 'failures are'} tolerated"
+
+
+def _problems(source: Mapping[str, Any], severity: str) -> list[str]:
+    """What is wrong at a source's servers. Leaders of earlier versions do not tell."""
+    return [each["text"] for each in source.get("problems") or () if each["severity"] == severity]
 
 
 def _source_fault(source: Mapping[str, Any]) -> str:

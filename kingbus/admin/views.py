@@ -5,6 +5,7 @@ Each function takes the applied state (and the status of other layers) and retur
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from kingbus.admin import replies, schema
@@ -12,7 +13,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.pb import record_pb2
-from kingbus.pb.command_pb2 import JoinToken, ServerConfig
+from kingbus.pb.command_pb2 import JoinToken, ServerConfig, SourceChoice
 from kingbus.relay.file_content import gaps_of
 from kingbus.source.following import wanted_role
 from kingbus.state.backups import Backup
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from kingbus.relay.purger import SeenReplica
     from kingbus.replicas.connections import ReplicaFacts
     from kingbus.replicas.served_facts import ClusterIdentity
-    from kingbus.source.comparing import Compared
+    from kingbus.source.candidates import Compared
     from kingbus.source.receiver import ReceiverStatus
     from kingbus.sql.session import BinlogEventRow
     from kingbus.storage.at_rest import AtRestStatus
@@ -135,7 +136,7 @@ def syncer_status(
     """The receiver; only the leader's reply has its activity."""
     config = state.source_config
     addresses = list(config.addresses) if config is not None else []
-    source = state.source
+    source, choice = state.source, receiver.choice or SourceChoice()
     return replies.SyncerStatusData(
         status=receiver.status,
         error=receiver.error,
@@ -167,6 +168,21 @@ def syncer_status(
         # It is negative for a source that keeps nothing, and 0 for one that keeps everything.
         source_keeps_seconds=max(keeps, 0) if (keeps := receiver.source_keeps_seconds) else None,
         follows=(wanted_role(config, source) or None) if config is not None else None,
+        code=receiver.code or None,
+        hint=receiver.hint,
+        chosen_because=choice.reason or None,
+        retired=[
+            replies.RetiredData(
+                mysql_addr=each.address or None,
+                server_uuid=each.server_uuid,
+                semi_sync=dict(each.semi_sync) or None,
+            )
+            for each in choice.retired
+        ],
+        given_up_gtid_set=str(state.given_up) if with_sets else "",
+        problems=[replies.ProblemData(**asdict(each)) for each in receiver.problems],
+        commits_are_safe=receiver.commits_are_safe,
+        source_semi_sync=dict(choice.semi_sync) or None,
     )
 
 
@@ -199,6 +215,7 @@ def candidate(found: "Compared", *, stored: Sequence[str], following: str) -> re
     return replies.CandidateData(
         mysql_addr=found.address,
         verdict=found.verdict,
+        code=found.code,
         reason=found.reason,
         hint=found.hint,
         version=found.version or None,

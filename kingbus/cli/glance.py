@@ -90,7 +90,11 @@ def source_rows(facts: Facts) -> list[dict[str, Any]]:
 def _semi_sync(source: Facts) -> str:
     if not source.get("semi_sync"):
         return "off"
-    return "on" if source.get("semi_sync_active") else "not active"
+    if not source.get("semi_sync_active"):
+        return "not active"
+    return {True: "on, commits safe", False: "on, commits NOT safe", None: "on"}[
+        source.get("commits_are_safe")
+    ]
 
 
 def replica_rows(facts: Facts) -> list[dict[str, Any]]:

@@ -17,6 +17,7 @@ from kingbus.cli.common import (
     of_channel,
     password,
     query_of,
+    say,
     show_facts,
     show_json,
 )
@@ -181,6 +182,19 @@ def accept_gap(
 
 
 @app.command()
+def forget(
+    addr: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A stored address.")],
+    channel: Channel = "",
+    admin: Admin = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+) -> None:
+    """Take a candidate or a former source off the list, so that it is no longer asked."""
+    with client(admin, token_file) as api:
+        api.ask("DELETE", "/binlog/syncer/candidates", of_channel(channel, {"mysql_addr": addr}))
+    say(f"{addr} is not a candidate any more")
+
+
+@app.command()
 def status(
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -190,4 +204,12 @@ def status(
     """Show the state of the receiver."""
     with client(admin, token_file) as api:
         facts = api.ask("GET", "/binlog/syncer/status" + query_of(channel))
-    show_json(facts) if as_json else show_facts(facts)
+    if as_json:
+        show_json(facts)
+        return
+    problems = facts.pop("problems", [])
+    retired = [each["mysql_addr"] or each["server_uuid"] for each in facts.get("retired", [])]
+    facts.pop("hint", None)  # the error ends with it
+    show_facts(facts | {"retired": retired})
+    for each in problems:
+        say(f"! {each['text']} ({each['action']})")

@@ -17,6 +17,8 @@ from kingbus.cli.source_options import Mode, Tls, TlsCa, TlsCert, TlsKey
 
 if TYPE_CHECKING:
     from kingbus.pb.command_pb2 import TlsOptions
+    from kingbus.source.connection import SourceConnection
+    from kingbus.source.facts import SourceFacts
     from kingbus.source.fitness import Check
 
 ANSWER_SECONDS = 15
@@ -60,7 +62,6 @@ def check(
     async def run() -> "tuple[str, list[Check]]":
         from kingbus.errors import KingbusError
         from kingbus.source.connection import SourceConnection
-        from kingbus.source.examining import examine
         from kingbus.source.fitness import Check
 
         try:
@@ -68,7 +69,7 @@ def check(
                 address, user=user, password=secret, tls=options, seconds=ANSWER_SECONDS
             )
             try:
-                facts, checks = await examine(
+                facts, checks = await _examine(
                     connection,
                     own_id=server_id,
                     mode=mode,
@@ -96,6 +97,35 @@ def check(
         _show(address, checks, is_fit=is_fit)
     if not is_fit:
         raise typer.Exit(1)
+
+
+async def _examine(
+    connection: "SourceConnection", *, own_id: int, mode: str, flavor: str
+) -> "tuple[SourceFacts, list[Check]]":
+    """The server's facts and all checks of it. Registering like a replica shows whether the user
+    may replicate. Raises as the connection does.
+    """
+    import socket
+    import time
+    from uuid import uuid4
+
+    from kingbus.source.connection import HEARTBEAT_SECONDS
+    from kingbus.source.facts import SourceRefusedError
+    from kingbus.source.fitness import ERROR, Check, checks_of
+    from kingbus.source.inquiry import passing_server_id
+
+    facts = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
+    clock = time.time()
+    survey = await connection.survey()
+    right = Check(name="privileges", value="REPLICATION SLAVE")
+    try:
+        await connection.register(server_id=passing_server_id(), host=socket.gethostname(), port=0)
+    except SourceRefusedError as error:
+        right = Check(
+            name="privileges", value="", verdict=ERROR, problem=str(error), hint=error.hint
+        )
+    checks = checks_of(facts, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor)
+    return facts, [right, *checks]
 
 
 def _tls(mode: str, ca: str, cert: str, key: str) -> "TlsOptions":

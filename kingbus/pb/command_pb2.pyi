@@ -608,9 +608,11 @@ class SourceChoice(_message.Message):
     IS_REPLICA_FIELD_NUMBER: _builtins.int
     RETIRED_FIELD_NUMBER: _builtins.int
     GIVEN_UP_FIELD_NUMBER: _builtins.int
-    ACCEPTED_ERRANT_FIELD_NUMBER: _builtins.int
+    ACCEPTED_FIELD_NUMBER: _builtins.int
     ACCEPTED_UNPROVEN_FIELD_NUMBER: _builtins.int
     SEMI_SYNC_FIELD_NUMBER: _builtins.int
+    IS_NEW_FIELD_NUMBER: _builtins.int
+    GIVING_UP_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     number: _builtins.int
     """1, then one more than that of the choice which it follows"""
@@ -623,10 +625,14 @@ class SourceChoice(_message.Message):
     """it has never been seen to take writes: it is a replica on purpose"""
     given_up: _builtins.bytes
     """encoded set: transactions that are held, and that no source needs to have"""
-    accepted_errant: _builtins.bytes
-    """encoded set: errant transactions of this server that an operator has accepted"""
+    accepted: _builtins.bytes
+    """encoded set: transactions that are errant or empty at a source, as an operator knows"""
     accepted_unproven: _builtins.bool
     """an operator has accepted this server without a comparison"""
+    is_new: _builtins.bool
+    """there has been no session with it yet"""
+    giving_up: _builtins.bytes
+    """encoded set: given up for the next source, since this one has them"""
     @_builtins.property
     def retired(self) -> _containers.RepeatedCompositeFieldContainer[Global___RetiredServer]:
         """newest first"""
@@ -646,13 +652,15 @@ class SourceChoice(_message.Message):
         is_replica: _builtins.bool = ...,
         retired: _abc.Iterable[Global___RetiredServer] | None = ...,
         given_up: _builtins.bytes = ...,
-        accepted_errant: _builtins.bytes = ...,
+        accepted: _builtins.bytes = ...,
         accepted_unproven: _builtins.bool = ...,
         semi_sync: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        is_new: _builtins.bool = ...,
+        giving_up: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_errant", b"accepted_errant", "accepted_unproven", b"accepted_unproven", "address", b"address", "channel", b"channel", "given_up", b"given_up", "is_replica", b"is_replica", "number", b"number", "reason", b"reason", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "accepted_unproven", b"accepted_unproven", "address", b"address", "channel", b"channel", "given_up", b"given_up", "giving_up", b"giving_up", "is_new", b"is_new", "is_replica", b"is_replica", "number", b"number", "reason", b"reason", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

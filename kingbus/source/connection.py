@@ -9,7 +9,7 @@ Cancelling a call shuts the socket down, which wakes the thread that waits on it
 import contextlib
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar, cast
 
 import pymysql
@@ -30,6 +30,8 @@ from kingbus.source.driver import CompressedConnection, Parts, set_tls
 from kingbus.source.driver_errors import reason_of, with_mapped_errors
 from kingbus.source.facts import (
     ANSWER_SECONDS,
+    Pulse,
+    Replication,
     SourceFacts,
     SourceRefusedError,
     SourceSettings,
@@ -46,9 +48,11 @@ CONNECT_SECONDS_MAX: Final = 9.0
 """For the TCP connection. Less than the time of a check, so that a check can tell a missing host
 from a source that is slow to greet, for example because its DNS does not answer."""
 
-HEARTBEAT_SECONDS: Final = 5.0
+HEARTBEAT_SECONDS: Final = 1.0
+"""Short, so that a frozen source shows within seconds."""
 SILENCE_SECONDS_MAX: Final = 30.0
-"""Six missed heartbeats: the source or the network is down."""
+"""The least time for which a dump may be silent. It is `connect-timeout` if that is longer, because
+a source sends nothing while it searches for the beginning of a dump."""
 
 _THREADS_MAX: Final = 1000
 """Threads that wait for sources: a few for each channel. They are not taken from trio's own 40,
@@ -64,9 +68,12 @@ _T = TypeVar("_T")
 class SourceConnection:
     """One connection to a source; made by `open`."""
 
-    def __init__(self, connection: "Connection[Any]", address: str, user: str) -> None:
+    def __init__(
+        self, connection: "Connection[Any]", address: str, user: str, seconds: float
+    ) -> None:
         self._connection = connection
         self._user = user
+        self._silence_max = max(seconds, SILENCE_SECONDS_MAX)
         self._parts = cast("Parts", connection)
         self._questions = Questions(connection, address)
         self._socket: socket.socket | CompressedSocket | None = None
@@ -120,7 +127,7 @@ class SourceConnection:
             if compression
             else Connection(**options)
         )
-        self = cls(connection, address, user)
+        self = cls(connection, address, user, seconds)
         if is_encrypted:
             # In a thread: loading the system's CA certificates takes a tenth of a second.
             await trio.to_thread.run_sync(set_tls, self._parts, tls, contexts)
@@ -161,9 +168,17 @@ class SourceConnection:
         """The settings that can change while the source is connected."""
         return await self._run(self._questions.settings)
 
+    async def pulse(self, *, with_semi_sync: bool) -> Pulse:
+        """Whether the server takes writes, and whether its commits wait for replicas."""
+        return await self._run(lambda: self._questions.pulse(with_semi_sync=with_semi_sync))
+
+    async def replication(self, files: Sequence[str]) -> Replication:
+        """Whether the server replicates. `files` are of the servers that it may replicate from."""
+        return await self._run(lambda: self._questions.replication(files))
+
     async def survey(self) -> Survey:
         """What an operator should know before this source is stored."""
-        return await self._run(lambda: ask_survey(self._connection))
+        return await self._run(lambda: ask_survey(self._connection, self._questions))
 
     async def newest_end(self) -> tuple[str, int]:
         """Name and size of the file that the source is writing.
@@ -248,11 +263,11 @@ class SourceConnection:
         Raises SourceUnreachableError if the source is silent for too long.
         """
         assert self._socket is not None, "the dump was started"
-        with trio.move_on_after(SILENCE_SECONDS_MAX):
+        with trio.move_on_after(self._silence_max):
             await trio.lowlevel.wait_readable(self._socket)
             return
         raise SourceUnreachableError(
-            f"{self.address}: nothing was received for {SILENCE_SECONDS_MAX:.0f} s, not even a "
+            f"{self.address}: nothing was received for {self._silence_max:.0f} s, not even a "
             "heartbeat"
         )
 

@@ -1,23 +1,24 @@
-"""The properties of a source, and whether the relay can pull from it.
+"""What a server reports of itself, what a configuration must be like, and how a session begins.
 
-Plain functions decide before a session whether the source is configured correctly, whether its
-transactions fit those of the relay, and which epoch the session belongs to.
+Plain data and functions. Whether a server is pulled from is decided in `decision`.
 """
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from hashlib import sha256
+from typing import Final, Literal, Protocol, TypeAlias
 
 from kingbus.addresses import Address
 from kingbus.binlog.errors import DifferentFileError, SourceError, UnknownFileError
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, key_of
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key
 from kingbus.errors import KingbusError
 from kingbus.mysql.compression import Algorithm
 from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig
 from kingbus.source.group import PRIMARY, Group
+from kingbus.source.promise import SemiSync
 from kingbus.state.relay_state import RelayState
 
 ANSWER_SECONDS: Final = 60
@@ -36,7 +37,12 @@ EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
 """The variables that determine when a server purges its binary log. The seconds have precedence
 over the days. Since 8.0.29, neither applies while the last one is OFF."""
 
+Replication: TypeAlias = Literal["running", "stopped", "none", "unseen"]
+"""Whether a server replicates from another. `stopped`: it is set up to. `unseen`: it shows no sign
+of it, but the user may not see its status."""
+
 _FILE_NAME: Final = re.compile(r"[^\0/\\:]{1,500}\.\d{6,20}")
+GALERA_MARK: Final = "-galera-"
 _EARLIEST: Final = "earliest"
 _NOW: Final = "now"
 
@@ -55,13 +61,6 @@ class SourceUnfitError(KingbusError):
 
 class SourceMissesError(SourceUnfitError):
     """The source or the relay lacks transactions that the other has."""
-
-
-class SourceBehindError(SourceMissesError):
-    """The source lacks transactions that the relay has.
-
-    It may only lag, as a replica can, or a node of another relay cluster after a restart.
-    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,11 +113,32 @@ class SourceFacts:
     """As in SourceSettings, like the fields from `variables` to here."""
     is_galera: bool = False
     """A MariaDB Galera node; all nodes of such a cluster write under one server id."""
+    galera_problem: str = ""
+    """Why this Galera node does not get its cluster's transactions now."""
+    group_name: str = ""
+    """The uuid in the GTIDs of its replication group, if one is set up there."""
+    place: str = ""
+    """Host name, port and data directory, which tell a server from its clone."""
+    replication: Replication = "unseen"
+
+    @property
+    def instance(self) -> tuple[str, str]:
+        """Equal on two connections only if they lead to the same server."""
+        return self.server_uuid.lower(), self.place
 
     @property
     def flavor(self) -> str:
         """`mysql` or `mariadb`."""
         return flavor_of(self.version)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pulse:
+    """What is asked of the source every second."""
+
+    read_only: bool
+    semi_sync: SemiSync | None = None
+    """None if it has no semi-sync, or was not asked for it."""
 
 
 def unanswered(address: str) -> SourceFacts:
@@ -138,7 +158,7 @@ def unanswered(address: str) -> SourceFacts:
 
 
 def flavor_of(version: str) -> str:
-    """`mysql` or `mariadb`, by the version in a server's greeting."""
+    """`mysql` or `mariadb`, by a server's version."""
     return MARIADB if "mariadb" in version.lower() else MYSQL
 
 
@@ -160,6 +180,11 @@ def kept_seconds(variables: Mapping[str, str]) -> int:
 def mariadb_uuid(server_id: int) -> str:
     """A substitute for the server uuid, which MariaDB does not have."""
     return f"mariadb-server-{server_id}"
+
+
+def galera_uuid(server_id: int, place: str) -> str:
+    """The same for a Galera node, which shares its server id with the other nodes."""
+    return f"{mariadb_uuid(server_id)}{GALERA_MARK}{sha256(place.encode()).hexdigest()[:12]}"
 
 
 def unfit_config(config: SourceConfig) -> str:
@@ -325,95 +350,6 @@ def is_present(facts: SourceFacts, known: ReceiverSession | None) -> bool:
     return known is not None and known.source_uuid.lower() == facts.server_uuid.lower()
 
 
-def purged_gap(facts: SourceFacts, executed: GtidSet) -> GtidSet:
-    """What the source has purged and `executed` does not contain.
-
-    In a MariaDB domain only the last number counts, since gaps before it are allowed.
-    """
-    if facts.flavor != MARIADB:
-        return facts.gtid_purged.subtract(executed)
-    ends = Position.of(facts.gtid_purged).beyond(Position.of(executed))
-    return GtidSet.parse(str(ends)).subtract(executed)
-
-
-def committing(facts: SourceFacts, known: ReceiverSession | None) -> GtidSet:
-    """What a server is committing and will not roll back; `known` is the relay's source so far.
-
-    With AFTER_SYNC a source does not count a transaction as executed before a replica has
-    acknowledged it. Only for that source and for a member of a group, which has agreed on it, is it
-    certain all the same.
-    """
-    is_member = facts.group is not None and bool(facts.group.role)
-    return facts.gtid_owned if is_present(facts, known) or is_member else GtidSet()
-
-
-def misfit(
-    facts: SourceFacts, executed: GtidSet, *, known: ReceiverSession | None
-) -> SourceMissesError | None:
-    """An error that names the transactions that only the source or only the relay has.
-
-    `known` is the relay's source so far.
-    """
-    if facts.flavor == MARIADB:
-        return _mariadb_misfit(facts, Position.of(executed))
-    missing = purged_gap(facts, executed)
-    if missing:
-        why = f"; with {facts.unlogged}=OFF it never logged what it applied" * bool(facts.unlogged)
-        return SourceMissesError(
-            f"the source has purged transactions that the relay lacks: {missing}{why}",
-            hint=(
-                "Pull from a source that still has them, or accept that they are lost to every "
-                f"replica that lacks them: kingbus source accept-gap {missing}"
-            ),
-        )
-    extra = executed.subtract(facts.gtid_executed).subtract(committing(facts, known))
-    if extra:
-        return SourceBehindError(
-            f"the relay has transactions that the source lacks: {extra}",
-            hint=(
-                "Unless it only lags, let it replicate them from the relay (kingbus replica sql). "
-                "If they are to be given up, commit empty transactions with these GTIDs there."
-            ),
-        )
-    return None
-
-
-def _mariadb_misfit(facts: SourceFacts, had: Position) -> SourceMissesError | None:
-    """`misfit` for MariaDB, by position: in a domain only the last number counts."""
-    missing = Position.of(facts.gtid_purged).beyond(had)
-    if missing.last:
-        return SourceMissesError(
-            f"the source has purged transactions up to {missing}, which the relay lacks: "
-            f"it has up to {str(had) or 'nothing'}",
-            hint=(
-                "Pull from a source that still has them, or accept that they are lost to every "
-                f"replica that lacks them: kingbus source accept-gap {missing}"
-            ),
-        )
-    # A MariaDB source checks its replicas the same way: their position must be in its binary log,
-    # except for domains that it does not know (deleted, or of another source), which it compares if
-    # they appear again. A server that has none of the domains is not a source of this log.
-    source = facts.gtid_executed
-    known = Position.of(source).last.keys() & had.last.keys()
-    extra = Position(
-        {
-            domain: (server, sequence)
-            for domain, (server, sequence) in had.last.items()
-            if not source.contains_gtid(key_of(domain, server), "", sequence)
-            and (domain in known or not known)
-        }
-    )
-    if extra.last:
-        return SourceBehindError(
-            f"the relay is at {extra}, which the source does not have in its binary log",
-            hint=(
-                "Unless it only lags, the source lost it or was never its source; compare "
-                "gtid_binlog_state of the source with the relay before pulling from it."
-            ),
-        )
-    return None
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionPlan:
     """Part of a new ReceiverSession."""
@@ -426,32 +362,12 @@ class SessionPlan:
 def plan_session(
     state: RelayState, config: SourceConfig, facts: SourceFacts, *, new_epoch: bool
 ) -> SessionPlan:
-    """Plan the next session.
+    """Plan the session with a server that `decision` has accepted.
 
     A new epoch starts if the server uuid has changed, if the source shows a different file, and
-    after an accepted gap. Raises SourceUnfitError, also as SourceMissesError.
+    after an accepted gap.
     """
-    reason = other_mode(state, config)
-    if reason:
-        raise SourceUnfitError(reason)
-    start = start_set(config, facts)
-    is_same = is_present(facts, state.source)
-    if config.mode == POSITION:
-        if not is_same and not state.is_empty:
-            raise SourceMissesError(
-                f"{facts.address} is not the server that the relay was pulling from; without "
-                "GTIDs the relay cannot tell where to resume",
-                hint="Start again with an empty relay.",
-            )
-    else:
-        error = misfit(facts, start if state.is_empty else state.executed, known=state.source)
-        if error is not None:
-            raise error
-    goes_on = is_same and not new_epoch and not state.accepted_gap
-    return SessionPlan(epoch=state.epoch if goes_on else state.epoch + 1, start_set=start)
-
-
-def order_of(addresses: Sequence[str], first: int) -> list[str]:
-    """The candidates, starting with number `first`."""
-    first %= len(addresses)
-    return [*addresses[first:], *addresses[:first]]
+    goes_on = is_present(facts, state.source) and not new_epoch and not state.accepted_gap
+    return SessionPlan(
+        epoch=state.epoch if goes_on else state.epoch + 1, start_set=start_set(config, facts)
+    )

@@ -1,7 +1,7 @@
-"""Checks whether a source is suitable: each relevant setting, its problem, and the solution.
+"""Advice on a server's settings, for `kingbus source check`: value, problem and remedy.
 
-Plain functions. `problems_of` returns what prevents pulling; `checks_of` adds what an operator
-should know before a source is stored.
+Plain functions. What keeps the relay from pulling comes from `decision`; the rest is what an
+operator should know before a source is stored.
 """
 
 import re
@@ -11,13 +11,21 @@ from typing import Final
 
 from kingbus.addresses import Address
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.source import expiry
-from kingbus.source.facts import GTID, POSITION, SourceFacts, warnings_of
+from kingbus.source.decision import Known, Occasion, Report, decide, wrong_settings
+from kingbus.source.facts import GTID, SourceFacts, warnings_of
 from kingbus.source.faults import CLOCK_SECONDS_MAX
 from kingbus.source.group import OUTSIDE
+from kingbus.source.promise import SemiSync, breach, longest_timeout
 
 RETENTION_SECONDS_MIN: Final = 86400.0
 """An interruption of a night must not become a gap."""
+
+SEMI_SYNC_SECONDS_MIN: Final = 86400.0
+"""A source that was replaced while it hung must not confirm commits before somebody has seen it."""
+_RELAY_IDS: Final = range(1 << 30, 1 << 31)
+"""The server ids that relays give themselves."""
 
 OK: Final = "ok"
 WARNING: Final = "warning"
@@ -56,57 +64,7 @@ class Survey:
     is_rds: bool = False
     rds_retention: str | None = None
     """RDS's `binlog retention hours`, as text; None if the user may not read it."""
-
-
-# What keeps the receiver from pulling ----------------------------------------------------------
-
-
-def problems_of(
-    facts: SourceFacts, *, own_id: int, own_uuid: str, mode: str = GTID, flavor: str = MYSQL
-) -> Iterator[tuple[str, str]]:
-    """Each reason why the relay cannot pull from this source, after the setting that it is about.
-
-    `mode` and `flavor` are the configured ones.
-    """
-    if facts.flavor != (flavor or MYSQL):
-        yield (
-            "version",
-            (
-                f"the source is a {facts.flavor} server ({facts.version}), "
-                f"and a {flavor or MYSQL} source is configured"
-            ),
-        )
-    if not facts.has_binlog:
-        yield "log_bin", "the source writes no binary log; start it with log_bin"
-    if mode != POSITION and facts.gtid_mode.upper() != "ON":
-        yield (
-            "gtid_mode",
-            (
-                f"the source has gtid_mode={facts.gtid_mode or 'OFF'}; it must be ON, "
-                "or start the relay with source.mode: position"
-            ),
-        )
-    if not facts.server_uuid:
-        yield "server_uuid", "the source has no server uuid"
-    elif facts.server_uuid.lower() == own_uuid.lower():
-        yield "server_uuid", f"the source has this relay's own server uuid {own_uuid}"
-    if facts.group is not None and facts.group.problem:
-        yield "replication_group", facts.group.problem
-    if facts.server_id == 0:
-        yield "server_id", "the source has server_id=0, so it refuses every replica"
-    elif facts.server_id == own_id:
-        yield "server_id", f"source and relay have equal server ids ({own_id}); they must differ"
-
-
-def unfit_source(
-    facts: SourceFacts, *, own_id: int, own_uuid: str, mode: str = GTID, flavor: str = MYSQL
-) -> str:
-    """The first reason why the relay cannot pull from this source; "" if it can."""
-    found = problems_of(facts, own_id=own_id, own_uuid=own_uuid, mode=mode, flavor=flavor)
-    return next((problem for _, problem in found), "")
-
-
-# What an operator should know before -----------------------------------------------------------
+    semi_sync: SemiSync | None = None
 
 
 def checks_of(
@@ -123,9 +81,12 @@ def checks_of(
     `clock` is the time here when the source reported its own, `own_id` the relay's server id if it
     is chosen, and `flavor` the one that is expected, if any.
     """
-    refused = dict(
-        problems_of(facts, own_id=own_id, own_uuid="", mode=mode, flavor=flavor or facts.flavor)
-    )
+    config = SourceConfig(mode=mode, flavor=flavor or facts.flavor)
+    known = Known(config=config, choice=SourceChoice(address=facts.address), own_id=own_id)
+    refused = dict(wrong_settings(known, facts))
+    decision = decide(known, Report(address=facts.address, facts=facts), Occasion())
+    if decision.code == "cut-off":
+        refused["replication_group"] = decision.text.removeprefix(f"{facts.address}: ")
     return [
         replace(each, verdict=ERROR, problem=refused[each.name]) if each.name in refused else each
         for each in _checks(facts, survey, clock=clock, own_id=own_id)
@@ -157,7 +118,7 @@ def _checks(facts: SourceFacts, survey: Survey, *, clock: float, own_id: int) ->
     yield from _contents(facts, survey)
     yield _retention(facts, survey)
     yield from _durability(facts, survey)
-    yield _semi_sync(survey)
+    yield _semi_sync(facts, survey, own_id)
     yield _encryption(facts, survey)
     yield _clock(facts, clock)
 
@@ -232,7 +193,9 @@ def _server_id(facts: SourceFacts, survey: Survey, own_id: int) -> Check:
 
 def _group(facts: SourceFacts, survey: Survey) -> Iterator[Check]:
     name = "replication_group"
-    if facts.group is not None and (facts.group.members or facts.group.problem):
+    if facts.is_galera:
+        yield Check(name=name, value="Galera")
+    elif facts.group is not None and (facts.group.members or facts.group.problem):
         yield Check(name=name, value=", ".join(facts.group.members))
     elif facts.group is not None and facts.group.is_outside:
         yield Check(
@@ -356,25 +319,44 @@ def _durability(facts: SourceFacts, survey: Survey) -> Iterator[Check]:
         yield from _setting(facts, survey, name, "1", problem)
 
 
-def _semi_sync(survey: Survey) -> Check:
-    name, told = "semi_sync", survey.variables
-    word = next((w for w in ("source", "master") if f"rpl_semi_sync_{w}_enabled" in told), "")
-    if not word or told[f"rpl_semi_sync_{word}_enabled"] != "ON":
+def _semi_sync(facts: SourceFacts, survey: Survey, own_id: int) -> Check:
+    """Whether a commit that the server confirms would be safe in a relay with `--semi-sync`."""
+    name, semi_sync = "semi_sync", survey.semi_sync
+    if semi_sync is None or not semi_sync.is_enabled:
         return Check(
             name=name,
-            value="OFF" if word else "not installed",
+            value="not installed" if semi_sync is None else "OFF",
             hint="With it and --semi-sync, nothing that was committed is lost with the source.",
         )
-    point = told.get(f"rpl_semi_sync_{word}_wait_point", "AFTER_SYNC")
-    if point == "AFTER_SYNC":
-        return Check(name=name, value="ON")
-    return Check(
-        name=name,
-        value=f"ON, {point}",
-        verdict=WARNING,
-        problem="clients see transactions that are lost if the source dies before it sends them",
-        hint=f"SET GLOBAL rpl_semi_sync_{word}_wait_point = AFTER_SYNC",
-    )
+
+    def warning(value: str, problem: str, hint: str) -> Check:
+        return Check(name=name, value=value, verdict=WARNING, problem=problem, hint=hint)
+
+    has_relay = any(each == own_id or each in _RELAY_IDS for each in survey.replicas or {})
+    broken = breach(facts.address, semi_sync, others=semi_sync.clients - has_relay)
+    if broken is not None:
+        return warning("ON", broken.text, broken.action.replace("`", ""))
+    point = semi_sync.settings.get("wait_point", "AFTER_SYNC")
+    if point != "AFTER_SYNC":
+        return warning(
+            f"ON, {point}",
+            "clients see transactions that are lost if the source dies before it sends them",
+            f"SET GLOBAL {semi_sync.variable('wait_point')} = AFTER_SYNC",
+        )
+    if 0 < semi_sync.timeout_seconds < SEMI_SYNC_SECONDS_MIN:
+        return warning(
+            f"ON, timeout {semi_sync.timeout_seconds:g} s",
+            "after this time it confirms commits without the relay, also when it wakes up after "
+            "another server has replaced it",
+            longest_timeout(semi_sync),
+        )
+    if semi_sync.settings.get("wait_no_replica") == "OFF" and not facts.group_name:
+        return warning(
+            "ON, only with a replica",
+            "while the relay is not attached, it confirms commits without waiting",
+            _set(facts, survey, semi_sync.variable("wait_no_replica"), "ON"),
+        )
+    return Check(name=name, value="ON")
 
 
 def _encryption(facts: SourceFacts, survey: Survey) -> Check:

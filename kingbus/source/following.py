@@ -6,7 +6,6 @@ dump goes on. The session ends only when the other is known to be fit.
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Final
 
 import trio
@@ -14,17 +13,18 @@ import trio
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.source.candidates import CHECK_SECONDS_MAX, Candidates
-from kingbus.source.facts import POSITION, misfit
+from kingbus.source.candidates import CHECK_SECONDS_MAX
+from kingbus.source.decision import Occasion
+from kingbus.source.facts import POSITION
 from kingbus.source.faults import NO_GROUP_MEMBER
 from kingbus.source.group import PRIMARY, SECONDARY, Group
+from kingbus.source.inquiry import Inquiry, Login
+from kingbus.source.records import SourceRecords
 
 CHOICE: Final = "replication_group_choice"
 """Among the source's variables in the log: the role that the first candidate had when an operator
 named it, a space, and that candidate. The role is empty while the group has no primary."""
 
-LAG_SECONDS: Final = 1.0
-"""A member that needs longer to get what the relay has is not changed to."""
 RETRY_SECONDS: Final = 10.0
 RETRY_SECONDS_MAX: Final = 600.0
 """The pause doubles with each change that fails, because each ends a session that worked."""
@@ -57,14 +57,7 @@ def wanted_role(config: SourceConfig, source: ReceiverSession | None) -> str:
     return fixed_role(config) or source.variables[CHOICE].partition(" ")[0]
 
 
-def is_named_anew(config: SourceConfig, source: ReceiverSession | None) -> bool:
-    """Whether another first candidate was stored since the last session with a group."""
-    if source is None or CHOICE not in source.variables:
-        return False
-    return source.variables[CHOICE].partition(" ")[2] != config.addresses[0]
-
-
-def choice(
+def role_choice(
     known: Mapping[str, str], group: Group | None, *, first: str, address: str
 ) -> dict[str, str]:
     """The variable for the log, given the `known` ones and the group as seen at `address`.
@@ -102,26 +95,21 @@ def _none_of(role: str, reason: str) -> str:
 class Following:
     """One receiver's search for a member of the wanted role."""
 
-    def __init__(self, *, relay: ChannelLog, candidates: Candidates) -> None:
+    def __init__(self, *, relay: ChannelLog, inquiry: Inquiry, records: SourceRecords) -> None:
         self._relay = relay
-        self._candidates = candidates
+        self._inquiry = inquiry
+        self._records = records
         self._tries_at = 0.0
-        self._next = ""
         self._changes = 0  # since the member last had the wanted role
         self.problem = ""
         """Why the relay pulls from a member with another role."""
 
-    def take_next(self) -> str:
-        """The member for which the last session ended; only the first call returns it."""
-        found, self._next = self._next, ""
-        return found
-
     def forget(self) -> None:
         """Start again, as the settings have changed."""
-        self._tries_at, self._next, self._changes, self.problem = 0.0, "", 0, ""
+        self._tries_at, self._changes, self.problem = 0.0, 0, ""
 
     async def look(self, config: SourceConfig, group: Group | None) -> None:
-        """Raises OtherMemberError if a better member than the present one can be pulled from."""
+        """Raises OtherMemberError once a better member than the present one is chosen."""
         role = wanted_role(config, self._relay.state.source)
         members = better_members(group, role, config)
         if not members:
@@ -134,9 +122,9 @@ class Following:
         reasons = []
         try:
             for address in members:
-                reason = await self._unfit(config, address, role)
+                reason = await self._change(config, address, role)
                 if not reason:
-                    self._next, self.problem = address, ""
+                    self.problem = ""
                     self._changes += 1
                     raise OtherMemberError(f"{address} is a {role} of the replication group")
                 reasons.append(reason)
@@ -146,29 +134,17 @@ class Following:
             self._tries_at = trio.current_time() + min(pause, RETRY_SECONDS_MAX)
         self.problem = _none_of(role, reasons[0])
 
-    async def _unfit(self, config: SourceConfig, address: str, role: str) -> str:
-        """Why a member cannot be pulled from now; "" if it can."""
-        state, candidates = self._relay.state, self._candidates
-        had = state.executed.copy()
-        try:
-            with trio.fail_after(CHECK_SECONDS_MAX):
-                connection, facts = await candidates.open(
-                    config, address, candidates.password(config)
-                )
-                try:
-                    if misfit(facts, had, known=state.source) is not None:
-                        await trio.sleep(LAG_SECONDS)
-                        executed, purged, owned = await connection.gtid_sets()
-                        facts = replace(
-                            facts, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned
-                        )
-                finally:
-                    connection.close()
-        except trio.TooSlowError:
+    async def _change(self, config: SourceConfig, address: str, role: str) -> str:
+        """Choose a member. Returns why it cannot be pulled from now, or ""."""
+        login, examined = Login(config=config, address=address), None
+        with trio.move_on_after(CHECK_SECONDS_MAX):
+            examined = await self._inquiry.examine(login, lambda: Occasion(is_better_member=True))
+        if examined is None:
             return f"{address}: no answer within {CHECK_SECONDS_MAX:.0f} s"
-        except KingbusError as error:
-            return str(error)
+        facts, decision = examined.report.facts, examined.decision
+        if facts is None or not decision.pulls:
+            return decision.text if address in decision.text else f"{address}: {decision.text}"
         if facts.group is None or facts.group.role != role:
             return f"{address} does not say that it is one"
-        error_of_sets = misfit(facts, had, known=state.source)
-        return "" if error_of_sets is None else f"{address}: {error_of_sets}"
+        await self._records.follow(examined.known, examined.report, decision)
+        return ""

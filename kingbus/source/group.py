@@ -87,13 +87,10 @@ def group_of(
     )
 
 
-def reason_to_leave(
-    group: Group | None, members: Sequence[str], *, is_present: bool = True, is_last: bool = False
-) -> str:
+def reason_to_leave(group: Group | None, members: Sequence[str], *, is_present: bool = True) -> str:
     """Why to go on with other `members` of the source's group; "" to stay with this one.
 
-    `is_present`: the relay pulled from it last, and knows the members by it. `is_last`: no other
-    could be pulled from.
+    `is_present`: the relay pulled from it last, and knows the members by it.
     """
     if group is None:
         return ""
@@ -101,7 +98,7 @@ def reason_to_leave(
     if others > 0:
         if group.is_outside:
             return OUTSIDE
-        if group.is_left and not is_last:
+        if group.is_left:
             return "it has left its replication group"
     return group.problem
 
@@ -149,15 +146,3 @@ def known_group(config: SourceConfig, source: ReceiverSession | None) -> Mapping
 def candidates_of(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
     """The stored candidates, and then the other members of their group."""
     return list(dict.fromkeys([*config.addresses, *members_of(config, source)]))
-
-
-def with_members(
-    candidates: Sequence[str], members: Sequence[str], *, present: str, left: str
-) -> Sequence[str]:
-    """The candidates and the members of their group: the `present` source first, if it is one, and
-    the one that has `left` the group last.
-    """
-    if not members:
-        return candidates
-    everybody = list(dict.fromkeys([*candidates, *members]))
-    return sorted(everybody, key=lambda each: (each == left, each != present))

@@ -1,32 +1,24 @@
-"""Detects a source that lost history and writes other transactions under the same GTIDs.
+"""What the GTID sets of a server and of the relay say about each other, and the record of a server
+whose history differs.
 
-There are two proofs, as plain functions: the server no longer has transactions that it wrote
-itself, or its copy of a stored transaction differs. A source that only lags lacks transactions that
-other servers wrote, so it is not affected.
+Arithmetic only, for both flavors; `decision` draws the conclusions.
 """
 
-from collections.abc import Collection
-from dataclasses import dataclass
 from typing import Final
-from uuid import UUID
 
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import Gtid
-from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.header import FIRST_POSITION
-from kingbus.binlog.mariadb import MariaDBGtid
+from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position, is_key, key_of, split_key
-from kingbus.mysql.constants import DumpFlag
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
-from kingbus.source.commands import by_position, by_set
 from kingbus.source.facts import SourceFacts, SourceMissesError, is_present
+from kingbus.state.choice import written_by
 
 ENDS_MAX: Final = 12
 """Each needs a separate dump, for which the source reads a file."""
-GTID_EVENTS: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
-
 
 WITHOUT_GTIDS: Final = "has written transactions without GTIDs, which replicas cannot get"
+PASSED: Final = "has written other transactions in place of some that the relay has"
+EMPTIED: Final = "has empty transactions in place of some that the relay has"
+"""Stored records are told apart by these words."""
 
 
 class HistoryDiffersError(SourceMissesError):
@@ -45,6 +37,14 @@ def _ways_on(differs: HistoryDiffers) -> str:
             "and: kingbus source start"
         )
     lost = lost_in(differs) or "SET"
+    if is_stray(differs):
+        return (
+            "It took over without having received everything. Nothing is pulled from it until you "
+            "decide. Go on with a server that has what the relay has, such as a replica of the "
+            "relay: kingbus source failover --to HOST:PORT. Or see what they changed, and leave "
+            f"that on the replicas: kingbus source give-up {lost}. Or keep what the source has "
+            f"now, and rebuild every replica from it: kingbus source accept-gap {lost}"
+        )
     return (
         "An older copy of the source was put back, its binary log was reset, its end was lost, or "
         "it took over from another source without having received everything. Nothing is pulled "
@@ -53,6 +53,12 @@ def _ways_on(differs: HistoryDiffers) -> str:
         "restored all of it unchanged: kingbus source start. Or keep what the source has now, and "
         f"rebuild every replica from it: kingbus source accept-gap {lost}"
     )
+
+
+def is_stray(differs: HistoryDiffers) -> bool:
+    """Whether the server merely lacks these transactions, and has no others under their GTIDs."""
+    lacks = PASSED in differs.reason or EMPTIED in differs.reason
+    return lacks and not written_by(differs.source_uuid, lost_in(differs))
 
 
 def lost_in(differs: HistoryDiffers) -> GtidSet:
@@ -70,7 +76,84 @@ def differing(facts: SourceFacts, reason: str, lost: GtidSet) -> HistoryDiffers:
     )
 
 
-# By the sets ------------------------------------------------------------------------------------
+# What only one of them has ----------------------------------------------------------------------
+
+
+def purged_gap(facts: SourceFacts, executed: GtidSet) -> GtidSet:
+    """What the source has purged and `executed` does not contain.
+
+    In a MariaDB domain only the last number counts, since gaps before it are allowed.
+    """
+    if facts.flavor != MARIADB:
+        return facts.gtid_purged.subtract(executed)
+    ends = Position.of(facts.gtid_purged).beyond(Position.of(executed))
+    return GtidSet.parse(str(ends)).subtract(executed)
+
+
+def committing(facts: SourceFacts, known: ReceiverSession | None) -> GtidSet:
+    """What a server is committing and will not roll back; `known` is the relay's source so far.
+
+    With AFTER_SYNC a source does not count a transaction as executed before a replica has
+    acknowledged it. Only for that source and for a member of a group, which has agreed on it, is it
+    certain all the same.
+    """
+    is_member = facts.group is not None and bool(facts.group.role)
+    return facts.gtid_owned if is_present(facts, known) or is_member else GtidSet()
+
+
+def lacking(facts: SourceFacts, executed: GtidSet, known: ReceiverSession | None) -> GtidSet:
+    """What the relay has and a server lacks; `known` is the relay's source so far.
+
+    A MariaDB source checks its replicas the same way: their position must be in its binary log,
+    except for domains that it does not know (deleted, or of another source), which it compares if
+    they appear again. A server that has none of the domains is not a source of this log.
+    """
+    if facts.flavor != MARIADB:
+        return executed.subtract(facts.gtid_executed).subtract(committing(facts, known))
+    source, had = facts.gtid_executed, Position.of(executed).last
+    shared = Position.of(source).last.keys() & had.keys()
+    behind = {
+        domain
+        for domain, (server, sequence) in had.items()
+        if not source.contains_gtid(key_of(domain, server), "", sequence)
+        and (domain in shared or not shared)
+    }
+    left = executed.subtract(source)
+    return left.only({key for key in left.uuids() if split_key(key)[0] in behind})
+
+
+def never_received(facts: SourceFacts, executed: GtidSet) -> GtidSet:
+    """What a source has and the relay lacks.
+
+    MariaDB only reports the last number of each server. Numbers in between may belong to other
+    servers, so only those after the last received one are missing.
+    """
+    left = facts.gtid_executed.subtract(executed)
+    if facts.flavor != MARIADB:
+        return left
+    ends: dict[bytes, int] = {}
+    for key, _, _, last in executed.runs():
+        ends[key] = max(last, ends.get(key, 0))
+    found = GtidSet()
+    for key, tag, first, last in left.runs():
+        if last > ends.get(key, 0):
+            found.add(key, tag, first, last)
+    return found
+
+
+def own_of(facts: SourceFacts, gtids: GtidSet) -> GtidSet:
+    """The transactions of a set that have the GTIDs under which this server writes."""
+    found = written_by(facts.server_uuid, gtids)
+    return found.union(written_by(facts.group_name, gtids)) if facts.group_name else found
+
+
+def has_written(facts: SourceFacts, executed: GtidSet) -> GtidSet:
+    """What a server has written, or is committing, that the relay lacks."""
+    waiting = facts.gtid_owned.subtract(executed)
+    return own_of(facts, never_received(facts, executed).union(waiting))
+
+
+# What a server can never get --------------------------------------------------------------------
 
 
 def lost_by(facts: SourceFacts, executed: GtidSet, known: ReceiverSession | None) -> GtidSet:
@@ -84,7 +167,8 @@ def lost_by(facts: SourceFacts, executed: GtidSet, known: ReceiverSession | None
     """
     if not facts.gtid_executed or facts.is_galera:
         return GtidSet()
-    lost = _passed(facts, executed) if facts.flavor == MARIADB else GtidSet()
+    is_fed = facts.replication == "running"
+    lost = _passed(facts, executed) if facts.flavor == MARIADB and not is_fed else GtidSet()
     if is_present(facts, known):
         own = _written_by(facts, executed).subtract(facts.gtid_executed)
         lost = lost.union(own.subtract(facts.gtid_owned))
@@ -94,8 +178,8 @@ def lost_by(facts: SourceFacts, executed: GtidSet, known: ReceiverSession | None
 def _passed(facts: SourceFacts, executed: GtidSet) -> GtidSet:
     """What a MariaDB server lacks of a domain in which it is past these numbers.
 
-    It can never get that: numbers only rise in a domain. It became the source without having
-    received everything, and has written other transactions since.
+    It became the source without having received everything, and has written other transactions
+    since.
     """
     now, found = Position.of(facts.gtid_executed), GtidSet()
     for domain, (server, last) in Position.of(executed).last.items():
@@ -111,14 +195,6 @@ def _passed(facts: SourceFacts, executed: GtidSet) -> GtidSet:
     return found
 
 
-def proof_of_loss(
-    facts: SourceFacts, executed: GtidSet, known: ReceiverSession | None
-) -> HistoryDiffers | None:
-    """What the source's GTID sets prove against it; None if it may only lag."""
-    lost = lost_by(facts, executed, known)
-    return record_of_loss(facts, lost, known) if lost else None
-
-
 def record_of_loss(
     facts: SourceFacts, lost: GtidSet, known: ReceiverSession | None
 ) -> HistoryDiffers:
@@ -127,14 +203,13 @@ def record_of_loss(
         return differing(
             facts, f"no longer has transactions that the relay received from it: {lost}", lost
         )
-    reason = f"has written other transactions in place of some that the relay has: {lost}"
-    return differing(facts, reason, lost)
+    return differing(facts, f"{PASSED}: {lost}", lost)
 
 
 def _written_by(facts: SourceFacts, executed: GtidSet) -> GtidSet:
     """The transactions in a set that this server wrote itself, by their GTIDs."""
     if facts.flavor != MARIADB:
-        return executed.only({UUID(facts.server_uuid).bytes})
+        return written_by(facts.server_uuid, executed)
     # A domain that the source does not know was deleted there, which loses nothing.
     domains = Position.of(facts.gtid_executed).last
     return executed.only(
@@ -157,94 +232,13 @@ def executed_keys(gtids: GtidSet) -> set[bytes]:
     return {uuid for uuid, *_ in gtids.runs() if is_key(uuid)}
 
 
-# By one transaction -----------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Witness:
-    """A transaction's GTID event, from the relay or from a source."""
-
-    event: bytes
-    """Without its checksum."""
-
-    @classmethod
-    def of(cls, event: bytes | memoryview, *, crc_bytes: int) -> "Witness":
-        return cls(event=bytes(event[: len(event) - crc_bytes]))
-
-    @property
-    def gtid(self) -> tuple[bytes, str, int]:
-        """Raises MalformedEventError."""
-        if self.event[4] == EventType.GTID_MARIADB:
-            found = MariaDBGtid.decode(self.event)
-            return found.key, "", found.sequence
-        gtid = Gtid.decode(self.event, crc_bytes=0)
-        return gtid.uuid, gtid.tag, gtid.number
-
-    @property
-    def written(self) -> int:
-        """When the source wrote it, in seconds since 1970 by its clock."""
-        return int.from_bytes(self.event[:4], "little")
-
-    @property
-    def committed(self) -> int:
-        """The original commit time in microseconds, 0 if unknown.
-
-        It is the same at every server that has the transaction.
-        """
-        if self.event[4] == EventType.GTID_MARIADB:
-            return 0
-        return Gtid.decode(self.event, crc_bytes=0).committed
-
-    def __str__(self) -> str:
-        return format_gtid(*self.gtid)
-
-
-def is_another(stored: Witness, found: Witness, *, is_origin: bool) -> bool:
-    """Whether the source has another transaction under the GTID of the stored one.
-
-    The original commit times are compared. Without them the bytes are, but only if `is_origin`: the
-    transaction was written by this server and received from it.
-    """
-    if stored.event == found.event:
-        return False
-    if stored.committed and found.committed:
-        return stored.committed != found.committed
-    return is_origin
-
-
-def can_tell(
-    stored: Witness, facts: SourceFacts, *, is_origin: bool, source_uuids: Collection[str]
-) -> bool:
-    """Whether the source still has a transaction with this GTID that can be compared.
-
-    Without a commit time it can only be compared if the source wrote it itself. A replica that lost
-    the end of its binary log gets the transaction back at another position, and each member of a
-    replication group writes its own view changes. `is_origin`: it was received from this server.
-    """
-    if not has_in_files(stored, facts):
-        return False
-    if not stored.committed:
-        return is_origin and _is_writer(facts, stored)
-    uuid, _, _ = stored.gtid
-    return is_origin or str(UUID(bytes=uuid)) in source_uuids
-
-
-def _is_writer(facts: SourceFacts, stored: Witness) -> bool:
-    """Whether this server wrote the transaction first."""
-    uuid, _, _ = stored.gtid
+def has_in_files(gtid: tuple[bytes, str, int], facts: SourceFacts) -> bool:
+    """Whether a server has a transaction with this GTID and has not purged it."""
     if facts.flavor == MARIADB:
-        return split_key(uuid)[1] == facts.server_id and not facts.is_galera
-    return str(UUID(bytes=uuid)) == facts.server_uuid.lower()
-
-
-def has_in_files(stored: Witness, facts: SourceFacts) -> bool:
-    """Whether the source has a transaction with this GTID and has not purged it."""
-    uuid, tag, number = stored.gtid
-    if facts.flavor == MARIADB:
-        return number > Position.of(facts.gtid_purged).end_of(uuid)
-    return facts.gtid_executed.contains_gtid(
-        uuid, tag, number
-    ) and not facts.gtid_purged.contains_gtid(uuid, tag, number)
+        is_there = facts.gtid_executed.contains_gtid(*gtid)
+        return is_there and gtid[2] > Position.of(facts.gtid_purged).end_of(gtid[0])
+    is_there = facts.gtid_executed.contains_gtid(*gtid) or facts.gtid_owned.contains_gtid(*gtid)
+    return is_there and not facts.gtid_purged.contains_gtid(*gtid)
 
 
 def gap_behind(facts: SourceFacts, executed: GtidSet) -> GtidSet:
@@ -272,36 +266,3 @@ def ends_of(lost: GtidSet) -> list[tuple[bytes, str, int]]:
     for uuid, tag, first, last in lost.runs():
         found += [(uuid, tag, each) for each in sorted({first - 1, first, last}) if each]
     return found[:ENDS_MAX]
-
-
-def ask_for(
-    stored: Witness, facts: SourceFacts, executed: GtidSet, *, server_id: int
-) -> tuple[str | None, int, bytes]:
-    """A dump that starts with this transaction and ends at the end of the log.
-
-    Returns the position to set at MariaDB before (None for MySQL), the command and its body.
-    """
-    uuid, tag, number = stored.gtid
-    if facts.flavor == MARIADB:
-        told = str(_before(uuid, number, facts, executed))
-        return told, *by_position("", FIRST_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK)
-    only = GtidSet()
-    only.add(uuid, tag, number, number)
-    had = facts.gtid_executed.subtract(only)
-    return None, *by_set(had, server_id=server_id, flags=DumpFlag.NON_BLOCK)
-
-
-def _before(uuid: bytes, number: int, facts: SourceFacts, executed: GtidSet) -> Position:
-    """The position of a replica that lacks only one domain's transactions, from a GTID on."""
-    domain, _ = split_key(uuid)
-    last = dict(Position.of(facts.gtid_executed).last)
-    last.pop(domain, None)
-    before = Position.of(facts.gtid_purged).last.get(domain, (0, 0))
-    for key, _, first, end in executed.runs():
-        if is_key(key) and split_key(key)[0] == domain and first < number:
-            before = max(
-                before, (split_key(key)[1], min(end, number - 1)), key=lambda each: each[1]
-            )
-    if before[1]:
-        last[domain] = before
-    return Position(last)

@@ -77,6 +77,8 @@ class Pump:
         """There was more to read after the last read."""
         self.quiet_at: float | None = None
         """When the source last said that it had nothing more, and everything before was applied."""
+        self.waiting_since: float | None = None
+        """Since when the source has sent nothing, although it is being read from."""
         self.proposed = 0
         """The number of proposed batches."""
         self._connection = connection
@@ -154,7 +156,9 @@ class Pump:
             if not is_idle:
                 await trio.lowlevel.checkpoint()
             elif pause is None:
+                self.waiting_since = trio.current_time()
                 await self._connection.wait_readable()
+                self.waiting_since = None
             elif pause.is_for_stream:
                 await trio.sleep(pause.seconds)
             else:

@@ -5,11 +5,13 @@ The statements and their order are those of a MySQL 9.7 replica, or for MariaDB 
 replica.
 """
 
-import contextlib
+from collections.abc import Sequence
+from functools import cached_property
 from typing import Any, Final, cast
 from uuid import UUID
 
 import pymysql
+import pymysql.cursors
 from pymysql.connections import Connection
 from pymysql.constants import CR
 
@@ -18,14 +20,18 @@ from kingbus.binlog.mariadb_gtid import MARIADB, Position
 from kingbus.source import expiry
 from kingbus.source.driver import Parts
 from kingbus.source.facts import (
+    Pulse,
+    Replication,
     SourceFacts,
     SourceRefusedError,
     SourceSettings,
     flavor_of,
+    galera_uuid,
     mariadb_uuid,
     owned_set,
 )
 from kingbus.source.group import Group, group_of
+from kingbus.source.promise import SEMI_SYNC_PREFIX, SemiSync, semi_sync_of
 from kingbus.sql.system_variables import SOURCE_VARIABLES
 
 VARIABLE_CHARS_MAX: Final = 1024
@@ -73,9 +79,14 @@ class Questions:
         self._parts = cast("Parts", connection)
         self._address = address
 
+    @cached_property
+    def version(self) -> str:
+        """The server's version. The greeting may be a proxy's, with a version of its own."""
+        return self._value("SELECT VERSION()").removeprefix(_MARIADB_PREFIX)
+
     @property
     def _flavor(self) -> str:
-        return flavor_of(self._parts.server_version)
+        return flavor_of(self.version)
 
     def ask(self, *, replica_uuid: str, heartbeat_seconds: float) -> SourceFacts:
         """Send what a replica sends before it registers: queries and settings."""
@@ -105,7 +116,7 @@ class Questions:
         settings = self.settings()
         return SourceFacts(
             address=self._address,
-            version=self._parts.server_version,
+            version=self.version,
             server_id=server_id,
             server_uuid=server_uuid,
             gtid_mode=gtid_mode,
@@ -113,6 +124,8 @@ class Questions:
             gtid_executed=executed,
             gtid_purged=purged,
             gtid_owned=owned,
+            place=self._place(),
+            group_name=self._group_name().lower(),
             checksum=checksum.upper(),
             clock=clock,
             max_binlog_size=int(binlog_size) if binlog_size.isdigit() else 0,
@@ -125,6 +138,84 @@ class Questions:
             semi_sync=settings.semi_sync,
         )
 
+    def _place(self) -> str:
+        found = self._named("VARIABLES WHERE Variable_name IN ('hostname', 'port', 'datadir')")
+        return " ".join(found[name] for name in sorted(found))
+
+    def _galera_problem(self) -> str:
+        status = self._named("STATUS LIKE 'wsrep%'")
+        if status.get("wsrep_cluster_status") != "Primary":
+            return "it is not in the primary component of its Galera cluster"
+        if status.get("wsrep_ready") != "ON":
+            return f"it is {status.get('wsrep_local_state_comment')} in its Galera cluster"
+        return ""
+
+    def _named(self, what: str) -> dict[str, str]:
+        """Global variables or status values, by their names in lower case."""
+        rows = self._query(f"SHOW GLOBAL {what}")
+        return {str(name).lower(): str(value)[:VARIABLE_CHARS_MAX] for name, value in rows}
+
+    def pulse(self, *, with_semi_sync: bool) -> Pulse:
+        """Whether the server takes writes, and whether its commits wait for replicas."""
+        read_only = self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0") not in _WRITABLE
+        return Pulse(read_only=read_only, semi_sync=self.semi_sync() if with_semi_sync else None)
+
+    def semi_sync(self) -> SemiSync | None:
+        """Settings and state of semi-sync; None without the plugin."""
+        return semi_sync_of(
+            self._named(f"VARIABLES LIKE '{SEMI_SYNC_PREFIX}%'"),
+            self._named(f"STATUS LIKE '{SEMI_SYNC_PREFIX}%'"),
+        )
+
+    def replication(self, files: Sequence[str]) -> Replication:
+        """Whether the server replicates. `files` are of the servers that it may replicate from."""
+        channels = self._replica_status()
+        if channels is None:
+            return "running" if self._seems_to_apply(files) else "unseen"
+        threads = (
+            value
+            for channel in channels
+            for name, value in channel.items()
+            if name.endswith(("_IO_Running", "_SQL_Running"))
+        )
+        if any(each != "No" for each in threads):
+            return "running"
+        return "stopped" if channels else "none"
+
+    def _replica_status(self) -> list[dict[str, Any]] | None:
+        """One row for each channel; None if the user may not see them."""
+        for words in ("ALL SLAVES",) if self._flavor == MARIADB else ("REPLICA", "SLAVE"):
+            try:
+                with self._connection.cursor(pymysql.cursors.DictCursor) as cursor:
+                    cursor.execute(f"SHOW {words} STATUS")
+                    return list(cursor.fetchall())
+            except pymysql.err.MySQLError as error:  # no such statement, or no right
+                if _is_lost(error):
+                    raise
+        return None
+
+    def _seems_to_apply(self, files: Sequence[str]) -> bool:
+        """Whether an applier runs, as far as a user without REPLICATION CLIENT can tell.
+
+        MariaDB counts its running channels. MySQL's SOURCE_POS_WAIT needs no privilege; it is NULL
+        unless the applier runs and its source's files have the given base name.
+        """
+        if self._flavor == MARIADB:
+            return self._named("STATUS LIKE 'Slaves_running'").get("slaves_running", "0") != "0"
+        own = self._named("VARIABLES LIKE 'log_bin_basename'").get("log_bin_basename", "")
+        for base in {*(each.rpartition(".")[0] for each in files), own.rpartition("/")[2]} - {""}:
+            first = self._connection.escape(f"{base}.000001")
+            # Servers with the older function may round a fraction down to 0, which means for ever.
+            for call in (f"SOURCE_POS_WAIT({first}, 4, 0.05)", f"MASTER_POS_WAIT({first}, 4, 1)"):
+                try:
+                    if self._query(f"SELECT {call}")[0][0] is not None:
+                        return True
+                    break
+                except pymysql.err.MySQLError as error:
+                    if _is_lost(error):
+                        raise
+        return False
+
     def introduce(self, replica_uuid: str) -> None:
         """Tell the source which replica this connection belongs to."""
         self._query(f"SET @slave_uuid = '{replica_uuid}', @replica_uuid = '{replica_uuid}'")
@@ -133,8 +224,7 @@ class Questions:
         """The settings that can change while the source is connected."""
         wanted = (*SOURCE_VARIABLES, "gtid_mode", *_LOGS_APPLIED, *expiry.VARIABLES, *_SEMI_SYNC)
         names = ", ".join(f"'{name}'" for name in wanted)
-        rows = self._query(f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names})")
-        values = {str(name).lower(): str(value)[:VARIABLE_CHARS_MAX] for name, value in rows}
+        values = self._named(f"VARIABLES WHERE Variable_name IN ({names})")
         logs = {name: values.pop(name) for name in _LOGS_APPLIED if name in values}
         is_off = "OFF" in logs.values()
         gtid_mode = values.pop("gtid_mode", "OFF").upper()
@@ -146,7 +236,7 @@ class Questions:
             variables=values,
             unlogged=next(iter(logs)) if is_off and self._applies() else "",
             group=self._group() if self._flavor != MARIADB else None,
-            keeps_seconds=expiry.keeps_seconds(self._parts.server_version, of_expiry, hours),
+            keeps_seconds=expiry.keeps_seconds(self.version, of_expiry, hours),
             has_semi_sync=bool(semi_sync),
             semi_sync="OFF" not in semi_sync,
         )
@@ -176,9 +266,12 @@ class Questions:
         ]
         server_uuid = self._value("SELECT @@GLOBAL.SERVER_UUID")
         read_only = self._value("SELECT @@GLOBAL.SUPER_READ_ONLY", unknown="0") in {"1", "ON"}
-        name = self._value("SELECT IFNULL(@@GLOBAL.GROUP_REPLICATION_GROUP_NAME, '')", unknown="")
+        name = self._group_name()
         primaries = self._primaries() if members and name else set()
         return group_of(members, server_uuid, read_only=read_only, name=name, primaries=primaries)
+
+    def _group_name(self) -> str:
+        return self._value("SELECT IFNULL(@@GLOBAL.GROUP_REPLICATION_GROUP_NAME, '')", unknown="")
 
     def _primaries(self) -> set[str]:
         """The ids of the group's primaries, in lower case."""
@@ -199,11 +292,10 @@ class Questions:
 
         If not, by what it has applied and not written to its binary log.
         """
-        is_mariadb = self._flavor == MARIADB
-        for words in ("ALL SLAVES",) if is_mariadb else ("REPLICA", "SLAVE"):
-            with contextlib.suppress(pymysql.err.MySQLError):  # no such statement, or no right
-                return bool(self._query(f"SHOW {words} STATUS"))
-        if is_mariadb:
+        channels = self._replica_status()
+        if channels is not None:
+            return bool(channels)
+        if self._flavor == MARIADB:
             applied = GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_SLAVE_POS"))
             return bool(applied.subtract(self.gtid_sets()[0]))
         own = GtidSet.parse(f"{self._value('SELECT @@GLOBAL.SERVER_UUID')}:1")
@@ -215,18 +307,21 @@ class Questions:
         has_binlog = self._value("SELECT @@GLOBAL.LOG_BIN") in {"1", "ON"}
         binlog_size = self._value("SELECT @@GLOBAL.MAX_BINLOG_SIZE", unknown="0")
         read_only = self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0")
-        galera = self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0")
+        galera = self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}
+        place = self._place()
         executed, purged = GtidSet(), GtidSet()
         if has_binlog:
             executed, purged, _ = self.gtid_sets()
         settings = self.settings()
         return SourceFacts(
             address=self._address,
-            version=self._parts.server_version.removeprefix(_MARIADB_PREFIX),
+            version=self.version,
             server_id=server_id,
-            server_uuid=mariadb_uuid(server_id),
+            server_uuid=galera_uuid(server_id, place) if galera else mariadb_uuid(server_id),
+            place=place,
             gtid_mode="ON",  # it always writes GTIDs
-            is_galera=galera in {"1", "ON"},
+            is_galera=galera,
+            galera_problem=self._galera_problem() if galera else "",
             has_binlog=has_binlog,
             gtid_executed=executed,
             gtid_purged=purged,
@@ -301,7 +396,7 @@ class Questions:
 
     def _first_file(self, file: str = "") -> str:
         """The oldest file's name, or this file's; "" if there is none or it is unknown."""
-        where = f"IN {self._connection.literal(file)} " if file else ""
+        where = f"IN {self._connection.escape(file)} " if file else ""
         try:
             rows = self._query(f"SHOW BINLOG EVENTS {where}LIMIT 1")
         except pymysql.err.MySQLError as error:

@@ -1,17 +1,18 @@
 """The receiver: pulls from the source while this node leads.
 
-It decides when to connect, to which candidate, and when to retry, and has the status that operators
-see. The steps of a session are in `sessions`. A session also ends when this node stops leading,
-when the configuration changes, and when an operator stops the receiver.
+It connects to the chosen source, retries, and has the status that operators see. The steps of a
+session are in `sessions`; beside it `lookout` watches the other servers. A session also ends when
+this node stops leading, when the configuration or the choice changes, and when an operator stops
+the receiver.
 
 After a session:
 
-* Temporary trouble (network, shutdown, checksum): retry after 1 s, later up to 10 s. After three
-  failures in a row the next candidate is tried.
-* Errors that an operator must deal with (refused login, gtid_mode, GTID sets that do not fit, 1236,
-  a lost tail, an anonymous transaction): status `error`, with a retry every 30 s, since the cause
-  may disappear at the source. For `fatal` errors of the stream the delay doubles up to 10 min,
-  because each retry adds an entry to the log. A start by the operator retries at once.
+* Temporary trouble (network, shutdown, checksum), or the decision to wait: retry after 1 s, later
+  up to 10 s.
+* The decision to stop, and errors of the stream that an operator must deal with (1236, a lost tail,
+  an anonymous transaction): status `error`, with a retry every 30 s, since the cause may disappear
+  at the source. For `fatal` errors of the stream the delay doubles up to 10 min, because each retry
+  adds an entry to the log. A start by the operator retries at once.
 * The source's history differs from what was stored of it: that is proposed, so that every leader
   knows it, and nothing is pulled from that server until an operator decides.
 * Another member of the source's group has the role that is followed: the next session is with it,
@@ -28,7 +29,7 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 
@@ -38,38 +39,32 @@ from kingbus import log, metrics
 from kingbus.binlog.errors import ChecksumMismatchError, ReplacedAtSourceError, SourceError
 from kingbus.binlog.ingest import BATCH_BYTES
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposing import Node
 from kingbus.secrets import ClusterSecret
-from kingbus.source.candidates import Candidates, Connect, Identity, SourceCheckError
-from kingbus.source.comparing import Comparison
-from kingbus.source.connection import SourceConnection
-from kingbus.source.differing import DifferingSources
+from kingbus.source.candidates import Candidates
+from kingbus.source.connection import HEARTBEAT_SECONDS, SourceConnection
 from kingbus.source.facts import (
-    SourceBehindError,
     SourceFacts,
     SourceRefusedError,
     SourceUnfitError,
     SourceUnreachableError,
-    order_of,
-    unfit_config,
-    unfit_flavor,
 )
-from kingbus.source.faults import RESERVE_FULL
-from kingbus.source.following import OtherMemberError, is_named_anew
-from kingbus.source.group import members_of, with_members
+from kingbus.source.faults import RESERVE_FULL, Problem
+from kingbus.source.following import OtherMemberError
 from kingbus.source.history import HistoryDiffersError
+from kingbus.source.inquiry import Connect, Identity, Inquiry
+from kingbus.source.lookout import Link, Lookout, Pace
+from kingbus.source.promise import breach
 from kingbus.source.pump import ReserveFullError
-from kingbus.source.sessions import Retry, Sessions
-from kingbus.source.watch import LeftGroupError, SemiSyncInstalledError
+from kingbus.source.records import SourceRecords
+from kingbus.source.sessions import NotPulledError, Retry, Sessions
+from kingbus.source.watch import SemiSyncInstalledError
 from kingbus.state.command import COMMAND_VERSION
 from kingbus.texts import for_channel
 
 _log = log.get_logger("receiver")
-
-FAILURES_MAX: Final = 3
-"""Failures in a row before the next candidate is tried."""
 
 POLL_SECONDS: Final = 0.5  # for changes without an event
 
@@ -89,12 +84,15 @@ class Timings:
     """The delay is reset to its minimum after a session of this length, or if it stored
     something."""
     silent: float = 3.0
-    """A source that has not answered the login for so long is said to be silent."""
+    """A source that has not answered the login, or sent a heartbeat, for so long is silent."""
+    pace: Pace = field(default_factory=Pace)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReceiverStatus:
-    """As in `/binlog/syncer/status`; `address` is the candidate in use or tried last.
+    """As in `/binlog/syncer/status`; `address` is that of the chosen source, and `code` and `hint`
+    are those of the last decision on it. `commits_are_safe` is None without semi-sync, and while it
+    is unknown.
 
     `semi_sync_active`: the source waits for acknowledgements. `acknowledged` is the last
     acknowledged file and position of this session, empty if there is none. While it is `running`,
@@ -113,19 +111,11 @@ class ReceiverStatus:
     received_until: float | None = None
     clock_difference: float | None = None
     source_keeps_seconds: int = 0
-
-
-@dataclass(slots=True)
-class _Attempts:
-    """The number of the candidate to try first, and failures in a row."""
-
-    first: int = 0
-    failures: int = 0
-
-    def failed(self) -> None:
-        self.failures += 1
-        if self.failures % FAILURES_MAX == 0:
-            self.first += 1
+    code: str = ""
+    hint: str = ""
+    choice: SourceChoice | None = None
+    problems: tuple[Problem, ...] = ()
+    commits_are_safe: bool | None = None
 
 
 class Receiver:
@@ -159,15 +149,24 @@ class Receiver:
         """
         self._node = node
         self._relay = relay
-        self._candidates = Candidates(
+        self.records = SourceRecords(node=node, relay=relay, lowest_version=lowest_version)
+        self.inquiry = Inquiry(
             relay=relay,
+            records=self.records,
             identity=identity,
             secret=secret,
             attached=attached,
             connect=connect,
         )
-        self.comparison = Comparison(
-            candidates=self._candidates, relay=relay, identity=identity, attached=attached
+        self.candidates = Candidates(relay=relay, inquiry=self.inquiry, records=self.records)
+        self._lookout = Lookout(
+            relay=relay,
+            inquiry=self.inquiry,
+            records=self.records,
+            link=self.link,
+            is_full=is_full,
+            changed=lambda: self._pulling.cancel(),  # noqa: PLW0108 - the scope is replaced
+            pace=timings.pace,
         )
         self._is_full = is_full
         self._changed = changed
@@ -177,13 +176,13 @@ class Receiver:
         self._metrics = metrics.ReceiverMetrics(channel_name)
         self._channel_name = channel_name
         self._named = {"channel": channel_name} if channel_name else {}
-        self._differing = DifferingSources(node=node, relay=relay, lowest_version=lowest_version)
         self._sessions = Sessions(
             node=node,
             relay=relay,
             identity=identity,
-            candidates=self._candidates,
-            differing=self._differing,
+            inquiry=self.inquiry,
+            records=self.records,
+            noticed=self._lookout.wake,
             is_full=is_full,
             lowest_version=lowest_version,
             going_on=self._goes_on,
@@ -195,6 +194,12 @@ class Receiver:
         )
         self._status = "stopped"
         self._error = ""
+        self._code = self._hint = ""
+        self._failures = self._unanswered = 0
+        """See `Link`."""
+        self._has_run = False
+        """Whether events have arrived in this attempt."""
+        self._pulling = trio.CancelScope()
         self._holds = 0
         self._expected: SourceConfig | None = None
         self._halted = trio.Event()
@@ -209,11 +214,27 @@ class Receiver:
         """The current status; `stopped` on a node that does not lead."""
         pump = self._sessions.pump
         acknowledger = pump.acknowledger if pump is not None else None
-        quiet_at = self.quiet_at
+        quiet_at, config = self.quiet_at, self._relay.state.source_config
+        choice = self.records.choice(config) if config is not None and config.addresses else None
+        if (
+            self._status == "running"
+            and choice is not None
+            and choice.address != self._sessions.address
+        ):
+            return ReceiverStatus(status="connecting", address=choice.address, choice=choice)
+        is_safe, broken = self._promise(config)
         return ReceiverStatus(
             status=self._status,
-            error=self._error or self._silence() or self._warnings(),
-            address=self._sessions.address,
+            error=self._trouble() or self._warnings(),
+            address="" if choice is None else choice.address,
+            code=self._code,
+            hint=for_channel(self._hint, self._channel_name) if self._status == "error" else "",
+            choice=choice,
+            problems=tuple(
+                replace(each, action=for_channel(each.action, self._channel_name))
+                for each in (*self._lookout.problems(), *filter(None, [broken]))
+            ),
+            commits_are_safe=is_safe,
             seconds_behind_source=self._seconds_behind(),
             semi_sync_active=acknowledger is not None and acknowledger.is_used,
             acknowledged=("", 0)
@@ -229,18 +250,59 @@ class Receiver:
         found = (*self._sessions.warnings, self._sessions.following.problem)
         return "; ".join(filter(None, found)) if self._status == "running" else ""
 
-    def _silence(self) -> str:
-        """That the source has yet to answer; it has a minute until that is an error."""
-        asked_at = self._sessions.asked_at
-        waited = 0.0 if asked_at is None else trio.current_time() - asked_at
-        if waited < self._timings.silent or self._status != "connecting":
-            return ""
-        return f"{self._sessions.address}: no answer for {waited:.0f} s"
+    def _trouble(self) -> str:
+        """Why nothing arrives. A silent source has a minute until its connection is given up."""
+        if self._status != "connecting":
+            return self._error
+        silent = self._silent_seconds()
+        text = self._error
+        if not text and silent >= self._timings.silent:
+            text = f"{self._sessions.address}: no answer for {silent:.0f} s"
+        return "; ".join([text, *self._lookout.reasons()]) if text else ""
+
+    def _silent_seconds(self) -> float:
+        """For how long the source has not answered a login, or sent anything in a dump."""
+        pump, since = self._sessions.pump, self._sessions.asked_at
+        if pump is not None:
+            since = pump.waiting_since
+        return 0.0 if since is None else trio.current_time() - since
+
+    def link(self) -> Link:
+        """How the receiver is getting on with the chosen source."""
+        pump, is_running = self._sessions.pump, self._status == "running"
+        quiet_at = pump.quiet_at if pump is not None and is_running else None
+        # A source that has answered and now searches its files is slow, not gone.
+        is_searching = not self._has_run and (pump is not None or self.inquiry.comparing > 0)
+        return Link(
+            is_running=is_running,
+            is_quiet=quiet_at is not None
+            and trio.current_time() - quiet_at < 2 * HEARTBEAT_SECONDS,
+            silent_seconds=0.0 if is_searching else self._silent_seconds(),
+            failures=self._failures,
+            unanswered=self._unanswered,
+            read_only=self._sessions.read_only,
+        )
+
+    def _promise(self, config: SourceConfig | None) -> tuple[bool | None, Problem | None]:
+        """Whether a commit that the source confirms now is in the relay, and if not, why."""
+        if config is None or not config.semi_sync:
+            return None, None
+        pump, pulses, address = self._sessions.pump, self._sessions.pulses, self._sessions.address
+        if self._status != "running" or pump is None or pump.acknowledger is None:
+            return False, None
+        if not pulses:
+            return (None if pump.acknowledger.is_used else False), None
+        # The dump of the last leader counts as a replica for a moment.
+        clients = min(each.semi_sync.clients if each.semi_sync else 0 for each in pulses)
+        broken = breach(address, pulses[-1].semi_sync, others=clients - 1 if len(pulses) > 1 else 0)
+        if broken is None and len(pulses) == 1 and clients > 1:
+            return None, None
+        return broken is None and pump.acknowledger.is_used, broken
 
     @property
     def source_binlog_size(self) -> int:
         """The last known max_binlog_size of the source in bytes; 0 if unknown."""
-        return self._candidates.binlog_size
+        return self.inquiry.binlog_size
 
     @property
     def quiet_at(self) -> float | None:
@@ -259,12 +321,16 @@ class Receiver:
             return 0
         return max(0, math.floor(self._clock() + self._sessions.clock_difference - last))
 
+    def _is_chosen(self, server_uuid: str) -> bool:
+        config = self._relay.state.source_config
+        return config is None or self.records.choice(config).server_uuid in {"", server_uuid}
+
     def _show(self, status: str, error: str = "") -> None:
         source = self._relay.state.source
         if status in {"connecting", "stopped"} and source is not None:
             # An operator has to know what the source lost, even while it does not answer.
-            differs = self._differing.against(source.source_uuid)
-            if differs is not None:
+            differs = self.records.differing().get(source.source_uuid)
+            if differs is not None and self._is_chosen(source.source_uuid):
                 status = "error" if status == "connecting" else status
                 error = HistoryDiffersError(differs).explain()
         error = for_channel(error, self._channel_name)
@@ -294,11 +360,6 @@ class Receiver:
         """While held: wait until nothing more is proposed. Proposals may still be applied later."""
         await self._halted.wait()
 
-    def take_first(self) -> None:
-        """Try the first candidate first and without conditions: an operator has chosen it."""
-        self._sessions.takes_first = True
-        self._sessions.left = ""
-
     def expect(self, config: SourceConfig) -> None:
         """Take a configuration with another password.
 
@@ -314,7 +375,7 @@ class Receiver:
         async with trio.open_nursery() as self._sessions.parting.nursery:
             while True:
                 term = await self._node.leadership.wait_ready()
-                self._sessions.takes_first = False
+                self.records.forget_choice()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._lead)
                     await self._node.leadership.wait_lost(term)
@@ -335,10 +396,13 @@ class Receiver:
             self._halted = trio.Event()
             try:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._pull, config)
+                    nursery.start_soon(self._pull_from_each_choice, config)
+                    nursery.start_soon(self._lookout.run, config)
+                    nursery.start_soon(self._notice_silence)
                     await self._wait_for_change(config)
                     nursery.cancel_scope.cancel()
             finally:
+                self._code = ""
                 self._halted.set()
 
     async def _wait_for_change(self, config: SourceConfig | None) -> None:
@@ -354,71 +418,105 @@ class Receiver:
             with trio.move_on_after(POLL_SECONDS) as self._looking:
                 await changed.wait()
 
-    async def _pull(self, config: SourceConfig) -> None:
-        """Runs sessions with one configuration."""
-        timings = self._timings
-        attempts = _Attempts(first=self._first(config))
-        delay, fatal_delay = timings.retry_min, timings.operator_retry
-        behind_delay = timings.retry_min
-        self._sessions.retry = Retry()
+    async def _notice_silence(self) -> None:
+        """A source that has stopped sending heartbeats is not `running`, and not 0 s behind."""
+        while True:
+            left = self._timings.silent - self._silent_seconds()
+            await trio.sleep(max(left, POLL_SECONDS / 5))
+            if self._status == "running" and self._silent_seconds() >= self._timings.silent:
+                self._code = "unreachable"
+                self._show("connecting")
+                self._lookout.wake()
+
+    async def _pull_from_each_choice(self, config: SourceConfig) -> None:
+        """Starts again whenever the lookout has chosen another source."""
         self._sessions.following.forget()
-        self._differing.forget_unlogged()
+        self.records.forget_differences()
+        while True:
+            with trio.CancelScope() as self._pulling:
+                await self._pull(config)
+            self._lookout.forget()
+
+    async def _pull(self, config: SourceConfig) -> None:
+        """Runs sessions with the chosen source."""
+        timings = self._timings
+        delay, fatal_delay = timings.retry_min, timings.operator_retry
+        self._sessions.retry = Retry()
+        self._failures = self._unanswered = 0
+        self._code = ""
         self._show("connecting")
         while True:
-            started = trio.current_time()
-            proposed, is_chosen = self._sessions.proposed, self._sessions.takes_first
-            try:
-                await self._one_round(config, attempts)
-            except OtherMemberError as error:
-                _log.info("changing to another member", reason=str(error), **self._named)
-                continue
-            except SemiSyncInstalledError as error:
+            started, proposed = trio.current_time(), self._sessions.proposed
+            error = await self._attempt(config)
+            if self._sessions.proposed > proposed or (
+                self._has_run and trio.current_time() - started > timings.stable
+            ):
+                delay, fatal_delay = timings.retry_min, timings.operator_retry
+            if isinstance(error, OtherMemberError | SemiSyncInstalledError):
                 _log.info("connecting again", reason=str(error), **self._named)
+                self._lookout.forget()
                 continue
-            except ReserveFullError:
+            if isinstance(error, ReserveFullError):
                 self._show("error", RESERVE_FULL)
                 await trio.sleep(timings.full_retry)
                 continue
-            except SourceBehindError as error:
-                self._show("error", error.explain())
-                await trio.sleep(behind_delay)
-                behind_delay = min(behind_delay * 2, timings.operator_retry)
+            if (
+                isinstance(error, SourceError)
+                and not error.fatal
+                and await self._is_dealt_with(error)
+            ):
                 continue
-            except (SourceRefusedError, SourceUnfitError) as error:
+            decision = error.decision if isinstance(error, NotPulledError) else None
+            self._count(error)
+            if isinstance(error, SourceError) and error.fatal:
                 self._show("error", error.explain())
+                await trio.sleep(fatal_delay)
+                fatal_delay = min(fatal_delay * 2, timings.fatal_retry_max)
+                continue
+            # A server that lacks transactions needs an operator only if it does not get them.
+            is_behind = decision is not None and decision.code in {"lagging", "stray"}
+            stops = isinstance(error, SourceRefusedError | SourceUnfitError) or (
+                decision is not None and decision.action == "stop"
+            )
+            self._show("error" if stops or is_behind else "connecting", error.explain())
+            if stops and not is_behind:
                 await trio.sleep(timings.operator_retry)
                 continue
-            except SourceError as error:
-                if error.fatal:
-                    self._show("error", error.explain())
-                    await trio.sleep(fatal_delay)
-                    fatal_delay = min(fatal_delay * 2, timings.fatal_retry_max)
-                    continue
-                if await self._is_dealt_with(error):
-                    self._sessions.takes_first |= is_chosen  # it is still the same attempt
-                    continue
-                self._show("connecting", error.explain())
-            except KingbusError as error:
-                self._show("connecting", error.explain())
-            if self._sessions.proposed > proposed or trio.current_time() - started > timings.stable:
-                attempts.failures, delay = 0, timings.retry_min
-                behind_delay = timings.retry_min
-                fatal_delay = timings.operator_retry
-            attempts.failed()
             # Jitter: clusters that lost the same source should not all reconnect at once.
             await trio.sleep(delay * self._random.uniform(0.75, 1.25))
             delay = min(delay * 2, timings.retry_max)
 
-    def _first(self, config: SourceConfig) -> int:
-        """The candidate to start with: the current source, or the first of a new configuration.
+    async def _attempt(self, config: SourceConfig) -> KingbusError:
+        """Runs a session, and returns what ended or prevented it."""
+        self._has_run = False
+        if self._is_full():
+            return ReserveFullError(RESERVE_FULL)
+        if self._status == "running":  # the last session was
+            self._show("connecting")
+        try:
+            await self._sessions.run(config, lambda: self._lookout.standing(config))
+        except KingbusError as error:
+            differs = error.differs if isinstance(error, HistoryDiffersError) else None
+            if isinstance(error, NotPulledError):
+                differs = error.decision.differs
+            if differs is not None:
+                with contextlib.suppress(KingbusError):  # the next leader finds it again
+                    await self.records.remember(differs)
+            return error
+        raise AssertionError("a session ends with an error")
 
-        A new leader must not return to an earlier source, which may have come back as a replica.
-        """
-        state, addresses = self._relay.state, list(config.addresses)
-        if self._sessions.takes_first or not state.session or state.source is None:
-            return 0
-        present = state.source.source_address
-        return addresses.index(present) if present in addresses else 0
+    def _count(self, error: KingbusError) -> None:
+        """Note a failure for the status and the lookout. A dump that ends is none yet."""
+        self._code = error.decision.code if isinstance(error, NotPulledError) else ""
+        self._hint = error.hint if isinstance(error, NotPulledError) else ""
+        is_unanswered = self._code == "unreachable" or isinstance(error, SourceUnreachableError)
+        is_of_source = isinstance(
+            error, NotPulledError | SourceError | SourceRefusedError | SourceUnfitError
+        )
+        if not self._has_run and (is_unanswered or is_of_source):
+            self._failures += 1
+            self._unanswered = self._unanswered + 1 if is_unanswered else 0
+        self._lookout.wake()
 
     async def _is_dealt_with(self, error: SourceError) -> bool:
         """Whether the next session can start immediately, because it does something different."""
@@ -432,83 +530,15 @@ class Receiver:
                 await self._node.read_index()
         return False
 
-    async def _one_round(self, config: SourceConfig, attempts: _Attempts) -> None:
-        """A session with the first candidate that can be pulled from.
-
-        The other candidates are only tried if the first needs an operator, or does not answer while
-        other members of its replication group are known. If none can be pulled from, the first
-        one's error is raised.
-        """
-        reason = unfit_config(config) or unfit_flavor(self._relay.state.flavor, config)
-        if reason:
-            raise SourceUnfitError(reason)
-        source = self._relay.state.source
-        members = members_of(config, source)
-        present = source.source_address if source and not self._sessions.takes_first else ""
-        candidates = with_members(
-            order_of(config.addresses, attempts.first),
-            members,
-            present=present,
-            left=self._sessions.left,
-        )
-        wanted = self._sessions.following.take_next()
-        if members and not wanted and is_named_anew(config, source):
-            wanted = config.addresses[0]
-        if wanted:
-            candidates = list(dict.fromkeys([wanted, *candidates]))
-        refusal: KingbusError | None = None
-        silence: KingbusError | None = None
-        for address in candidates:
-            if self._is_full():
-                raise ReserveFullError(RESERVE_FULL)
-            if self._status == "running":  # the last session was
-                self._show("connecting")
-            try:
-                await self._sessions.run(config, address)
-            except HistoryDiffersError as error:
-                await self._differing.remember(error.differs)
-                refusal = refusal or error
-            except (SourceRefusedError, SourceUnfitError) as error:
-                refusal = refusal or error
-            except SourceUnreachableError as error:
-                if isinstance(error, LeftGroupError):
-                    self._sessions.left = address
-                if refusal is None and (not members or self._status == "running"):
-                    raise
-                # Of the reasons, this is the one that an operator can do something about.
-                silence = error if isinstance(error, LeftGroupError) else silence or error
-        failure = refusal or silence
-        if failure is not None:
-            raise failure
-
     def _goes_on(self) -> None:
         """Events are arriving."""
         if self._status != "running":
+            self._has_run, self._code = True, "source"
+            self._failures = self._unanswered = 0
             self._sessions.retry.events_came()
             self._show("running")
-
-    # -- checking ---------------------------------------------------------------------------
-
-    async def check_source(self, config: SourceConfig, password: str) -> SourceFacts:
-        """`Candidates.check_source` for an operator. Raises SourceCheckError.
-
-        If the source passes, an earlier difference of its history is settled.
-        """
-        try:
-            facts = await self._candidates.check_source(config, password)
-        except SourceCheckError as error:
-            if isinstance(error.__cause__, HistoryDiffersError):
-                # The source may later purge the files that prove it.
-                await self._differing.remember(error.__cause__.differs)
-            raise
-        # The source has everything back, and an operator wants to use it.
-        await self._differing.settle(facts.server_uuid)
-        return facts
+            self._lookout.wake()
 
     async def ask_facts(self, config: SourceConfig, password: str) -> SourceFacts:
-        """The facts of the first candidate that answers. Raises SourceCheckError."""
-        return await self._candidates.ask_facts(config, password)
-
-    async def ask_binlog_size(self, config: SourceConfig, password: str) -> int:
-        """The source's max_binlog_size; see `Candidates`."""
-        return await self._candidates.ask_binlog_size(config, password)
+        """The facts of the chosen source. Raises SourceCheckError."""
+        return await self.candidates.ask_facts(config, password)

@@ -2,8 +2,8 @@
 
 The steps of a session:
 
-1. Connect, log in, and ask for the source's settings.
-2. Compare GTID sets.
+1. Connect to the chosen address, and ask until `decision` has decided on that connection's server.
+2. Store the choice, if that changes it.
 3. Propose a ReceiverSession and wait until *this node* has applied it. That fixes where to resume.
 4. Only then send the dump command.
 5. Propose the batches, with many proposals in flight. They are never forwarded to another leader.
@@ -13,7 +13,8 @@ receiver cancels it.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 
 import trio
 
@@ -32,10 +33,10 @@ from kingbus.binlog.errors import (
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposing import Node, propose_and_apply
-from kingbus.source.candidates import Candidates, Identity
 from kingbus.source.commands import (
     by_gtid,
     dump_command,
@@ -46,32 +47,41 @@ from kingbus.source.commands import (
 )
 from kingbus.source.connection import SourceConnection
 from kingbus.source.dated_stream import DatedStream
-from kingbus.source.differing import DifferingSources
+from kingbus.source.decision import Decision, Occasion, Standing, decide
 from kingbus.source.facts import (
     GTID,
     POSITION,
+    Pulse,
     SourceFacts,
     SourceSettings,
-    SourceUnreachableError,
-    is_present,
     lost_way,
-    misfit,
     plan_session,
     start_file,
     warnings_of,
 )
-from kingbus.source.following import Following, choice
-from kingbus.source.group import Group, known_group, members_of, reason_to_leave, with_group
+from kingbus.source.following import Following, role_choice
+from kingbus.source.group import Group, known_group, with_group
 from kingbus.source.history import WITHOUT_GTIDS, HistoryDiffersError, differing
+from kingbus.source.inquiry import Examined, Identity, Inquiry, Login
 from kingbus.source.mode_change import kept_settings
 from kingbus.source.parting import Parting
 from kingbus.source.pump import Pump, SessionOverError
-from kingbus.source.watch import LeftGroupError, SourceWatch, beside
+from kingbus.source.records import SourceRecords
+from kingbus.source.watch import SourceWatch, beside
 from kingbus.state.changes import VisibleEnd
+from kingbus.state.choice import FAILOVER, NAMED, amended
 from kingbus.state.command import in_older_words, version_needed
 from kingbus.state.records import RECEIVED_VERSION
 
 _log = log.get_logger("receiver")
+
+
+class NotPulledError(KingbusError):
+    """The decision is to wait or to stop."""
+
+    def __init__(self, decision: Decision) -> None:
+        super().__init__(decision.text, hint=decision.hint)
+        self.decision = decision
 
 
 @dataclass(slots=True)
@@ -126,8 +136,9 @@ class Sessions:
         node: Node,
         relay: ChannelLog,
         identity: Identity,
-        candidates: Candidates,
-        differing: DifferingSources,
+        inquiry: Inquiry,
+        records: SourceRecords,
+        noticed: Callable[[], None],
         is_full: Callable[[], bool],
         lowest_version: Callable[[], int],
         going_on: Callable[[], None],
@@ -137,15 +148,17 @@ class Sessions:
         counts: metrics.ReceiverMetrics,
         named: Mapping[str, str],
     ) -> None:
-        """`going_on` is called when events arrive, `patience` is how many seconds a session waits
+        """`going_on` is called when events arrive and `noticed` when the source or its role has
+        changed. `patience` is how many seconds a session waits
         while the reserve is full, and `named` are fields added to log lines. The others are as in
         `Receiver`.
         """
         self._node = node
         self._relay = relay
         self._identity = identity
-        self._candidates = candidates
-        self._differing = differing
+        self._inquiry = inquiry
+        self._records = records
+        self._noticed = noticed
         self._is_full = is_full
         self._lowest_version = lowest_version
         self._going_on = going_on
@@ -155,18 +168,18 @@ class Sessions:
         self._metrics = counts
         self._named = named
         self.retry = Retry()
-        self.following = Following(relay=relay, candidates=candidates)
+        self.following = Following(relay=relay, inquiry=inquiry, records=records)
         self.parting = Parting()
-        self.takes_first = False
-        """The first candidate was chosen by an operator."""
-        self.left = ""
-        """The candidate that has left its replication group. Used only if there is no other."""
         self.address = ""
-        """The candidate in use or tried last."""
+        """The address in use or tried last."""
         self.asked_at: float | None = None
         """Since when its answers to the login and the first questions are waited for."""
         self.pump: Pump | None = None
         """Set during a dump."""
+        self.pulses: tuple[Pulse, ...] = ()
+        """The last two during a dump, the newest last."""
+        self.read_only = False
+        """Whether the source is, as far as is known during a dump."""
         self.warnings: tuple[str, ...] = ()
         self.clock_difference = 0.0
         """How many seconds the source's clock is ahead."""
@@ -175,43 +188,32 @@ class Sessions:
         self.proposed = 0
         """Proposals of all finished sessions."""
 
-    async def run(self, config: SourceConfig, address: str) -> None:
-        """Runs one session; always raises what ended it."""
+    async def run(self, config: SourceConfig, standing: Callable[[], Standing]) -> None:
+        """Runs one session with the chosen source; always raises what ended it."""
+        address = self._records.choice(config).address
         if self.address != address:
             self.address = address
             _log.info("connecting", source=address)
-        candidates = self._candidates
-        password = candidates.password(config)
+
+        def occasion() -> Occasion:
+            # If the address leads to another server, the chosen one cannot be reached.
+            now = standing()
+            return Occasion(
+                standing="doubtful" if now == "working" else now, resumes=self._resumes()
+            )
+
+        login = Login(config=config, address=address)
         self.asked_at = trio.current_time()
         try:
-            connection, facts = await candidates.open(config, address, password)
+            examined, connection = await self._inquiry.for_dump(login, occasion)
         finally:
             self.asked_at = None
+        if connection is None:
+            raise NotPulledError(examined.decision)
+        facts = examined.report.facts
+        assert facts is not None
         try:
-            state = self._relay.state
-            differs = self._differing.against(facts.server_uuid)
-            if differs is not None:
-                raise HistoryDiffersError(differs)
-            reason = reason_to_leave(
-                facts.group,
-                members_of(config, state.source),
-                is_present=is_present(facts, state.source),
-                is_last=address == self.left,
-            )
-            if reason and not self._is_chosen(config, address):
-                raise LeftGroupError(address, reason)
-            if address != config.addresses[0] or (state.session and not self.takes_first):
-                candidates.refuse_replica(facts)
-            facts = await candidates.settled(config, connection, facts, password)
-            if not self._compares_itself(facts):
-                witnesses = await candidates.witnesses(config, facts)
-                if witnesses:
-                    connection.close()
-                    await candidates.compare(config, facts, password, witnesses)
-                    connection, again = await candidates.open(config, address, password)
-                    if again.server_uuid != facts.server_uuid:
-                        raise SourceUnreachableError(f"{address} became another server")
-                    facts = await candidates.settled(config, connection, again, password)
+            await self._take(config, connection, examined)
             self.clock_difference = facts.clock - self._clock()
             self._note(facts)
             if config.semi_sync and not await connection.request_semi_sync():
@@ -222,12 +224,15 @@ class Sessions:
             if self._relay.state.is_empty:
                 first_file = await start_file(config, connection)
             session = await self._begin_session(config, facts)
+            self._decide_again(login, examined, occasion())
+            self._metrics.sessions.inc()
             await self._dump(config, connection, facts, session, first_file)
         finally:
             self._close(connection)
             if self.pump is not None:
                 self.proposed += self.pump.proposed
                 self.pump = None
+            self.pulses, self.read_only = (), False
             self._metrics.open_transaction_bytes.set(0)
             self._metrics.semi_sync_active.set(0)
 
@@ -241,16 +246,38 @@ class Sessions:
         else:
             connection.close()
 
-    def _is_chosen(self, config: SourceConfig, address: str) -> bool:
-        """Whether an operator has just chosen this candidate."""
-        return self.takes_first and address == config.addresses[0]
-
-    def _compares_itself(self, facts: SourceFacts) -> bool:
-        """Whether the dump itself will show a different history: it resumes in the last file."""
+    def _resumes(self) -> bool:
+        """Whether a dump of the last source would begin with the last stored transaction."""
         state = self._relay.state
-        if not is_present(facts, state.source) or state.accepted_gap:
+        if state.accepted_gap or self.retry.new_epoch or self.retry.by_gtid:
             return False
-        return not (self.retry.new_epoch or self.retry.by_gtid) and state.resume_point().by_position
+        return state.resume_point().last_transaction is not None
+
+    async def _take(
+        self, config: SourceConfig, connection: SourceConnection, examined: Examined
+    ) -> None:
+        """Register as the relay, and store the choice of this server."""
+        facts, identity = examined.report.facts, self._identity
+        assert facts is not None
+        host, port = identity.reported(facts.address)
+        await connection.introduce(replica_uuid=identity.server_uuid_of(config))
+        await connection.register(server_id=identity.server_id_of(config), host=host, port=port)
+        await self._records.follow(examined.known, examined.report, examined.decision)
+        self._inquiry.binlog_size = facts.max_binlog_size
+        self.read_only = facts.read_only
+        if examined.decision.action == "change":
+            _log.warning("the address leads to another server", source=facts.address)
+
+    def _decide_again(self, login: Login, examined: Examined, occasion: Occasion) -> None:
+        """Batches of an earlier session may have been applied since the decision."""
+        if examined.known.is_empty or self._inquiry.needed() == examined.known.needed:
+            return
+        known = replace(
+            self._inquiry.known(login), choice=examined.known.choice, source=examined.known.source
+        )
+        decision = decide(known, replace(examined.report, proof=None), occasion)
+        if not decision.pulls:
+            raise NotPulledError(decision)
 
     async def _begin_session(self, config: SourceConfig, facts: SourceFacts) -> int:
         """Proposes the session and returns its number after this node has applied it."""
@@ -258,8 +285,10 @@ class Sessions:
         plan = plan_session(self._relay.state, config, facts, new_epoch=self.retry.new_epoch)
         kept = kept_settings(self._relay.state, config, lowest_version=self._lowest_version())
         # A source that an operator has chosen replaces the group that the log knows.
-        replaces_group = facts.group is not None and self._is_chosen(config, facts.address)
-        chosen = choice(
+        choice = self._records.choice(config)
+        is_named = choice.is_new and choice.reason in {NAMED, FAILOVER}
+        replaces_group = facts.group is not None and is_named
+        chosen = role_choice(
             {} if replaces_group or known is None else known.variables,
             facts.group,
             first=config.addresses[0],
@@ -291,13 +320,8 @@ class Sessions:
         state = self._relay.state
         if state.session != session:
             raise SessionOverError("the log refused the receiver's session")
-        self.retry.new_epoch = self.takes_first = False
-        if config.mode != POSITION:
-            # Batches of an earlier session may have been applied since the first comparison.
-            error = misfit(facts, state.executed, known=known)
-            if error is not None:
-                raise error
-        self._metrics.sessions.inc()
+        self.retry.new_epoch = False
+        self._records.session_began()
         return session
 
     async def _dump(
@@ -360,15 +384,14 @@ class Sessions:
         )
         self._note_semi_sync(is_on=facts.semi_sync)
         watch = SourceWatch(
-            lambda: self._candidates.connect(
-                config, facts.address, self._candidates.password(config)
-            ),
+            partial(self._reach, config, facts),
             node=self._node,
             relay=self._relay,
             session=session,
             facts=facts,
             lowest_version=self._lowest_version,
             changed=self._note,
+            pulsed=partial(self._note_pulse, config),
             follow=lambda group: self._follow(config, group),
             identity=(server_id, self._identity.server_uuid_of(config)),
             registered=connection.registered,
@@ -399,6 +422,27 @@ class Sessions:
                 raise
             raise lost_way(error) from error
 
+    async def _reach(self, config: SourceConfig, facts: SourceFacts) -> SourceConnection:
+        """Another connection to the session's server."""
+        return (await self._inquiry.reach(Login(config=config, address=facts.address), facts))[0]
+
+    async def _note_pulse(self, config: SourceConfig, pulse: Pulse | None) -> None:
+        """Remember it; the settings of semi-sync go into the log, for the source's successor."""
+        self.pulses = (*self.pulses[-1:], pulse) if pulse is not None else ()
+        if pulse is None:
+            return
+        if pulse.read_only != self.read_only:
+            self.read_only = pulse.read_only
+            self._noticed()
+        if pulse.semi_sync is not None:
+            self._note_semi_sync(is_on=pulse.semi_sync.is_enabled)
+            choice = self._records.choice(config)
+            if dict(choice.semi_sync) != pulse.semi_sync.settings:
+                choice = amended(choice)
+                choice.ClearField("semi_sync")
+                choice.semi_sync.update(pulse.semi_sync.settings)
+                await self._records.choose(choice)
+
     async def _follow(self, config: SourceConfig, group: Group | None) -> None:
         """Raises OtherMemberError; logs it if the member that is wanted cannot be pulled from."""
         before = self.following.problem
@@ -416,7 +460,7 @@ class Sessions:
 
     def _note(self, told: SourceFacts | SourceSettings) -> None:
         """Remember the source's current settings and log new warnings."""
-        self._candidates.note_size(told.variables)
+        self._inquiry.note_size(told.variables)
         self.source_keeps_seconds = told.keeps_seconds
         self._note_semi_sync(is_on=told.semi_sync)
         warnings = warnings_of(told)

@@ -15,6 +15,7 @@ from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.source import expiry
 from kingbus.source.facts import flavor_of
 from kingbus.source.fitness import Survey
+from kingbus.source.questions import Questions
 
 _VARIABLES: Final = (
     *expiry.VARIABLES,
@@ -26,16 +27,12 @@ _VARIABLES: Final = (
     "innodb_flush_log_at_trx_commit",
     "log_replica_updates",
     "log_slave_updates",
-    "rpl_semi_sync_master_enabled",
-    "rpl_semi_sync_master_wait_point",
-    "rpl_semi_sync_source_enabled",
-    "rpl_semi_sync_source_wait_point",
     "sync_binlog",
 )
 _FILTERS: Final = ("binlog_do_db", "binlog_ignore_db")
 
 
-def ask_survey(connection: "Connection[Any]") -> Survey:
+def ask_survey(connection: "Connection[Any]", questions: Questions) -> Survey:
     """Run the queries. Blocks. PyMySQL's errors are raised, except for missing privileges."""
     names = ", ".join(f"'{name}'" for name in _VARIABLES)
     variables = {
@@ -43,7 +40,7 @@ def ask_survey(connection: "Connection[Any]") -> Survey:
         for row in _rows(connection, f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names})")
     }
     encryption = _rows(connection, "SHOW SESSION STATUS LIKE 'Ssl_version'")
-    is_mariadb = flavor_of(str(connection.get_server_info())) == MARIADB
+    is_mariadb = flavor_of(questions.version) == MARIADB
     replicas = _first(
         connection, ["SHOW SLAVE HOSTS"] if is_mariadb else ["SHOW REPLICAS", "SHOW SLAVE HOSTS"]
     )
@@ -57,6 +54,7 @@ def ask_survey(connection: "Connection[Any]") -> Survey:
         filters=None if written is None else _filters(written),
         is_rds=retention is not None or expiry.is_rds(variables),
         rds_retention=retention,
+        semi_sync=questions.semi_sync(),
     )
 
 

@@ -5,8 +5,9 @@ source is queried every few seconds, and at once after a new file starts, as hap
 of `gtid_mode` or `binlog_checksum`. That needs a second connection, because the connection with the
 dump accepts no queries. If the source allows only one, the values are those of the session's start.
 
-It also notices what the dump does not show: that the source's binary log was reset, and that its
-place in its replication group has changed.
+It also notices what the dump does not show: that the source's binary log was reset, that its place
+in its replication group has changed, and, every second, whether it takes writes and waits for the
+relay.
 """
 
 from collections.abc import Awaitable, Callable
@@ -24,23 +25,24 @@ from kingbus.relay.proposing import Node, propose_and_apply
 from kingbus.source.connection import SourceConnection
 from kingbus.source.facts import (
     POSITION,
+    Pulse,
     SourceFacts,
     SourceSettings,
     SourceUnreachableError,
 )
-from kingbus.source.following import OtherMemberError, choice
-from kingbus.source.group import MEMBERS, OUTSIDE, Group, reason_to_leave, with_group
+from kingbus.source.following import OtherMemberError, role_choice
+from kingbus.source.group import MEMBERS, Group, reason_to_leave, with_group
 from kingbus.source.history import lost_by
 from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 
 LOOK_SECONDS: Final = 1.0
-"""Between checks for a new file; a check takes microseconds."""
+"""Between checks for a new file, and between two of `Pulse`."""
 ASK_SECONDS: Final = 10.0
 GROUP_SECONDS: Final = 2.0
 """Instead, for a member of a group: with semi-sync a new primary waits for the relay."""
 RETRY_SECONDS: Final = 60.0
-"""After a refused connection: the user may be allowed only one."""
+"""After a refused login, since many of them may lock the account."""
 INTERVALS_PER_SECOND: Final = 1000
 """The source sends its complete GTID set for each check of its binary log. So a set with many
 intervals is checked less often."""
@@ -52,13 +54,6 @@ class LeftGroupError(SourceUnreachableError):
     """The source answers, but is not in its replication group: nothing that the others have will
     come from it.
     """
-
-    def __init__(self, address: str, reason: str) -> None:
-        hint = (
-            "Let it join again: START GROUP_REPLICATION. If it replaces the group: "
-            f"kingbus source failover --to {address}"
-        )
-        super().__init__(f"{address}: {reason}", hint=hint if reason == OUTSIDE else "")
 
 
 class LogResetError(SourceUnreachableError):
@@ -86,26 +81,28 @@ class SourceWatch:
         facts: SourceFacts,
         lowest_version: Callable[[], int],
         changed: Callable[[SourceSettings], None],
+        pulsed: Callable[[Pulse | None], Awaitable[None]],
         follow: Callable[[Group | None], Awaitable[None]],
         identity: tuple[int, str],
         registered: tuple[str, int] | None,
         reported: Callable[[], tuple[str, int]],
     ) -> None:
         """`facts` are the source's at the start of the session. `changed` is called with each
-        answer, and `follow` with its group. `identity` is the relay's server id and uuid,
-        `registered` the address for replicas that the source was told at the start of the session,
-        `reported` the current one.
+        answer, `pulsed` with each pulse and with None when there is none, and `follow` with the
+        group. `identity` is the relay's server id and uuid, `registered` the address for replicas
+        that the source was told at the start of the session, `reported` the current one.
         """
         self._connect = connect
         self._node = node
         self._relay = relay
         self._session = session
         self._facts = facts
-        self._had = relay.state.executed.copy()
+        self._had = relay.state.executed.subtract(relay.state.given_up)
         """What the source had at the last check of its binary log."""
         self._checks_at = 0.0
         self._lowest_version = lowest_version
         self._changed = changed
+        self._pulsed = pulsed
         self._follow = follow
         self._identity = identity
         self._reported = reported
@@ -120,13 +117,14 @@ class SourceWatch:
 
         Raises LeftGroupError, LogResetError, OtherMemberError and SemiSyncInstalledError.
         """
+        await trio.sleep(min(LOOK_SECONDS, ASK_SECONDS))  # a session may end at once
         while True:
-            await self._due()
             try:
                 connection = await self._connect()
             except KingbusError as error:
                 _log.info("the source's settings cannot be queried", reason=str(error))
-                await trio.sleep(RETRY_SECONDS)
+                is_passing = isinstance(error, SourceUnreachableError)
+                await trio.sleep(ASK_SECONDS if is_passing else RETRY_SECONDS)
                 continue
             try:
                 await self._ask(connection)
@@ -136,16 +134,27 @@ class SourceWatch:
                 _log.info("querying the source's settings again", reason=str(error))
             finally:
                 connection.close()
+            await self._pulsed(None)
             if self._tells:
                 self._registered, self._tells = None, False
-            await trio.sleep(ASK_SECONDS)
+            await trio.sleep(min(LOOK_SECONDS, ASK_SECONDS))
 
-    async def _due(self) -> None:
-        """Wait until the next query is due."""
+    async def _due(self, connection: SourceConnection) -> None:
+        """Take the source's pulse until the next query of its settings is due."""
         is_member = self._facts.group is not None and bool(self._facts.group.members)
-        with trio.move_on_after(min(ASK_SECONDS, GROUP_SECONDS) if is_member else ASK_SECONDS):
-            while self._reported() == self._registered and not self._has_new_file():  # noqa: ASYNC110
-                await trio.sleep(LOOK_SECONDS)
+        due_at = trio.current_time() + (
+            min(ASK_SECONDS, GROUP_SECONDS) if is_member else ASK_SECONDS
+        )
+        config = self._relay.state.source_config
+        with_semi_sync = True  # without a promise to check, its settings are asked for only once
+        while True:
+            await self._pulsed(await connection.pulse(with_semi_sync=with_semi_sync))
+            with_semi_sync = config is not None and config.semi_sync
+            if self._reported() != self._registered or self._has_new_file():
+                return
+            await trio.sleep_until(min(due_at, trio.current_time() + LOOK_SECONDS))
+            if trio.current_time() >= due_at:
+                return
 
     def _has_new_file(self) -> bool:
         """Whether the source has started a new file since the last check."""
@@ -158,6 +167,7 @@ class SourceWatch:
     async def _ask(self, connection: SourceConnection) -> None:
         """Query the settings whenever that is due; raises if the connection is lost."""
         while True:
+            await self._due(connection)
             await self._register(connection)
             settings = await connection.settings()
             self._changed(settings)
@@ -166,7 +176,6 @@ class SourceWatch:
             await self._check_log(connection)
             await self._tell(settings)
             await self._follow(settings.group)
-            await self._due()
 
     async def _register(self, connection: SourceConnection) -> None:
         """Reports the relay's address for replicas to the source, if it has changed.
@@ -196,7 +205,7 @@ class SourceWatch:
             return
         reason = reason_to_leave(group, source.variables.get(MEMBERS, "").split(","))
         if reason:
-            raise LeftGroupError(source.source_address, reason)
+            raise LeftGroupError(f"{source.source_address}: {reason}")
 
     async def _check_log(self, connection: SourceConnection) -> None:
         """Raises LogResetError if the source lacks what it had at the last check."""
@@ -206,7 +215,7 @@ class SourceWatch:
         if state.source.mode == POSITION:
             await self._check_end(connection)
             return
-        had, self._had = self._had, state.executed.copy()
+        had, self._had = self._had, state.executed.subtract(state.given_up)
         self._checks_at = now + had.interval_count / INTERVALS_PER_SECOND
         executed, purged, owned = await connection.gtid_sets()
         facts = replace(self._facts, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
@@ -230,7 +239,7 @@ class SourceWatch:
         variables = with_group(
             settings.variables, settings.group, known.variables, found_by=config.addresses[0]
         )
-        variables |= choice(
+        variables |= role_choice(
             known.variables, settings.group, first=config.addresses[0], address=known.source_address
         )
         variables |= passed_on(known)

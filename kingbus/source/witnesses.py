@@ -1,10 +1,14 @@
-"""Reads a transaction's GTID event from the relay's log, and by a short dump from the source.
+"""Reads a transaction from the relay's log, and by a short dump from a server.
 
-`history` decides what they prove about the source's history.
+`content` says whether the two are the same.
 """
 
 from bisect import bisect_left
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
+
+import trio
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import (
@@ -18,43 +22,55 @@ from kingbus.binlog.errors import (
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import HEADER_BYTES
-from kingbus.log import get_logger
-from kingbus.mysql.constants import PACKET_PAYLOAD_MAX
+from kingbus.binlog.header import FIRST_POSITION, HEADER_BYTES
+from kingbus.binlog.mariadb import decode_gtid_list
+from kingbus.binlog.mariadb_gtid import MARIADB, Position, is_key, split_key
+from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, DumpFlag
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_batch import PACKET_HEADER
+from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
 from kingbus.relay.served_rows import PurgedWhileReadingError, Row, gtids_of
+from kingbus.source.commands import by_position, by_set
 from kingbus.source.connection import SourceConnection
-from kingbus.source.facts import SourceRefusedError, SourceUnreachableError
-from kingbus.source.history import GTID_EVENTS, Witness
+from kingbus.source.content import CONTENT_BYTES_MAX, GTID_EVENTS, Witness, WitnessReader
+from kingbus.source.facts import SourceFacts, SourceRefusedError, SourceUnreachableError
 
 READ_BYTES: Final = 256 << 10
 ROWS_AT_ONCE: Final = 512
+PASSED_OVER_MAX: Final = 1000
+"""How far `last_stored` goes back."""
+_EVENT_BYTES_MAX: Final = 2 * CONTENT_BYTES_MAX
 _REQUEST_CODES: Final = frozenset((1236, 1773))
 """Errors about what a dump asks for. The session's dump asks for something else."""
-
-_log = get_logger("receiver")
-
 
 Stored: TypeAlias = tuple[Witness, FileRow]
 """A stored transaction and its file."""
 
 
-async def last_stored(log: ChannelLog) -> Stored | None:
-    """The last visible transaction with a GTID, and its file; None if there is none."""
+# From the relay ---------------------------------------------------------------------------------
+
+
+async def last_stored(
+    log: ChannelLog, counts: Callable[[Witness], bool] = lambda _witness: True
+) -> Stored | None:
+    """The last visible transaction with a GTID that `counts`, and its file; None if there is none
+    among the last thousand.
+    """
+    left = PASSED_OVER_MAX
     for file in reversed(log.state.files):
         position = file.end_position
         while (row := await log.find_row(file, position)) is not None:
             if row.row.first_transaction < row.row.packets and row.row.gtids:
-                try:
-                    batch = (await log.read_batches(row.index, row.index))[row.index]
-                except PurgedWhileReadingError:
+                batch = await _batch(log, row)
+                if batch is None:
                     return None
                 starts = batch.transaction_packets
-                packet = int(starts[starts < row.row.packets][-1])
-                crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-                return Witness.of(batch.event(packet), crc_bytes=crc_bytes), file
+                for packet in reversed(starts[starts < row.row.packets][-left:].tolist()):
+                    witness, left = _stored_at(batch, packet, row, file), left - 1
+                    if counts(witness):
+                        return witness, file
+                if not left:
+                    return None
             if row.row.start_position <= max(file.start_position, file.cut_position):
                 break
             position = row.row.start_position - 1
@@ -87,64 +103,167 @@ async def find_stored(log: ChannelLog, uuid: bytes, tag: str, number: int) -> St
 async def _in_row(
     log: ChannelLog, row: Row, file: FileRow, wanted: tuple[bytes, str, int]
 ) -> Witness | None:
-    try:
-        batch = (await log.read_batches(row.index, row.index))[row.index]
-    except PurgedWhileReadingError:
+    batch = await _batch(log, row)
+    if batch is None:
         return None
-    crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-    for packet in batch.transaction_packets.tolist():
-        found = Witness.of(batch.event(packet), crc_bytes=crc_bytes)
-        if found.gtid == wanted:
-            return found
+    before = 0
+    for run in batch.meta.gtid_runs:
+        if (run.uuid, run.tag) == wanted[:2] and run.first <= wanted[2] <= run.last:
+            packet = int(batch.transaction_packets[before + wanted[2] - run.first])
+            return _stored_at(batch, packet, row, file)
+        before += run.last - run.first + 1
     return None
 
 
-async def ask_source(connection: SourceConnection, wanted: Witness) -> Witness | None:
-    """The source's GTID event of this transaction, from a dump that starts with it.
+async def _batch(log: ChannelLog, row: Row) -> ServedBatch | None:
+    try:
+        return (await log.read_batches(row.index, row.index))[row.index]
+    except PurgedWhileReadingError:
+        return None
 
-    None, which proves nothing, if another transaction comes first, or none, or the source cannot
-    serve this dump. Raises SourceUnreachableError if the dump breaks off, and SourceRefusedError if
-    the user may not have any.
+
+def _stored_at(batch: ServedBatch, first: int, row: Row, file: FileRow) -> Witness:
+    """The transaction that begins with this packet, as far as the batch has it."""
+    crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
+    reader = WitnessReader(
+        _bare(batch.event(first), crc_bytes), server_version=file.start.server_version
+    )
+    for packet in range(first + 1, row.row.packets):
+        if batch.goes_on_behind(packet) or not reader.take(_bare(batch.event(packet), crc_bytes)):
+            break
+    return reader.witness
+
+
+def _bare(event: bytes | memoryview, crc_bytes: int) -> bytes:
+    """An event without its checksum, or the beginning of a large one."""
+    return bytes(event[: min(len(event) - crc_bytes, _EVENT_BYTES_MAX)])
+
+
+# From a server ----------------------------------------------------------------------------------
+
+
+@dataclass(slots=True, kw_only=True)
+class Shown:
+    """What a server has sent when it was asked for a transaction."""
+
+    witness: Witness | None = None
+    """None if it did not send that one."""
+    before: GtidSet = field(default_factory=GtidSet)
+    """Transactions that come before it in the server's binary log: of MySQL those that were asked
+    for as well, of MariaDB the last one of each server."""
+    refusal: str = ""
+    """Why it did not."""
+
+
+def ask_for(
+    stored: Witness, facts: SourceFacts, executed: GtidSet, *, server_id: int, also: GtidSet
+) -> tuple[str | None, int, bytes]:
+    """A dump that starts with this transaction and ends at the end of the log. MySQL sends the
+    transactions in `also` too, wherever they are.
+
+    Returns the position to set at MariaDB before (None for MySQL), the command and its body.
     """
-    data, room = bytearray(), memoryview(bytearray(READ_BYTES))
-    crc_bytes, is_inside = 0, False
-    while True:
-        count = connection.read_now(room)
-        if count is None:
-            await connection.wait_readable()
-            continue
-        if count == 0:
-            raise SourceUnreachableError(
-                f"{connection.address}: connection lost while {wanted} was compared"
+    uuid, tag, number = stored.gtid
+    if facts.flavor == MARIADB:
+        told = str(_before(uuid, number, facts, executed))
+        return told, *by_position("", FIRST_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK)
+    only = also.copy()
+    only.add(uuid, tag, number, number)
+    had = facts.gtid_executed.union(facts.gtid_owned).subtract(only)
+    return None, *by_set(had, server_id=server_id, flags=DumpFlag.NON_BLOCK)
+
+
+def _before(uuid: bytes, number: int, facts: SourceFacts, executed: GtidSet) -> Position:
+    """The position of a replica that lacks only one domain's transactions, from a GTID on."""
+    domain, _ = split_key(uuid)
+    last = dict(Position.of(facts.gtid_executed).last)
+    last.pop(domain, None)
+    before = Position.of(facts.gtid_purged).last.get(domain, (0, 0))
+    for key, _, first, end in executed.runs():
+        if is_key(key) and split_key(key)[0] == domain and first < number:
+            before = max(
+                before, (split_key(key)[1], min(end, number - 1)), key=lambda each: each[1]
             )
-        data += room[:count]
-        at = 0
-        while len(data) - at >= PACKET_HEADER:
-            length = int.from_bytes(data[at : at + 3], "little")
-            begin = at + PACKET_HEADER
-            if len(data) < begin + length:
+    if before[1]:
+        last[domain] = before
+    return Position(last)
+
+
+async def read_shown(connection: SourceConnection, wanted: Witness, shown: Shown) -> None:
+    """Fill `shown` from a dump that `ask_for` has asked for; it stays valid if this is cancelled.
+
+    Raises SourceUnreachableError if the dump breaks off, and SourceRefusedError if the user may not
+    have any.
+    """
+    packets = _Packets(connection, wanted)
+    crc_bytes, version = 0, ""
+    reader: WitnessReader | None = None
+    while (payload := await packets.next())[:1] == b"\0":
+        if len(payload) <= HEADER_BYTES:
+            raise MalformedEventError(f"an event of {len(payload) - 1} bytes")
+        event = payload[1:]
+        if event[4] == EventType.FORMAT_DESCRIPTION:
+            described = FormatDescription.decode(event)
+            crc_bytes, version = described.crc_bytes, described.server_version
+        elif reader is not None:
+            if event[4] in GTID_EVENTS or not reader.take(_bare(event, crc_bytes)):
                 break
-            payload, at = bytes(data[begin : begin + length]), begin + length
-            is_first, is_inside = not is_inside, length == PACKET_PAYLOAD_MAX
-            if not is_first:
+        elif event[4] == EventType.GTID_LIST:
+            shown.before.update(decode_gtid_list(event, crc_bytes=crc_bytes))
+        elif event[4] in GTID_EVENTS:
+            found = Witness(event=_bare(event, crc_bytes))
+            if found.gtid == wanted.gtid:
+                reader = WitnessReader(found.event, server_version=version)
+            elif found.gtid[:2] == wanted.gtid[:2] and found.gtid[2] > wanted.gtid[2]:
+                shown.refusal = f"it sent {found} instead"
+                return
+            else:
+                shown.before.add(*found.gtid, found.gtid[2])
+    if payload[:1] == b"\xff":
+        shown.refusal = _refusal(payload, connection.address, wanted)
+    elif reader is None:
+        shown.refusal = "it sent nothing"
+    else:
+        shown.witness = reader.witness
+
+
+class _Packets:
+    """The packets of a dump. Of an event with several, only the first is returned."""
+
+    def __init__(self, connection: SourceConnection, wanted: Witness) -> None:
+        self._connection = connection
+        self._wanted = wanted
+        self._data = bytearray()
+        self._room = memoryview(bytearray(READ_BYTES))
+        self._is_inside = False
+
+    async def next(self) -> bytes:
+        while True:
+            await self._fill(PACKET_HEADER)
+            length = int.from_bytes(self._data[:3], "little")
+            await self._fill(PACKET_HEADER + length)
+            payload = bytes(self._data[PACKET_HEADER : PACKET_HEADER + length])
+            del self._data[: PACKET_HEADER + length]
+            is_first, self._is_inside = not self._is_inside, length == PACKET_PAYLOAD_MAX
+            if is_first:
+                return payload
+
+    async def _fill(self, size: int) -> None:
+        while len(self._data) < size:
+            count = self._connection.read_now(self._room)
+            if count is None:
+                await self._connection.wait_readable()
                 continue
-            if payload[:1] == b"\xff":
-                _check_refusal(payload, connection.address, wanted)
-            if payload[:1] != b"\0":
-                return None
-            event = payload[1:]
-            if len(event) < HEADER_BYTES:
-                raise MalformedEventError(f"an event of {len(event)} bytes")
-            if event[4] == EventType.FORMAT_DESCRIPTION:
-                crc_bytes = FormatDescription.decode(event).crc_bytes
-            elif event[4] in GTID_EVENTS:
-                found = Witness.of(event, crc_bytes=crc_bytes)
-                return found if found.gtid == wanted.gtid else None
-        del data[:at]
+            if count == 0:
+                raise SourceUnreachableError(
+                    f"{self._connection.address}: connection lost while {self._wanted} was compared"
+                )
+            self._data += self._room[:count]
+            await trio.lowlevel.checkpoint()
 
 
-def _check_refusal(packet: bytes, address: str, wanted: Witness) -> None:
-    """Raise for an ERR packet, unless the source may answer this one dump so for ever."""
+def _refusal(packet: bytes, address: str, wanted: Witness) -> str:
+    """The text of an ERR packet about this one dump; raises for any other."""
     code, state, text = error_fields(packet)
     reason = f"{address}: {wanted} could not be compared: {text} (error {code})"
     error = error_packet(code, state, text)
@@ -152,4 +271,4 @@ def _check_refusal(packet: bytes, address: str, wanted: Witness) -> None:
         raise SourceUnreachableError(reason, hint=error.hint)
     if code in OPERATOR_CODES - _REQUEST_CODES:
         raise SourceRefusedError(reason)
-    _log.warning("the source refuses a comparison", reason=reason)
+    return f"{text} (error {code})"

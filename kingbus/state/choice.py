@@ -46,13 +46,15 @@ def written_by_others(source_uuid: str, gtids: GtidSet) -> int:
     return gtids.count() - written_by(source_uuid, gtids).count()
 
 
-def implied_choice(config: SourceConfig, source: ReceiverSession | None) -> SourceChoice:
+def implied_choice(
+    config: SourceConfig, source: ReceiverSession | None, *, has_session: bool
+) -> SourceChoice:
     """The choice of a log that has none, because it is new or was written by version 0.2.0."""
-    choice = SourceChoice(channel=config.channel, reason=NAMED)
-    if source is not None and source.source_address in config.addresses:
+    first = config.addresses[0] if config.addresses else ""
+    choice = SourceChoice(channel=config.channel, address=first, reason=NAMED, is_new=True)
+    if source is not None and (has_session or source.source_address == first):
         choice.address, choice.server_uuid = source.source_address, source.source_uuid
-    elif config.addresses:
-        choice.address = config.addresses[0]
+        choice.is_new = False
     return choice
 
 
@@ -69,7 +71,7 @@ def replaced(
 ) -> SourceChoice:
     """The choice of another server, which retires the present one unless it is only a peer.
 
-    `executed` is what the relay has. What an operator accepted of the present server ends here.
+    `executed` is what the relay has.
     """
     retired = [each for each in choice.retired if each.server_uuid != server_uuid]
     if reason != PEER and choice.server_uuid not in {"", server_uuid}:
@@ -88,20 +90,35 @@ def replaced(
         reason=reason,
         retired=retired[:RETIRED_MAX],
         given_up=choice.given_up,
+        giving_up=choice.giving_up,
+        accepted=choice.accepted,
+        is_new=True,
     )
 
 
-def names_another(choice: SourceChoice, before: SourceConfig | None, now: SourceConfig) -> bool:
-    """Whether an operator who stores these addresses chooses the first of them."""
+def under_config(
+    choice: SourceChoice, executed: GtidSet, before: SourceConfig | None, now: SourceConfig
+) -> SourceChoice:
+    """The choice once `now` is stored.
+
+    An operator names a server by putting it first, or by leaving the chosen one out.
+    """
     old, new = list(before.addresses) if before is not None else [], list(now.addresses)
     if not new or new == old or new[0] == choice.address:
-        return False
-    return new[:1] != old[:1] or choice.address not in new
+        return choice
+    if new[:1] == old[:1] and (choice.address in new or choice.address not in old):
+        return choice
+    return replaced(choice, executed, address=new[0], server_uuid="", reason=NAMED)
 
 
 def decoded(gtids: bytes) -> GtidSet:
     """One of a choice's sets, which is empty if it is absent."""
     return GtidSet.decode(gtids) if gtids else GtidSet()
+
+
+def encoded(gtids: GtidSet) -> bytes:
+    """The reverse."""
+    return gtids.encode() if gtids else b""
 
 
 def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
@@ -113,8 +130,8 @@ def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
     if not choice.address or len(choice.retired) > RETIRED_MAX:
         return "a choice without an address, or with too many retired servers"
     try:
-        decoded(choice.given_up)
-        decoded(choice.accepted_errant)
+        for gtids in (choice.given_up, choice.giving_up, choice.accepted):
+            decoded(gtids)
     except MalformedGtidSetError as error:
         return str(error)
     return ""

@@ -1,4 +1,4 @@
-"""Commands about the source: its configuration and choice, sessions, accepted gaps and differing history.
+"""Commands about the source: configuration, choice, sessions, gaps and differing history.
 
 Each function returns why the command is ignored, or "" if it was applied.
 """
@@ -15,7 +15,7 @@ from kingbus.pb.command_pb2 import (
     SourceSettings,
 )
 from kingbus.state.changes import Changes
-from kingbus.state.choice import NAMED, fault_in_choice, names_another, replaced
+from kingbus.state.choice import fault_in_choice, under_config
 from kingbus.state.contents import RelayContents, copy_of
 
 
@@ -24,10 +24,8 @@ def apply_source_config(state: RelayContents, changes: Changes, config: SourceCo
         return f"channel {config.channel} is not served"
     if not config.started or _source_of(config) != _source_of(state.source_config):
         end_session(state, changes)
-    if state.choice is not None and names_another(state.choice, state.source_config, config):
-        state.choice = replaced(
-            state.choice, state.executed, address=config.addresses[0], server_uuid="", reason=NAMED
-        )
+    if state.choice is not None:
+        state.choice = under_config(state.choice, state.executed, state.source_config, config)
     state.source_config = copy_of(config)
     return ""
 
@@ -90,6 +88,9 @@ def apply_session(state: RelayContents, changes: Changes, session: ReceiverSessi
     state.session = changes.index
     state.epoch = session.epoch
     state.source = copy_of(session)
+    if state.choice is not None and state.choice.is_new:
+        state.choice = copy_of(state.choice)
+        state.choice.is_new = False
     if session.mode:
         # The start set has had its effect and may be large, so it is not kept in every record. A
         # session without a mode comes from a cluster with older members, whose state keeps it.

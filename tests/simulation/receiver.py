@@ -21,10 +21,11 @@ from kingbus.node.proposals import Proposal
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.source.commands import by_gtid
-from kingbus.source.facts import SourceMissesError, misfit, plan_session
+from kingbus.source.facts import plan_session
 from kingbus.source.history import differing, lost_by
 from kingbus.state.command import encode
 from tests.simulation.source import Connection
+from tests.support.decisions import as_source
 
 if TYPE_CHECKING:
     from tests.simulation.host import Host
@@ -78,9 +79,8 @@ class Receiver:
         host, source = self._host, self._world.source
         state, facts = host.relay.state, source.facts()
         assert state.source_config is not None
-        try:
-            plan = plan_session(state, state.source_config, facts, new_epoch=self._new_epoch)
-        except SourceMissesError:
+        plan = plan_session(state, state.source_config, facts, new_epoch=self._new_epoch)
+        if not self._fits():
             lost = lost_by(facts, state.executed, state.source)
             if lost and state.differing.against(facts.server_uuid) is not None:
                 return
@@ -113,6 +113,11 @@ class Receiver:
         except ProposalDroppedError:
             return
 
+    def _fits(self) -> bool:
+        state = self._host.relay.state
+        executed = None if state.is_empty and not state.session else state.executed
+        return as_source(self._world.source.facts(), executed, known=state.source).pulls
+
     def _open(self) -> None:
         opening = self._opening
         assert opening is not None
@@ -124,7 +129,7 @@ class Receiver:
             return
         if self._world.source.generation != self._generation:
             return  # it was another server that was asked
-        if misfit(self._world.source.facts(), state.executed, known=state.source) is not None:
+        if not self._fits():
             return  # what an earlier session had under way is compared only now
         self._new_epoch = False
         self._session = opening.index

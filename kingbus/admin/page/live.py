@@ -37,6 +37,7 @@ _SOURCE_FACTS: Final = (
     "seconds_behind_source",
     "semi_sync",
     "semi_sync_active",
+    "problems",
     "tls",
     "current_gtid",
 )

@@ -8,6 +8,7 @@ from kingbus.cli.diagnosis.finding import Facts, Finding, worst_first
 
 CHECKS: Final[tuple[Callable[[Facts], Iterable[Finding]], ...]] = (
     members.majority,
+    sources.servers,
     sources.pulling,
     sources.keeping,
     members.absent,

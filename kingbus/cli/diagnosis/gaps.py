@@ -2,14 +2,14 @@
 
 from collections.abc import Iterator
 
-from kingbus.admin.verdict import DOWN, is_unknown, verdict_of
+from kingbus.admin.verdict import is_unknown, verdict_of
 from kingbus.cli.diagnosis.finding import WARNING, Facts, Finding
 from kingbus.texts import for_channel
 
 
 def unknown_sources(facts: Facts) -> Iterator[Finding]:
     """Sources that the leader did not report."""
-    if verdict_of(facts["cluster"], facts["source"]).status == DOWN:
+    if not verdict_of(facts["cluster"], facts["source"]).has_leader:
         return  # `members.majority` has the cause
     for channel, source in {"": facts["source"], **facts["named_sources"]}.items():
         if is_unknown(source):

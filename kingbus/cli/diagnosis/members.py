@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.admin.urgent import ENDED, LAG_SECONDS, duration, lacks_listener
-from kingbus.admin.verdict import DOWN, verdict_of
+from kingbus.admin.verdict import verdict_of
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding, measures_of
 from kingbus.cli.glance import member_rows
 from kingbus.units import parse_time
@@ -15,7 +15,7 @@ CLUSTER: Final = "cluster"
 def majority(facts: Facts) -> Iterator[Finding]:
     """Whether there is a leader, and enough voters for one."""
     verdict = verdict_of(facts["cluster"], facts["source"])
-    if verdict.status != DOWN:
+    if verdict.has_leader:
         return
     if not verdict.has_majority:
         yield Finding(
@@ -42,7 +42,7 @@ def majority(facts: Facts) -> Iterator[Finding]:
 
 def absent(facts: Facts) -> Iterator[Finding]:
     """Members that are down, or up without an answer."""
-    is_lost = verdict_of(facts["cluster"], facts["source"]).status == DOWN
+    is_lost = not verdict_of(facts["cluster"], facts["source"]).has_leader
     for member in member_rows(facts):
         name, reason = member["name"], member.get("problem") or ""
         if member["state"] == "down":

@@ -62,6 +62,24 @@ _UNREACHABLE: Final = _Refusal(
     "start it, or pull from another server: `kingbus source candidates` compares them, and "
     "`kingbus source failover --to HOST:PORT` changes to one",
 )
+_SEVERITIES: Final = {"warning": WARNING, "degraded": BROKEN, "down": BROKEN}
+
+
+def servers(facts: Facts) -> Iterator[Finding]:
+    """What the leader has found at the sources, the candidates and the former sources."""
+    for channel, source in sources_of(facts).items():
+        for each in source.get("problems") or ():
+            is_source = each["subject"] == source.get("current_addr")
+            of_channel = f" of channel {channel}" if channel else ""
+            yield Finding(
+                severity=WARNING
+                if each["code"].startswith("semi-sync")
+                else _SEVERITIES[each["severity"]],
+                code=each["code"],
+                subject=f"{'source' if is_source else 'server'} {each['subject']}{of_channel}",
+                problem=each["text"],
+                action=each["action"],
+            )
 
 
 def pulling(facts: Facts) -> Iterator[Finding]:
@@ -83,6 +101,9 @@ def pulling(facts: Facts) -> Iterator[Finding]:
         elif status != "running":
             known = next((each for each in _REFUSALS if re.search(each.pattern, error)), None)
             found = known or (_UNREACHABLE if status == "connecting" else _ANY)
+            if source.get("code") not in {None, "refused"} and (hint := source.get("hint")):
+                # The decision's own ways on have the sets and addresses.
+                found, error = found._replace(action=hint), error.removesuffix(f" ({hint})")
             yield Finding(
                 severity=BROKEN if error else WARNING,
                 code=found.code,
@@ -134,7 +155,8 @@ def following(facts: Facts) -> Iterator[Finding]:
                 "is slower than the source",
                 action="watch BEHIND: `kingbus status --watch`",
             )
-        if source.get("semi_sync") and not source.get("semi_sync_active"):
+        is_told = any(each["code"].startswith("semi-sync") for each in source.get("problems") or ())
+        if source.get("semi_sync") and not source.get("semi_sync_active") and not is_told:
             yield Finding(
                 severity=WARNING,
                 code="semi-sync-off",

@@ -16,7 +16,7 @@ from kingbus.mysql.constants import Capability
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.secrets import Secret
 from kingbus.source.connection import HEARTBEAT_SECONDS, SILENCE_SECONDS_MAX
-from kingbus.source.facts import SourceFacts, SourceSettings, SourceUnreachableError
+from kingbus.source.facts import Pulse, SourceFacts, SourceSettings, SourceUnreachableError
 from tests.simulation.source import Connection
 
 if TYPE_CHECKING:
@@ -78,6 +78,14 @@ class SourceLink:
         await self.wait()
         facts = self._world.source.facts()
         return facts.gtid_executed, facts.gtid_purged, facts.gtid_owned
+
+    async def replication(self, files: Any) -> str:
+        await self.wait()
+        return "unseen"
+
+    async def pulse(self, *, with_semi_sync: bool) -> Pulse:
+        await self.wait()
+        return Pulse(read_only=False)
 
     async def newest_end(self) -> tuple[str, int]:
         raise AssertionError("it has GTIDs")

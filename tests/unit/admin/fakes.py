@@ -27,17 +27,19 @@ from kingbus.membership.member import Member, derive_member_id
 from kingbus.mysql.errors import MySQLError
 from kingbus.node.errors import DialBackError, NotLeaderError
 from kingbus.node.status import CatchUpProgress, NodeStatus, PeerStatus
-from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig, User
+from kingbus.pb.command_pb2 import ServerConfig, SourceConfig, User
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.file_content import PastEndError
 from kingbus.relay.purger import SeenReplica, UnknownFileError
 from kingbus.replicas.connections import ReplicaFacts
 from kingbus.secrets import ClusterSecret
-from kingbus.source.candidates import SourceCheckError
-from kingbus.source.comparing import Compared
-from kingbus.source.facts import SourceFacts
+from kingbus.source.candidates import Candidates, Compared
+from kingbus.source.decision import Occasion
+from kingbus.source.facts import SourceFacts, SourceRefusedError, SourceUnreachableError
+from kingbus.source.inquiry import Inquiry, Login
+from kingbus.source.lookout import Link
+from kingbus.source.records import SourceRecords
 from kingbus.state import command as codec
-from kingbus.state.contents import copy_of
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.at_rest import AtRestStatus
 from kingbus.transport.call import BODY_BYTES_MAX
@@ -255,44 +257,88 @@ class FakeReceiverStatus:
     received_until: float | None = None
     clock_difference: float | None = None
     source_keeps_seconds: int = 0
+    code: str = ""
+    hint: str = ""
+    choice: Any = None
+    problems: tuple[Any, ...] = ()
+    commits_are_safe: bool | None = None
 
 
-class FakeComparison:
-    """Tells what is `known` of the servers that it is asked for; one state a time, if it has some
-    more `later`.
+class FakeComparison(Candidates):
+    """If something is `known`, it tells that of the servers that it is asked for; one state a time,
+    if it has some more `later`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, **parts: Any) -> None:
+        super().__init__(**parts)
         self.asked: list[list[str]] = []
         self.known: list[Compared] = []
         self.later: list[list[Compared]] = []
 
-    async def compare(
-        self, _config: SourceConfig, _password: str, addresses: Iterable[str], *, present: str
-    ) -> list[Compared]:
-        assert present
-        self.asked.append(list(addresses))
+    async def compare(self, logins: Iterable[Login], occasion: Occasion) -> list[Compared]:
+        self.asked.append([each.address for each in logins])
+        if not self.known:
+            return await super().compare(logins, occasion)
         found = [each for each in self.known if each.address in self.asked[-1]]
         if self.later:
             self.known = self.later.pop(0)
         return found
 
 
+class FakeConnection:
+    """To a server that is only its facts."""
+
+    def __init__(self, facts: SourceFacts) -> None:
+        self._facts = facts
+
+    async def ask(self, **_: object) -> SourceFacts:
+        return self._facts
+
+    async def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
+        return self._facts.gtid_executed, self._facts.gtid_purged, self._facts.gtid_owned
+
+    async def replication(self, _files: object) -> str:
+        return self._facts.replication
+
+    async def register(self, **_: object) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
 class FakeReceiver:
+    """It pulls nothing, but asks and decides as the real one does."""
+
     def __init__(self, node: FakeNode) -> None:
         self._node = node
         self.connects = True
         """Whether a session with a chosen source begins at once."""
-        self.comparison = FakeComparison()
+        self.records = SourceRecords(
+            node=node,
+            relay=node,
+            lowest_version=lambda: node.state.lowest_version(node.state.members),
+        )
+        self.attached: set[str] = set()
+        self.inquiry = Inquiry(
+            relay=node,
+            records=self.records,
+            identity=FakeIdentity(),
+            secret=lambda: None,
+            attached=lambda: self.attached,
+            connect=self._connect,
+        )
+        self.candidates = self.comparison = FakeComparison(
+            relay=node, inquiry=self.inquiry, records=self.records
+        )
         self.now = FakeReceiverStatus()
         self.refusal = ""
         self.checked: list[tuple[str, str]] = []
         self.binlog_size = 0
         self.holds = 0
         self.halts: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
-        self.takes_first = False
-        self.lags = 0
-        """So many checks more find that the source lacks what the relay has."""
+        self.servers: dict[str, Callable[[], SourceFacts | None]] = {}
+        """What is at an address now, None if nothing answers; `facts` at all others."""
         self.facts = SourceFacts(
             address="10.0.0.10:3306",
             version="9.7.4",
@@ -319,38 +365,30 @@ class FakeReceiver:
             yield
         finally:
             self.holds -= 1
+            choice = self._node.state.choice
+            if choice is not None and choice.is_new:
+                self.now.address = choice.address
+                self.now.status = "running" if self.connects else "connecting"
 
     async def halted(self) -> None:
         assert self.holds
         await self.halts()
 
-    def take_first(self) -> None:
-        self.takes_first = True
-        if self.connects:
-            self.begin_session()
+    def link(self) -> Link:
+        return Link(failures=1)
 
-    def begin_session(self) -> None:
-        state = self._node.shared.state
-        session = ReceiverSession() if state.source is None else copy_of(state.source)
-        session.source_address = state.source_config.addresses[0]
-        state.source = session
-
-    async def check_source(self, config: SourceConfig, password: str) -> SourceFacts:
-        self.checked.append((config.addresses[0], password))
-        if self.lags:
-            self.lags -= 1
-            error = SourceCheckError("the relay has transactions that the source lacks: x:1-5")
-            error.is_behind = True
-            raise error
+    async def _connect(self, address: str, *, password: Any, **_: object) -> FakeConnection:
+        self.checked.append((address, password.reveal()))
+        await trio.lowlevel.checkpoint()
         if self.refusal:
-            raise SourceCheckError(self.refusal)
-        return self.facts
+            raise SourceRefusedError(self.refusal)
+        facts = self.servers.get(address, lambda: self.facts)()
+        if facts is None:
+            raise SourceUnreachableError(f"{address}: connection refused")
+        return FakeConnection(replace(facts, address=address, max_binlog_size=self.binlog_size))
 
     async def ask_facts(self, config: SourceConfig, password: str) -> SourceFacts:
-        return await self.check_source(config, password)
-
-    async def ask_binlog_size(self, _config: SourceConfig, _password: str) -> int:
-        return self.binlog_size
+        return await self.candidates.ask_facts(config, password)
 
 
 class FakePurger:
@@ -440,6 +478,12 @@ class FakeTransport:
 class FakeIdentity:
     server_id: int = 77
     server_uuid: str = "11111111-2222-5333-8444-555555555555"
+
+    def server_id_of(self, _config: object) -> int:
+        return self.server_id
+
+    def server_uuid_of(self, _config: object) -> str:
+        return self.server_uuid
 
 
 @dataclass

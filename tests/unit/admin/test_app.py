@@ -407,10 +407,11 @@ async def test_nothing_stored_is_not_started(pair: Pair) -> None:
 async def test_a_source_is_stored_without_starting(pair: Pair) -> None:
     """`config` neither checks nor starts, and is refused while the receiver is started."""
     browser = Browser(pair.n1)
+    pair.n1.receiver.refusal = "Access denied"
     await browser.data("PUT", "/binlog/syncer/config", SOURCE)
     assert pair.shared.state.source_config is not None
     assert not pair.shared.state.source_config.started
-    assert pair.n1.receiver.checked == []
+    pair.n1.receiver.refusal = ""
     configured = copy_of(pair.shared.state.source_config)
     configured.tls.mode = "preferred"
     assert pair.n1.channel.source.is_stored(configured, None)  # it is the default

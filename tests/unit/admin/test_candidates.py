@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.source.comparing import Compared
+from kingbus.source.candidates import Compared
 from tests.unit.admin.fakes import Pair
 from tests.unit.admin.test_app import Browser
 from tests.unit.admin.test_failover import CANDIDATES, FIRST, SECOND, THIRD, A, started
@@ -24,7 +24,7 @@ def server(address: str, **more: object) -> Compared:
 
 @pytest.mark.parametrize("asked", ["n1", "n2"])
 async def test_stored_candidates_and_replicas_of_all_members(pair: Pair, asked: str) -> None:
-    """A client that registers like a replica and is no server is left out."""
+    """One that cannot be asked is listed too."""
     await started(pair)
     pair.n1.listener.attached = [attached("r1")]
     pair.n2.listener.attached = [attached("reader")]
@@ -40,9 +40,9 @@ async def test_stored_candidates_and_replicas_of_all_members(pair: Pair, asked: 
     browser = Browser(getattr(pair, asked))
     found = await browser.data("GET", ROUTE)
     assert comparison.asked == [[FIRST, SECOND, THIRD, REPLICA, READER]]
-    assert [each["mysql_addr"] for each in found] == [FIRST, SECOND, REPLICA, THIRD]
-    assert [each["is_next"] for each in found] == [False, True, False, False]
-    assert [each["is_stored"] for each in found] == [True, True, False, True]
+    assert [each["mysql_addr"] for each in found] == [FIRST, SECOND, REPLICA, THIRD, READER]
+    assert [each["is_next"] for each in found] == [False, True, False, False, False]
+    assert [each["is_stored"] for each in found] == [True, True, False, True, False]
     assert (found[1]["missing_gtid_set"], found[1]["missing_transactions"]) == (f"{A}:5-7", 3)
     assert (found[1]["seconds_behind"], found[3]["version"]) == (60, None)
 

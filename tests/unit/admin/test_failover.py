@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 import trio.testing
 
+from kingbus.admin import schema
 from kingbus.admin.failover import SourceFailover
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
-from kingbus.source.comparing import never_received
-from kingbus.source.history import differing
+from kingbus.source.history import differing, never_received
 from kingbus.state.differing import DifferingSources
 from kingbus.transport.errors import PeerUnreachableError
 from tests.unit.admin.fakes import Pair
@@ -20,6 +20,8 @@ from tests.unit.admin.test_app import SOURCE, Browser
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 FIRST, SECOND, THIRD = "10.0.0.9:3306", "10.0.0.10:3306", "10.0.0.11:3306"
 CANDIDATES = {**SOURCE, "mysql_addrs": [FIRST, SECOND, THIRD]}
+B = "51e89af9-e4f4-11f1-8609-02fc00000001"
+GIVE_UP = "/binlog/syncer/give-up"
 FAILOVER = "/binlog/syncer/failover"
 ACCEPT_GAP = "/binlog/syncer/accept-gap"
 
@@ -55,6 +57,10 @@ async def test_the_next_candidate_or_any_address_becomes_the_source(pair: Pair, 
     assert found == {"mysql_addr": SECOND, "notes": []}
     assert list(stored(pair).addresses) == [SECOND, FIRST, THIRD]
     assert pair.n1.receiver.checked[1] == (SECOND, "hunter2")
+    assert (pair.shared.state.choice.address, pair.shared.state.choice.reason) == (
+        SECOND,
+        "failover",
+    )
 
     await browser.data("PUT", FAILOVER, {"to": "10.0.0.99:3306"})
     assert list(stored(pair).addresses) == ["10.0.0.99:3306", SECOND, FIRST, THIRD]
@@ -62,23 +68,48 @@ async def test_the_next_candidate_or_any_address_becomes_the_source(pair: Pair, 
     assert stored(pair).server_id == before.server_id
 
 
-async def test_the_answer_waits_until_the_log_has_the_new_source(
-    pair: Pair, autojump_clock: trio.testing.MockClock, nursery: trio.Nursery
+def estate(
+    pair: Pair, *, old: str | None = "1-5", new: str = "1-5", lags: int = 0, **of_new: Any
 ) -> None:
-    """Before that, the next leader would return to the former one."""
-    browser, receiver = await started(pair), pair.n1.receiver
-    receiver.connects = False
+    """The relay has A:1-5 of FIRST, which is read-only, or lost if `old` is None. SECOND is its
+    replica, and has `new` after it was asked `lags` times.
+    """
+    hold(pair, f"{A}:1-5")
+    state, receiver = pair.shared.state, pair.n1.receiver
+    state.source = ReceiverSession(source_uuid=A, source_address=FIRST)
+    standby, left = replace(receiver.facts, read_only=True), [lags]
 
-    async def connect_slowly() -> None:
-        await trio.sleep(3)
-        receiver.begin_session()
+    def first() -> Any:
+        return old and replace(standby, server_uuid=A, gtid_executed=GtidSet.parse(f"{A}:{old}"))
 
-    nursery.start_soon(connect_slowly)
-    assert (await browser.data("PUT", FAILOVER, {"to": SECOND}))["notes"] == []
-    assert pair.shared.state.source.source_address == SECOND
+    def second() -> Any:
+        left[0] -= 1
+        has = GtidSet.parse(f"{A}:{'1' if left[0] >= 0 else new}")
+        return replace(standby, **{"server_uuid": B, "gtid_executed": has, **of_new})
 
-    (note,) = (await browser.data("PUT", FAILOVER, {"to": THIRD}))["notes"]
-    assert f"no session with {THIRD} has begun" in note
+    receiver.servers = {FIRST: first, SECOND: second, THIRD: lambda: None}
+
+
+async def refusal(browser: Browser) -> tuple[int, str]:
+    """Status, message and hint of a failover to SECOND."""
+    reply = await browser.ask("PUT", FAILOVER, json={"to": SECOND})
+    return reply.status_code, reply.text
+
+
+async def test_the_answer_says_if_no_events_come_from_the_new_source(
+    pair: Pair, autojump_clock: trio.testing.MockClock
+) -> None:
+    """The choice is in the log all the same, with the old source as retired."""
+    browser = await started(pair)
+    estate(pair, read_only=False)
+    pair.n1.receiver.connects = False
+    (note,) = (await browser.data("PUT", FAILOVER, {"to": SECOND}))["notes"]
+    assert f"no session with {SECOND} has begun" in note
+    choice = pair.shared.state.choice
+    assert (choice.server_uuid, [(each.address, each.server_uuid) for each in choice.retired]) == (
+        B,
+        [(FIRST, A)],
+    )
 
 
 async def test_a_read_only_source_is_to_be_promoted(pair: Pair) -> None:
@@ -89,16 +120,90 @@ async def test_a_read_only_source_is_to_be_promoted(pair: Pair) -> None:
     assert THIRD in found["notes"][0] and "RESET REPLICA ALL" in found["notes"][0]
 
 
-async def test_what_the_old_source_alone_has_is_told(pair: Pair) -> None:
-    """It was not waited for: who writes there while the source is changed loses that."""
+async def test_what_the_old_source_alone_has_is_lost_only_on_request(
+    pair: Pair, autojump_clock: trio.testing.MockClock
+) -> None:
     browser = await started(pair)
-    pair.n1.receiver.facts = replace(
-        pair.n1.receiver.facts, gtid_executed=GtidSet.parse(f"{A}:1-7")
+    estate(pair, old="1-7", read_only=False)
+    status, message = await refusal(browser)
+    assert (status, f"{A}:6-7" in message, "--accept-loss" in message) == (502, True, True)
+    (found,) = await browser.data("GET", f"/binlog/syncer/candidates?to={SECOND}")
+    assert (found["verdict"], found["code"]) == ("behind", "undrained")
+    assert stored(pair).addresses[0] == FIRST
+    found = await browser.data("PUT", FAILOVER, {"to": SECOND, "accept_loss": True})
+    assert f"{A}:6-7" in found["notes"][0]
+
+
+async def test_an_old_source_that_is_being_written_to_is_not_left(
+    pair: Pair, autojump_clock: trio.testing.MockClock
+) -> None:
+    """Even if relay and candidate have everything whenever they are asked."""
+    browser = await started(pair)
+    estate(pair, new="1-100")
+    receiver, numbers = pair.n1.receiver, iter(range(6, 100))
+    old = replace(receiver.servers[FIRST](), read_only=False)
+    receiver.servers[FIRST] = lambda: replace(
+        old, gtid_executed=GtidSet.parse(f"{A}:1-{next(numbers)}")
     )
-    pair.shared.state.executed = GtidSet.parse(f"{A}:1-4")
-    found = await browser.data("PUT", FAILOVER, {"to": SECOND})
-    assert f"{A}:5-7" in found["notes"][0]
-    assert pair.n1.receiver.checked[-1] == (FIRST, "hunter2")
+    status, message = await browser.refused("PUT", FAILOVER, {"to": SECOND})
+    assert (status, "still being written to" in message) == (502, True)
+
+
+async def test_a_candidate_with_more_of_a_lost_source_is_named(pair: Pair) -> None:
+    browser = await started(pair)
+    estate(pair, old=None)
+    receiver = pair.n1.receiver
+    receiver.servers[THIRD] = lambda: replace(
+        receiver.facts, gtid_executed=GtidSet.parse(f"{A}:1-8")
+    )
+    status, message = await refusal(browser)
+    assert (status, f"{A}:6-8" in message, f"--to {THIRD}" in message) == (502, True, True)
+    await browser.data("PUT", FAILOVER, {"to": THIRD})
+
+
+async def test_errant_transactions_are_taken_only_on_request(pair: Pair) -> None:
+    browser = await started(pair)
+    estate(pair, old=None, new=f"1-5,{B}:1-2")
+    for accepted in ("", f"{B}:1"):
+        status, message = await browser.refused(
+            "PUT", FAILOVER, {"to": SECOND, "accept_errant": accepted}
+        )
+        assert (status, "errant" in message) == (502, True)
+    await browser.data("PUT", FAILOVER, {"to": SECOND, "accept_errant": f"{B}:1-2"})
+    assert GtidSet.decode(pair.shared.state.choice.accepted) == GtidSet.parse(f"{B}:1-2")
+
+
+async def test_a_stray_transaction_is_given_up_only_with_the_change(pair: Pair) -> None:
+    """Until then the source has it, and so replicas must get it."""
+    browser = await started(pair)
+    estate(pair, old=None, new="1-4", read_only=False)
+    status, message = await refusal(browser)
+    assert (status, f"kingbus source give-up {A}:5" in message) == (502, True)
+    assert (await browser.refused("PUT", GIVE_UP, {"gtid_set": f"{A}:4-5"}))[0] == 409
+    for _ in range(2):
+        await browser.data("PUT", GIVE_UP, {"gtid_set": f"{A}:5"})
+    assert not pair.shared.state.given_up
+    await browser.data("PUT", FAILOVER, {"to": SECOND})
+    assert pair.shared.state.given_up == GtidSet.parse(f"{A}:5")
+
+
+async def test_what_a_replica_of_the_relay_lacks_is_not_given_up(pair: Pair) -> None:
+    browser = await started(pair)
+    estate(pair, new="1-4")
+    pair.n1.receiver.attached = {B}
+    status, message = await browser.refused("PUT", GIVE_UP, {"gtid_set": f"{A}:5"})
+    assert (status, "is getting them" in message) == (409, True)
+
+
+async def test_a_former_source_is_forgotten_and_stays_retired(pair: Pair) -> None:
+    browser = await started(pair)
+    estate(pair)
+    await browser.data("PUT", FAILOVER, {"to": SECOND})
+    route = "/binlog/syncer/candidates"
+    assert (await browser.refused("DELETE", route, {"mysql_addr": SECOND}))[0] == 409
+    await browser.data("DELETE", route, {"mysql_addr": FIRST})
+    assert list(stored(pair).addresses) == [SECOND, THIRD]
+    assert [each.server_uuid for each in pair.shared.state.choice.retired] == [A]
 
 
 async def test_a_source_that_lags_is_waited_for(
@@ -106,10 +211,10 @@ async def test_a_source_that_lags_is_waited_for(
 ) -> None:
     """With the receiver stopped: what the relay has does not grow meanwhile."""
     browser = await started(pair)
-    pair.n1.receiver.lags = 3
+    estate(pair, lags=5)
     await browser.data("PUT", FAILOVER, {"to": SECOND})
     assert stored(pair).started and stored(pair).addresses[0] == SECOND
-    assert pair.n1.receiver.takes_first and not pair.n1.receiver.holds
+    assert not pair.n1.receiver.holds
 
 
 async def test_a_source_that_stays_behind_is_not_taken(
@@ -117,9 +222,9 @@ async def test_a_source_that_stays_behind_is_not_taken(
 ) -> None:
     """502 with the set; the receiver is told to go on where it pulled before."""
     browser = await started(pair)
-    pair.n1.receiver.lags = 1000
+    estate(pair, lags=1000)
     status, message = await browser.refused("PUT", FAILOVER, {"to": SECOND})
-    assert (status, "x:1-5" in message) == (502, True)
+    assert (status, f"{A}:2-5" in message) == (502, True)
     assert list(stored(pair).addresses) == [FIRST, SECOND, THIRD]
     assert stored(pair).started
 
@@ -133,8 +238,8 @@ class Steps:
         self.held_at: list[tuple[str, bool]] = []
         self.scope = trio.CancelScope()
         receiver = pair.n1.receiver
-        self._check, receiver.halts = receiver.check_source, lambda: self.step("halt")
-        receiver.check_source = self.check  # type: ignore[method-assign]
+        self._check, receiver.halts = receiver.candidates.examine, lambda: self.step("halt")
+        receiver.candidates.examine = self.check  # type: ignore[method-assign]
 
     async def step(self, what: str) -> None:
         self.held_at.append((what, self.pair.n1.receiver.holds > 0))
@@ -149,10 +254,10 @@ class Steps:
     def end(self) -> None:
         raise ProposalLostError("leadership was lost")
 
-    async def check(self, config: SourceConfig, password: str) -> Any:
+    async def check(self, *arguments: Any, **options: Any) -> Any:
         await self.step("check")
         try:
-            return await self._check(config, password)
+            return await self._check(*arguments, **options)
         finally:
             self.reach()
 
@@ -169,7 +274,7 @@ class Steps:
             relay=pair.n1.node, receiver=pair.n1.receiver, propose=self.propose
         )
         with self.scope:
-            await failover.fail_over(stored(pair), "hunter2", present=FIRST, to=SECOND)
+            await failover.fail_over(stored(pair), "hunter2", schema.Failover(to=SECOND))
 
 
 class GivenUp(Steps):
@@ -189,7 +294,7 @@ async def test_a_failover_that_is_cut_short_anywhere_leaves_a_receiver_that_pull
     while not is_whole:
         pair = Pair()
         await started(pair)
-        pair.n1.receiver.lags = 3
+        estate(pair, lags=4)
         steps = kind(pair, cut)
         is_whole = False
         try:
@@ -199,14 +304,15 @@ async def test_a_failover_that_is_cut_short_anywhere_leaves_a_receiver_that_pull
             pass
         assert all(config.started for config in [*steps.logged, stored(pair)])
         assert list(stored(pair).addresses) in ([FIRST, SECOND, THIRD], [SECOND, FIRST, THIRD])
+        assert pair.n1.receiver.records.choice(stored(pair)).address in {FIRST, SECOND}
         assert not pair.n1.receiver.holds
         cut += 1
     assert cut > 10, "all of them were there"
     assert stored(pair).addresses[0] == SECOND
-    # The first look at the candidate changes nothing; the last at the old source is for show.
-    assert steps.held_at[0] == ("check", False) and steps.held_at[-1] == ("check", False)
-    assert all(is_held for _, is_held in steps.held_at[1:-1])
-    assert steps.held_at[1][0] == "halt" and steps.held_at[2][0] == "propose"
+    # The first look at the candidate and the draining of the old source change nothing.
+    assert steps.held_at[:2] == [("check", False)] * 2
+    assert all(is_held for _, is_held in steps.held_at[2:])
+    assert steps.held_at[2][0] == "halt" and steps.held_at[3][0] == "propose"
 
 
 async def test_a_failover_gives_way_to_what_another_leader_was_told(
@@ -215,11 +321,11 @@ async def test_a_failover_gives_way_to_what_another_leader_was_told(
     """It waits for a candidate, loses the lead and gets it back: the receiver was stopped."""
     browser = await started(pair)
     receiver = pair.n1.receiver
-    receiver.lags = 3
+    estate(pair, lags=20)
     async with trio.open_nursery() as nursery:
 
         async def told() -> None:
-            while len(receiver.checked) < 3:  # noqa: ASYNC110 - on the mock clock
+            while len(receiver.checked) < 12:  # noqa: ASYNC110 - on the mock clock
                 await trio.sleep(0.01)
             stopped = SourceConfig()
             stopped.CopyFrom(stored(pair))
@@ -231,7 +337,7 @@ async def test_a_failover_gives_way_to_what_another_leader_was_told(
         status, message = await browser.refused("PUT", FAILOVER, {"to": SECOND})
     assert (status, "changed meanwhile" in message) == (409, True)
     assert not stored(pair).started and stored(pair).addresses[0] == FIRST
-    assert not receiver.takes_first
+    assert pair.shared.state.choice is None
 
 
 async def test_a_source_that_refuses_disturbs_nothing(pair: Pair) -> None:
@@ -249,7 +355,7 @@ async def test_what_cannot_be_a_failover_is_refused(pair: Pair) -> None:
     browser = Browser(pair.n1)
     assert (await browser.refused("PUT", FAILOVER, {}))[0] == 409
     await browser.data("PUT", "/binlog/syncer/start", SOURCE)
-    pair.n1.receiver.now.address = FIRST
+    pair.n1.receiver.now.status, pair.n1.receiver.now.address = "running", FIRST
     assert (await browser.refused("PUT", FAILOVER, {}))[0] == 400
     status, message = await browser.refused("PUT", FAILOVER, {"to": FIRST})
     assert (status, "already" in message) == (409, True)

@@ -10,7 +10,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.cli import source_failover
 from kingbus.cli.main import invoke
 from kingbus.pb.command_pb2 import Command, SourceConfig
-from kingbus.source.comparing import Compared
+from kingbus.source.candidates import Compared
 from tests.unit.cli.conftest import RunningApi
 
 Captured = pytest.CaptureFixture[str]
@@ -170,7 +170,7 @@ def test_a_candidate_that_is_nearly_there_is_tried(
     receiver.comparison.later = [[each] for each in (*later, refused)]
     receiver.refusal = "the relay has transactions that the source lacks"
     assert invoke(["source", "failover", "--wait", "10m", "--to", "h:2"]) == 1
-    assert len(receiver.checked) == tries
+    assert sum(address == "h:2" for address, _ in receiver.checked) == tries
     assert first(api) == "h:1"
 
 

@@ -5,9 +5,12 @@ from typing import Any
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.source.comparing import best_first, judge, lacking
+from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
+from kingbus.source.candidates import Compared, best_first, compared
+from kingbus.source.decision import Known, Occasion, Proof, Report, decide
 from kingbus.source.group import Group
+from kingbus.source.history import lacking
+from kingbus.source.inquiry import Examined
 from kingbus.state.relay_state import RelayState
 from tests.unit.source.test_source_facts import OTHER, UUID, facts
 
@@ -19,6 +22,22 @@ def relay(executed: str) -> RelayState:
     state.names_used = {"binlog.000001": 1}
     state.source = ReceiverSession(source_uuid=UUID)
     return state
+
+
+def judge(
+    told: Any, state: RelayState, *, is_replica: bool, had: GtidSet | None = None
+) -> Compared:
+    known = Known(
+        config=SourceConfig(addresses=["old:3306"]),
+        choice=SourceChoice(address="old:3306", server_uuid=UUID),
+        source=state.source,
+        executed=state.executed,
+        needed=state.executed if had is None else had,
+        is_empty=False,
+    )
+    report = Report(address=told.address, facts=told, is_attached=is_replica, proof=Proof())
+    decision = decide(known, report, Occasion(is_failover=True))
+    return compared(Examined(known=known, report=report, decision=decision))
 
 
 def candidate(executed: str, *, purged: str = "", **changed: Any) -> Any:
@@ -42,7 +61,7 @@ def candidate(executed: str, *, purged: str = "", **changed: Any) -> Any:
 def test_a_candidate_is_judged_by_what_it_has(
     has: str, purged: str, verdict: str, missing: str, extra: str
 ) -> None:
-    found = judge(candidate(has, purged=purged), relay(f"{UUID}:1-9"), refusal="", is_replica=False)
+    found = judge(candidate(has, purged=purged), relay(f"{UUID}:1-9"), is_replica=False)
     assert (found.verdict, str(found.missing), str(found.extra)) == (verdict, missing, extra)
     assert bool(found.reason) == (verdict != "ready")
 
@@ -50,13 +69,13 @@ def test_a_candidate_is_judged_by_what_it_has(
 def test_how_a_candidate_gets_the_rest() -> None:
     """A replica of the relay by itself, and any other server once it is one."""
     behind, state = candidate(f"{UUID}:1-4"), relay(f"{UUID}:1-9")
-    assert judge(behind, state, refusal="", is_replica=True).hint == ""
-    assert "replica sql" in judge(behind, state, refusal="", is_replica=False).hint
+    assert judge(behind, state, is_replica=True).hint == ""
+    assert "replica sql" in judge(behind, state, is_replica=False).hint
 
 
 def test_a_member_of_a_group_is_not_told_to_attach() -> None:
     member = candidate(f"{UUID}:1-4", group=Group(members=("a:1",), role="secondary"))
-    found = judge(member, relay(f"{UUID}:1-9"), refusal="", is_replica=False)
+    found = judge(member, relay(f"{UUID}:1-9"), is_replica=False)
     assert (found.verdict, found.hint) == ("behind", "")
 
 
@@ -66,29 +85,27 @@ def test_a_busy_source_has_lost_nothing() -> None:
         gtid_executed=GtidSet.parse(f"{UUID}:1-7"), gtid_owned=GtidSet.parse(f"{UUID}:8")
     )
     had = GtidSet.parse(f"{UUID}:1-8")
-    found = judge(source, relay(f"{UUID}:1-9"), refusal="", is_replica=False, had=had)
+    found = judge(source, relay(f"{UUID}:1-9"), is_replica=False, had=had)
     assert (found.verdict, str(found.missing), str(found.extra)) == ("ready", "", "")
 
 
 def test_what_the_receiver_refuses_is_unfit() -> None:
-    found = judge(
-        candidate(f"{UUID}:1-9"), relay(f"{UUID}:1-9"), refusal="no log_bin", is_replica=True
-    )
-    assert (found.verdict, found.reason) == ("unfit", "no log_bin")
+    found = judge(candidate(f"{UUID}:1-9", has_binlog=False), relay(f"{UUID}:1-9"), is_replica=True)
+    assert (found.verdict, "log_bin" in found.reason) == ("unfit", True)
 
 
-def test_in_a_mariadb_domain_what_comes_after_the_end_is_missing() -> None:
-    """The numbers before it may be another server's, or were never written."""
+def test_of_mariadb_a_domain_counts_only_if_its_last_transaction_is_missing() -> None:
+    """A replica that was seeded later knows nothing of the servers that wrote before."""
     told = candidate("0-1-5,0-2-7", version="10.11.18-MariaDB")
-    assert str(lacking(told, GtidSet.parse("0-1-9,0-2-7"))) == "0-1-8..9"
-    assert not lacking(told, GtidSet.parse("0-1-6,0-2-3"))
+    assert str(lacking(told, GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None)) == "0-1-8..9"
+    assert not lacking(told, GtidSet.parse("0-1-6,0-2-7"), None)
 
 
 def test_the_best_come_first() -> None:
     state = relay(f"{UUID}:1-9")
     sets = {"a:1": f"{UUID}:1-2", "b:1": f"{UUID}:1-8", "c:1": f"{UUID}:1-9"}
     found = [
-        judge(candidate(has, address=address), state, refusal="", is_replica=True)
+        judge(candidate(has, address=address), state, is_replica=True)
         for address, has in sets.items()
     ]
     assert [each.address for each in best_first(found)] == ["c:1", "b:1", "a:1"]

@@ -141,7 +141,9 @@ async def test_nothing_follows_half_a_packet() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         ours.setblocking(False)
-        connection = SourceConnection(pymysql.Connection(defer_connect=True), "source:3306", "u")
+        connection = SourceConnection(
+            pymysql.Connection(defer_connect=True), "source:3306", "u", 60
+        )
         connection._socket = ours
         async with trio.open_nursery() as nursery:
             nursery.start_soon(connection.send, bytes(16 << 20))

@@ -34,13 +34,15 @@ def test_providers_have_their_own_rules(
     def execute(statement: str) -> None:
         if statement.startswith("SHOW GLOBAL VARIABLES"):
             rows = [each for each in variables.items() if f"'{each[0]}'" in statement]
+        elif statement == "SELECT VERSION()":
+            rows = [(version,)]
         elif statement == RDS_QUESTION and hours != DENIED:
             rows = [("target delay", "0", ""), ("binlog retention hours", hours, "")]
         else:
             raise pymysql.err.OperationalError(1370 if statement == RDS_QUESTION else 1142, DENIED)
         cursor.fetchall.return_value = rows
 
-    connection = MagicMock(server_version=version)
+    connection = MagicMock(server_version="the proxy's")
     cursor = connection.cursor.return_value.__enter__.return_value
     cursor.execute.side_effect = execute
     settings = Questions(connection, "db:3306").settings()

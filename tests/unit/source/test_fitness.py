@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from kingbus.source.fitness import Check, Survey, checks_of
+from kingbus.source.promise import semi_sync_of
 from tests.unit.source.test_source_facts import facts
 
 RIGHT = {
@@ -33,6 +34,7 @@ def checks(
 ) -> dict[str, Check]:
     """By name."""
     told = facts(**{"clock": 1000, **changed})
+    survey = replace(survey, semi_sync=survey.semi_sync or semi_sync_of(survey.variables, {}))
     found = checks_of(told, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor)
     assert len({each.name for each in found}) == len(found)
     return {each.name: each for each in found}
@@ -76,6 +78,20 @@ def test_a_source_with_the_right_settings_is_fit() -> None:
             "= AFTER_SYNC",
         ),
         ("semi_sync", {"rpl_semi_sync_source_enabled": "OFF"}, "OFF", "ok", "--semi-sync"),
+        (
+            "semi_sync",
+            {"rpl_semi_sync_source_timeout": "10000"},
+            "ON, timeout 10 s",
+            "warning",
+            "timeout = 4294967295",
+        ),
+        (
+            "semi_sync",
+            {"rpl_semi_sync_source_wait_no_replica": "OFF"},
+            "ON, only with a replica",
+            "warning",
+            "wait_no_replica = ON",
+        ),
     ],
 )
 def test_a_setting_is_told_with_what_to_do(

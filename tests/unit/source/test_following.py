@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
-from kingbus.source.following import CHOICE, better_members, choice, wanted_role
+from kingbus.source.following import CHOICE, better_members, role_choice, wanted_role
 from kingbus.source.group import Group, group_of
 
 MEMBERS = [
@@ -56,7 +56,7 @@ def test_the_role_is_the_one_that_the_first_candidate_had_when_it_was_named(
     known: str, group: Group | None, address: str, stored: str | None
 ) -> None:
     variables = {CHOICE: known} if known else {}
-    assert choice(variables, group, first="a:1", address=address).get(CHOICE) == stored
+    assert role_choice(variables, group, first="a:1", address=address).get(CHOICE) == stored
 
 
 @pytest.mark.parametrize(

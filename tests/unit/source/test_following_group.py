@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 from kingbus.mysql import programs
-from kingbus.source import following, watch
+from kingbus.source import following, inquiry, watch
+from kingbus.source.decision import Occasion
 from kingbus.sql import system_variables
 from kingbus.sql.source_list import SourceNode
 from tests.unit.source import test_receiver
 from tests.unit.source.test_receiver import (
     A_TEXT,
-    PASSWORD,
     Pull,
     ScriptedSource,
     one_file,
@@ -56,7 +56,7 @@ def _asks_often(monkeypatch: pytest.MonkeyPatch) -> None:
     """The servers here are kingbus's listeners, which tell only MySQL servers of their group."""
     monkeypatch.setattr(watch, "ASK_SECONDS", 0.02)
     monkeypatch.setattr(following, "RETRY_SECONDS", 0.05)
-    monkeypatch.setattr(following, "LAG_SECONDS", 0.01)
+    monkeypatch.setattr(inquiry, "LAG_PAUSE_SECONDS", 0.01)
     monkeypatch.setattr(programs, "is_server", lambda attributes: True)
     monkeypatch.setattr(test_receiver, "SHORT", replace(test_receiver.SHORT, operator_retry=3600))
 
@@ -89,11 +89,10 @@ async def test_a_group_that_finds_its_majority_again_is_no_matter_for_an_operato
     async with pulling_from_a_group() as (pull, first, other):
         for each in (first, other):
             see(each, [first, other], is_cut_off=True)
-        for tried in (other, first, other):
-            await pull.until(lambda tried=tried: pull.receiver.status().address == tried.address)
-        (found,) = await pull.receiver.comparison.compare(
-            pull.config(first.address), PASSWORD, [first.address], present=other.address
-        )
+        await pull.until(lambda: pull.receiver.status().code == "cut-off")
+        await pull.until_status("connecting", f"{other.address}: it is UNREACHABLE")
+        login = inquiry.Login(config=pull.config(first.address), address=first.address)
+        (found,) = await pull.receiver.candidates.compare([login], Occasion(is_failover=True))
         assert found.verdict == "unreachable"
         for each in (first, other):
             see(each, [first, other])
@@ -113,8 +112,7 @@ async def test_a_member_that_is_written_to_outside_of_the_group_is_not_taken(
         await other.server.stop()
         await pull.until_status("connecting", "outside of its replication group")
         assert len(first.requests) == 1
-        pull.receiver.take_first()
-        pull.node.configure(pull.config(first.address, other.address))
+        await pull.fail_over(first.address)
         await pull.until(lambda: len(first.requests) == 2, "a dump of the chosen one")
         await pull.until_status("running")
         assert "replication_group" not in pull.node.state.source.variables
@@ -125,7 +123,6 @@ async def test_a_server_outside_of_the_group_is_taken_if_an_operator_chooses_it(
     async with pulling_from_a_group() as (pull, first, other):
         replica = source_of(one_file(), executed=f"{A_TEXT}:1-2")
         async with serving(replica):
-            pull.receiver.take_first()
             pull.node.configure(pull.config(replica.address, first.address))
             await pull.until(lambda: replica.requests, "a dump of the chosen server")
             await pull.until_status("running")

@@ -9,7 +9,6 @@ from kingbus.source.group import (
     members_of,
     reason_to_leave,
     with_group,
-    with_members,
 )
 
 A, B, C = ("50b5308f-e4f4-11f1-a9f2-02fc0000000" + each for each in "abc")
@@ -69,24 +68,9 @@ def test_a_group_is_remembered_for_the_source_through_which_it_was_found() -> No
 
 
 def test_a_member_outside_of_its_group_is_left_while_there_are_others() -> None:
-    """One that nobody writes to may be all that is left of them; one that is written to is none."""
-    for group, if_last in ((STOPPED, False), (OUTSIDE, True)):
+    for group in (STOPPED, OUTSIDE):
         assert reason_to_leave(group, ["db1:3306", "db2:3306"])
-        assert bool(reason_to_leave(group, ["db1:3306", "db2:3306"], is_last=True)) == if_last
         # The last member may be used alone; another one is not the last.
         assert not reason_to_leave(group, ["db1:3306"])
         assert reason_to_leave(group, ["db1:3306"], is_present=False)
         assert not reason_to_leave(group, [], is_present=False)
-
-
-def test_the_relay_stays_with_its_member_and_goes_on_with_the_others() -> None:
-    """One that has left is tried when no other can be pulled from."""
-    stored, members = ["10.0.0.1:3306"], ["db1:3306", "db2:3306"]
-
-    def order(present: str, left: str = "") -> list[str]:
-        return list(with_members(stored, members, present=present, left=left))
-
-    assert order("db2:3306") == ["db2:3306", *stored, "db1:3306"]
-    assert order("gone:1") == [*stored, *members]
-    assert order("db1:3306", "db1:3306") == [*stored, "db2:3306", "db1:3306"]
-    assert with_members(["a:1", "b:1"], [], present="b:1", left="") == ["a:1", "b:1"]

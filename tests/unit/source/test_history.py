@@ -7,18 +7,17 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import key_of, split_key
 from kingbus.pb.command_pb2 import ReceiverSession
+from kingbus.source.content import Witness, is_another
 from kingbus.source.history import (
     HistoryDiffersError,
-    Witness,
-    ask_for,
-    can_tell,
     differing,
     gap_behind,
-    is_another,
+    has_in_files,
     lost_by,
     own_ends,
-    proof_of_loss,
 )
+from kingbus.source.witnesses import ask_for
+from tests.support.decisions import as_source
 from tests.support.events import MODERN, OLD, BinlogFile, query
 from tests.support.mariadb_events import some_of_everything
 from tests.unit.source.test_source_facts import OTHER, facts, gtids, mariadb_facts
@@ -89,7 +88,7 @@ def test_a_mariadb_that_took_over_too_early_never_gets_the_rest(has: str, lost: 
     """Its own numbers have passed those that it lacks, and they only rise in a domain."""
     now = mariadb_facts(server_id=2, server_uuid="mariadb-server-2", gtid_executed=gtids(has))
     before = ReceiverSession(source_uuid="mariadb-server-1")
-    told = proof_of_loss(now, gtids("0-1-97"), before)
+    told = as_source(now, gtids("0-1-97"), known=before).differs
     assert (GtidSet.decode(told.lost) if told else GtidSet()) == (
         gtids(lost) if lost else GtidSet()
     )
@@ -118,7 +117,7 @@ def witness(version: str = MODERN, *, number: int = 3, created: int = 1_700_000_
     file = BinlogFile("bin.000001", version=version, created=created).begin()
     at = len(file.events)
     file.transaction(OWN, number, [(2, query(b"CREATE TABLE t (a INT)"))])
-    return Witness.of(file.events[at].event, crc_bytes=4)
+    return Witness(event=file.events[at].event[:-4])
 
 
 def test_a_witness_says_whose_transaction_it_is() -> None:
@@ -154,7 +153,12 @@ def test_the_original_commit_s_time_is_the_same_everywhere() -> None:
         (stamped(17), stamped(17, immediate=99), True, False),  # it got the transaction back
         (stamped(17), stamped(18, immediate=99), False, True),
         (witness(OLD), witness(OLD, created=1_800_000_000), True, True),
-        (witness(OLD), witness(OLD, created=1_800_000_000), False, False),  # nothing can be told
+        (
+            witness(OLD),
+            witness(OLD, created=1_800_000_000),
+            False,
+            False,
+        ),  # only its content can tell
     ],
 )
 def test_one_transaction_shows_whether_the_history_is_another(
@@ -165,49 +169,18 @@ def test_one_transaction_shows_whether_the_history_is_another(
 
 
 def test_only_what_a_source_has_in_its_files_is_asked_for() -> None:
-    """Not what it purged; of another server not what a group of servers wrote."""
-    sources = {SOURCE}
-
-    def can(number: int, **more: object) -> bool:
-        options = {"is_origin": True, "source_uuids": sources, **more}
-        return can_tell(stamped(17) if number == 3 else witness(number=number), facts(), **options)
-
-    assert can(3) and can(9)
-    assert not can(2), "purged"
-    assert not can(10), "not there"
-    assert can(3, is_origin=False)
-    assert not can(3, is_origin=False, source_uuids={OTHER})
-
-
-@pytest.mark.parametrize("server", [SOURCE, OTHER])
-def test_what_a_replica_got_back_may_lie_at_another_place(server: str) -> None:
-    """Without a time of commit only what the source wrote itself is the same byte for byte."""
-    file = BinlogFile("bin.000001", version=OLD).begin()
-    file.transaction(UUID(server).bytes, 3, [(2, query(b"CREATE TABLE t (a INT)"))])
-    stored = Witness.of(file.events[2].event, crc_bytes=4)
-    now = facts(gtid_executed=gtids(f"{server}:1-9"), gtid_purged=GtidSet())
-    is_own = server == SOURCE
-    assert can_tell(stored, now, is_origin=True, source_uuids={SOURCE, OTHER}) is is_own
-
-
-@pytest.mark.parametrize("server_id", [1, 2])
-def test_so_it_is_with_mariadb(server_id: int) -> None:
-    """The GTID names the server that wrote the transaction."""
-    event = next(each.event for each in some_of_everything().events if each.event[4] == 162)
-    stored = Witness.of(event, crc_bytes=4)
-    key, _, number = stored.gtid
-    domain, writer = split_key(key)
-    now = mariadb_facts(
-        server_id=writer if server_id == 1 else writer + 1,
-        gtid_executed=gtids(f"{domain}-{writer}-{number + 5}"),
-        gtid_purged=GtidSet(),
-    )
-    assert can_tell(stored, now, is_origin=True, source_uuids=set()) is (server_id == 1)
+    """Not what it purged or lacks, but what it is committing."""
+    now = facts(gtid_owned=gtids(f"{SOURCE}:10"))
+    assert [number for number in range(1, 13) if has_in_files((OWN, "", number), now)] == [
+        *range(3, 11)
+    ]
 
 
 def test_a_source_is_asked_for_exactly_one_transaction() -> None:
     """By a set that lacks only it; the dump ends with the log."""
-    told, command, body = ask_for(witness(), facts(), gtids(f"{SOURCE}:1-3"), server_id=7)
+    told, command, body = ask_for(
+        witness(), facts(), gtids(f"{SOURCE}:1-3"), server_id=7, also=GtidSet()
+    )
     assert (told, command) == (None, 0x1E)
     assert body[:6] == bytes.fromhex("0100 07000000")
     assert body.endswith(gtids(f"{SOURCE}:1-2:4-9").encode())
@@ -216,7 +189,7 @@ def test_a_source_is_asked_for_exactly_one_transaction() -> None:
 def test_mariadb_is_told_the_position_before_it() -> None:
     """The last GTID of the domain before it, whoever wrote it, and the end of the others."""
     events = [each.event for each in some_of_everything().events if each.event[4] == 162]
-    stored = Witness.of(events[-1], crc_bytes=4)
+    stored = Witness(event=events[-1][:-4])
     key, _, number = stored.gtid
     domain, server = split_key(key)
     before = f"{domain}-77-{number - 1}"
@@ -226,7 +199,7 @@ def test_mariadb_is_told_the_position_before_it() -> None:
     now = mariadb_facts(
         gtid_executed=gtids(f"{domain}-{server}-{number + 5},5-1-7"), gtid_purged=GtidSet()
     )
-    told, command, body = ask_for(stored, now, executed, server_id=7)
+    told, command, body = ask_for(stored, now, executed, server_id=7, also=GtidSet())
     assert told == f"{before},5-1-7"
     assert (command, body[:6]) == (0x12, bytes.fromhex("04000000 0100"))
 

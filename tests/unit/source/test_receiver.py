@@ -19,6 +19,8 @@ import trio.testing
 
 from kingbus import metrics
 from kingbus.addresses import Address
+from kingbus.admin import schema
+from kingbus.admin.failover import SourceFailover
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql import auth, server
@@ -32,6 +34,7 @@ from kingbus.pb.command_pb2 import (
     ServerConfig,
     SourceConfig,
 )
+from kingbus.relay.proposing import propose_and_apply
 from kingbus.relay.streams import SendingSink
 from kingbus.replicas.binlog_server import BinlogServer
 from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
@@ -40,6 +43,8 @@ from kingbus.secrets import SOURCE_PASSWORD, ClusterSecret
 from kingbus.source import candidates
 from kingbus.source import watch as source_watch
 from kingbus.source.candidates import SourceCheckError
+from kingbus.source.lookout import Pace
+from kingbus.source.questions import Questions
 from kingbus.source.receiver import Receiver, Timings
 from kingbus.sql.status_values import status_values
 from kingbus.sql.system_variables import SOURCE_VARIABLES, TABLE
@@ -62,7 +67,8 @@ SHORT = Timings(
     fatal_retry_max=0.2,
     full_retry=0.02,
     full_patience=0.1,
-    silent=0.1,
+    silent=60,
+    pace=Pace(source=0.5, others=0.3, troubled=0.02, refused=0.1, doubt=30, lost=60),
 )
 DDL = [(2, query(b"CREATE TABLE t (a INT)"))]
 
@@ -80,6 +86,8 @@ class ScriptedSource:
     asks: Callable[[bytes], bool] | None = None
     """Semi-sync's form: for which events an acknowledgement is wanted."""
     server: BinlogServer | None = None
+    shows: Callable[[DumpRequest], list[bytes]] | None = None
+    """The script for comparisons, if it is not the next one."""
     at_once: bool = False
     """All events of a script in one piece: they are read together."""
     skipped_numbers: bool = False
@@ -89,6 +97,14 @@ class ScriptedSource:
     async def __call__(
         self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
     ) -> None:
+        if request.non_blocking:  # a comparison, which takes no script's turn
+            script = self.shows or self.scripts[min(len(self.requests), len(self.scripts) - 1)]
+            asks, self.asks = self.asks, None
+            try:
+                await self._send(script(request), sink, progress)
+            finally:
+                self.asks = asks
+            return
         self.requests.append(request)
         number, ended = len(self.requests) - 1, self.ended
         script = self.scripts[min(number, len(self.scripts) - 1)]
@@ -159,6 +175,17 @@ class Pull:
         config = SourceConfig(**{**facts, **changed})
         config.password.CopyFrom(self.key.seal(password, SOURCE_PASSWORD))
         return config
+
+    async def fail_over(self, address, **accepted):
+        """As `kingbus source failover` does."""
+
+        async def propose(command):
+            await propose_and_apply(self.node, command)
+            self.node.notify()
+
+        failover = SourceFailover(relay=self.node.relay, receiver=self.receiver, propose=propose)
+        stored = self.node.state.source_config
+        return await failover.fail_over(stored, PASSWORD, schema.Failover(to=address, **accepted))
 
     async def until(self, condition, what=""):
         with trio.move_on_after(20):
@@ -239,7 +266,7 @@ async def test_a_session_stores_what_comes():
         (request,) = source.requests
         assert (request.kind, request.file_name, request.position) == ("gtid", "", 4)
         assert request.heartbeat_v2_accepted and request.checksum == "CRC32"
-        assert request.heartbeat_period_s == 5
+        assert request.heartbeat_period_s == 1
         assert request.server_id == pull.identity.server_id
         assert request.replica_uuid == pull.identity.server_uuid
 
@@ -659,7 +686,7 @@ def crashed_source(*scripts: list[bytes], **options: Any) -> ScriptedSource:
     version = "10.11.19-MariaDB-log"
     facts = MemorySource(flavor="mariadb", version=version, executed="0-1-3", purged="")
     answers = [lambda _request, sent=sent: sent for sent in scripts]
-    return ScriptedSource(facts=facts, scripts=answers, **options)
+    return ScriptedSource(facts=facts, scripts=answers, shows=answers[0], **options)
 
 
 @pytest.mark.parametrize(
@@ -897,9 +924,6 @@ async def test_a_chosen_source_is_pulled_from_though_it_takes_several_sessions()
         serving(ScriptedSource(facts=facts, scripts=[script])) as source,
         pulling(source, flavor="mariadb", start_from="0-1-5", attached=lambda: {replica}) as pull,
     ):
-        with pull.receiver.held():
-            await trio.testing.wait_all_tasks_blocked()
-            pull.receiver.take_first()
         await pull.until(lambda: pull.node.state.visible.position == first.position)
     assert len(source.requests) == 3
 
@@ -980,12 +1004,12 @@ async def test_a_check_says_no_in_the_sources_own_words():
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     async with serving(source):
         pull = Pull()
-        facts = await pull.receiver.check_source(pull.config(source.address), PASSWORD)
+        facts = await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)
         assert facts.server_uuid == SOURCE_UUID and str(facts.gtid_executed) == f"{A_TEXT}:1-2"
         with pytest.raises(SourceCheckError, match="Access denied for user 'repl'"):
-            await pull.receiver.check_source(pull.config(source.address), "wrong")
+            await pull.receiver.candidates.check_source(pull.config(source.address), "wrong")
         with pytest.raises(SourceCheckError, match="must be HOST:PORT"):
-            await pull.receiver.check_source(pull.config("nowhere"), PASSWORD)
+            await pull.receiver.candidates.check_source(pull.config("nowhere"), PASSWORD)
         assert source.requests == [] and pull.node.sessions() == 0
 
     async def talk_nonsense(stream):
@@ -996,7 +1020,7 @@ async def test_a_check_says_no_in_the_sources_own_words():
         listeners = await nursery.start(trio.serve_tcp, talk_nonsense, 0)
         port = listeners[0].socket.getsockname()[1]
         with pytest.raises(SourceCheckError, match=f"127.0.0.1:{port}"):
-            await pull.receiver.check_source(pull.config(f"127.0.0.1:{port}"), PASSWORD)
+            await pull.receiver.candidates.check_source(pull.config(f"127.0.0.1:{port}"), PASSWORD)
         nursery.cancel_scope.cancel()
 
 
@@ -1020,10 +1044,10 @@ async def test_a_source_that_is_slow_to_log_in_is_waited_for_where_it_is_stored(
         pull = Pull()
         config = pull.config(f"127.0.0.1:{silent.getsockname()[1]}", started=False)
         with pytest.raises(SourceCheckError, match="no answer within") as caught:
-            await pull.receiver.check_source(config, PASSWORD)
+            await pull.receiver.candidates.check_source(config, PASSWORD)
         assert "kingbus source set" in caught.value.hint
         pull.node.configure(config)
-        assert (await pull.receiver.check_source(config, PASSWORD)).version == ""
+        assert (await pull.receiver.candidates.check_source(config, PASSWORD)).version == ""
 
 
 async def test_a_source_that_says_nothing_is_named_before_the_time_is_up():
@@ -1031,6 +1055,7 @@ async def test_a_source_that_says_nothing_is_named_before_the_time_is_up():
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         pull = Pull()
+        pull.receiver._timings = replace(SHORT, silent=0.1)
         pull.node.lead()
         pull.node.configure(pull.config(address))
         async with trio.open_nursery() as nursery:
@@ -1137,6 +1162,13 @@ async def test_without_gtids_a_lost_file_is_an_operators_matter():
         assert pull.node.state.epoch == 1
 
 
+@pytest.fixture
+def _hides_its_status(monkeypatch):
+    """As from a user without REPLICATION CLIENT."""
+    monkeypatch.setattr(Questions, "_replica_status", lambda _self: None)
+
+
+@pytest.mark.usefixtures("_hides_its_status")
 async def test_a_candidate_that_replicates_from_this_relay_is_no_source_yet():
     """It has all that the relay has and would never get more; once promoted it is taken. An
     operator who puts it first knows better."""
@@ -1152,6 +1184,7 @@ async def test_a_candidate_that_replicates_from_this_relay_is_no_source_yet():
         await pull.until_whole(file)
 
 
+@pytest.mark.usefixtures("_hides_its_status")
 async def test_a_source_that_came_back_as_a_replica_of_the_relay_is_not_pulled_from():
     """Though it is the first candidate: it has all that the relay has, and nothing else ever. Only
     who has just chosen it knows better."""
@@ -1164,10 +1197,8 @@ async def test_a_source_that_came_back_as_a_replica_of_the_relay_is_not_pulled_f
         source.end()
         await pull.until_status("connecting", "once it is promoted")
         assert pull.node.sessions() == sessions
-        pull.receiver.take_first()
+        await pull.fail_over(source.address)
         await pull.until_status("running")
-        source.end()
-        await pull.until_status("connecting", "once it is promoted")
 
 
 async def test_a_new_leader_goes_on_with_the_present_source():
@@ -1177,7 +1208,7 @@ async def test_a_new_leader_goes_on_with_the_present_source():
     first = source_of(file, executed=f"{A_TEXT}:1-2")
     first.facts.gtid_mode = "OFF"
     source = source_of(file, executed=f"{A_TEXT}:1-2")
-    async with serving(first), pulling(source, first.address) as pull:
+    async with serving(first), pulling(source, first.address, lowest_version=11) as pull:
         await pull.until_status("running")
         assert pull.receiver.status().address == source.address
         first.facts.gtid_mode = "ON"

@@ -3,10 +3,12 @@
 import pytest
 import trio
 
-from kingbus.admin import failover, forwarding
+from kingbus.admin import failover, forwarding, schema
 from kingbus.admin.errors import SourceRefusedError
-from kingbus.source import candidates, comparing
-from kingbus.source.candidates import Candidates, SourceCheckError
+from kingbus.source import candidates
+from kingbus.source.candidates import SourceCheckError
+from kingbus.source.decision import Occasion
+from kingbus.source.inquiry import Inquiry, Login
 from tests.unit.source.test_receiver import PASSWORD, Pull
 
 ADDRESS = "db:3306"
@@ -19,7 +21,7 @@ def pull(monkeypatch: pytest.MonkeyPatch) -> Pull:
     async def connect(*_: object) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(Candidates, "connect", connect)
+    monkeypatch.setattr(Inquiry, "connect", connect)
     return Pull()
 
 
@@ -39,13 +41,15 @@ async def test_so_are_candidates(
     pull: Pull, autojump_clock: object, stored: int, seconds: int
 ) -> None:
     began, config = trio.current_time(), pull.config(ADDRESS, connect_timeout=stored)
-    (found,) = await pull.receiver.comparison.compare(config, PASSWORD, [ADDRESS], present="")
+    (found,) = await pull.receiver.candidates.compare(
+        [Login(config=config, address=ADDRESS)], Occasion()
+    )
     assert trio.current_time() - began > seconds - 0.1
     assert found.reason.endswith(f"within {seconds} s") and found.hint
 
 
 def test_another_member_still_gets_the_answer() -> None:
-    assert candidates.SLOW_SECONDS_MAX + comparing.SEARCH_SECONDS_MAX < forwarding.CALL_SECONDS_MAX
+    assert candidates.SLOW_SECONDS_MAX + candidates.SEARCH_SECONDS_MAX < forwarding.CALL_SECONDS_MAX
 
 
 async def test_a_failover_that_cannot_wait_names_the_other_way(
@@ -55,5 +59,5 @@ async def test_a_failover_that_cannot_wait_names_the_other_way(
         relay=pull.node.relay, receiver=pull.receiver, propose=pytest.fail
     )
     with pytest.raises(SourceRefusedError, match="within 5 s") as caught:
-        await operations.fail_over(pull.config("old:3306"), PASSWORD, present="", to=ADDRESS)
+        await operations.fail_over(pull.config("old:3306"), PASSWORD, schema.Failover(to=ADDRESS))
     assert f"kingbus source set --addr {ADDRESS}" in caught.value.hint

@@ -25,13 +25,9 @@ from kingbus.source.commands import (
     register_command,
 )
 from kingbus.source.facts import (
-    SourceBehindError,
     SourceFacts,
-    SourceMissesError,
     SourceUnfitError,
     kept_seconds,
-    misfit,
-    order_of,
     other_mode,
     owned_set,
     plan_session,
@@ -42,10 +38,10 @@ from kingbus.source.facts import (
     unfit_flavor,
     warnings_of,
 )
-from kingbus.source.fitness import unfit_source
 from kingbus.source.group import Group
 from kingbus.source.mode_change import kept_settings
 from kingbus.state.relay_state import RelayState
+from tests.support.decisions import as_source
 from tests.support.events import BinlogFile, packets_of
 
 UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
@@ -74,6 +70,18 @@ def facts(**changed):
 
 def config(**changed):
     return SourceConfig(**{"addresses": ["db:3306"], "mode": "gtid", "flavor": "mysql", **changed})
+
+
+def unfit_source(told, *, flavor="mysql", **more):
+    decision = as_source(told, flavor=flavor, **more)
+    assert decision.code in {"unfit", "source"}
+    return decision.text.removeprefix("db:3306: ")
+
+
+def misfit(told, executed, *, known):
+    """Why the sets do not fit; None if they do."""
+    decision = as_source(told, executed, known=known)
+    return None if decision.pulls else decision.text
 
 
 def point(**changed):
@@ -254,17 +262,15 @@ def test_by_position_only_the_same_server_is_gone_on_with():
     assert plan_session(RelayState(), wanted, strange, new_epoch=False).epoch == 1
     assert plan_session(begun("position"), wanted, strange, new_epoch=False).epoch == 1
     other = dataclasses.replace(strange, server_uuid=OTHER)
-    with pytest.raises(SourceMissesError, match="not the server that the relay was pulling from"):
-        plan_session(begun("position"), wanted, other, new_epoch=False)
+    last = begun("position").source
+    assert as_source(strange, GtidSet(), known=last, mode="position").pulls
+    assert as_source(other, GtidSet(), known=last, mode="position").code == "other-server"
     for first in ("gtid", ""):
-        with pytest.raises(
-            SourceUnfitError, match="started in mode gtid and cannot continue in mode p"
-        ):
-            plan_session(begun(first), wanted, facts(), new_epoch=False)
-    with pytest.raises(
-        SourceUnfitError, match="started in mode position and cannot continue in mode g"
-    ):
-        plan_session(begun("position"), config(mode=""), facts(), new_epoch=False)
+        assert "started in mode gtid and cannot continue in mode p" in other_mode(
+            begun(first), wanted
+        )
+    refusal = other_mode(begun("position"), config(mode=""))
+    assert "started in mode position and cannot continue in mode g" in refusal
 
 
 def test_the_mode_changes_to_gtids_only_after_one():
@@ -358,9 +364,9 @@ def mariadb_facts(**changed):
         ("0-1-30,0-2-31..60", ""),  # the last of the domain counts, whoever wrote it
         ("", "purged transactions up to 0-1-40, which the relay lacks: it has up to nothing"),
         ("0-1-39", "it has up to 0-1-39"),
-        ("0-2-121", "is at 0-2-121, which the source does not have"),
+        ("0-2-121", "the source lacks: 0-2-121..121"),
         ("0-1-50,7-1-1", ""),  # the source knows nothing of this domain
-        ("0-3-60", "is at 0-3-60"),
+        ("0-3-60", "in place of some that the relay has: 0-3-60"),
     ],
 )
 def test_positions_of_mariadb_fit_by_domains(has, words):
@@ -374,7 +380,7 @@ def test_a_mariadb_that_knows_none_of_the_relays_domains_is_not_its_source():
     for executed in ("", "5-1-7"):
         emptied = mariadb_facts(gtid_executed=gtids(executed), gtid_purged=GtidSet())
         error = misfit(emptied, gtids("0-1-50,7-1-1"), known=None)
-        assert isinstance(error, SourceBehindError) and "is at 0-1-50,7-1-1" in str(error)
+        assert "the source lacks: 0-1-50,7-1-1" in str(error)
 
 
 def test_mariadb_is_asked_by_the_one_command_that_it_knows():
@@ -451,7 +457,7 @@ def test_what_a_source_waits_for_is_no_surplus_of_the_relay():
     present, other = ReceiverSession(source_uuid=UUID.upper()), ReceiverSession(source_uuid=OTHER)
     assert misfit(waits, gtids(f"{UUID}:1-10"), known=present) is None
     beyond = misfit(waits, gtids(f"{UUID}:1-11"), known=present)
-    assert f"source lacks: {UUID}:11 " in f"{beyond} "
+    assert beyond.endswith(f": {UUID}:11")
     for known in (other, None):
         assert f"source lacks: {UUID}:10" in str(misfit(waits, gtids(f"{UUID}:1-10"), known=known))
     member = facts(gtid_owned=gtids(f"{UUID}:10"), group=Group(members=("a:1",), role="primary"))
@@ -479,8 +485,7 @@ def test_an_empty_relay_begins_where_it_is_told_to():
     assert start_set(config(start_from="earliest"), facts()) == gtids(f"{UUID}:1-2")
     assert start_set(config(start_from="now"), facts()) == gtids(f"{UUID}:1-9")
     assert start_set(config(start_from=f"{UUID}:1-4"), facts()) == gtids(f"{UUID}:1-4")
-    with pytest.raises(SourceMissesError):
-        plan_session(RelayState(), config(start_from=f"{UUID}:1"), facts(), new_epoch=False)
+    assert as_source(facts(), start_from=f"{UUID}:1").code == "gap"
 
 
 def test_the_epoch_rises_with_the_source():
@@ -497,12 +502,6 @@ def test_the_epoch_rises_with_the_source():
     assert plan_session(state, config(), other, new_epoch=False).epoch == 2
     upper = dataclasses.replace(facts(), server_uuid=UUID.upper())
     assert plan_session(state, config(), upper, new_epoch=False).epoch == 1
-
-
-def test_candidates_take_turns():
-    """Each begins once, and the others follow in their order."""
-    assert order_of(["a", "b", "c"], 0) == ["a", "b", "c"]
-    assert order_of(["a", "b", "c"], 4) == ["b", "c", "a"]
 
 
 @pytest.mark.parametrize(

@@ -97,7 +97,7 @@ async def test_what_a_source_lost_stops_the_relay_for_good() -> None:
         pull.node.configure(pull.config(source.address))
         await pull.until_status("error", f"{SOURCE_UUID}:4-5")
         with pytest.raises(SourceCheckError, match="4-5"):
-            await pull.receiver.check_source(pull.config(source.address), PASSWORD)
+            await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)
         assert pull.node.sessions() == sessions
         assert all(request.non_blocking for request in source.requests[asked:])
         assert pull.node.files()[file.name] == b"\xfebin" + b"".join(e.event for e in file.events)
@@ -115,7 +115,7 @@ async def test_what_a_source_has_replaced_is_lost_like_what_it_lacks() -> None:
             put_back.transaction(UUID(SOURCE_UUID).bytes, number, DDL)
         now_has(source, put_back, "1-4")
         with pytest.raises(SourceCheckError, match=f"{SOURCE_UUID}:3-5"):
-            await pull.receiver.check_source(pull.config(source.address), PASSWORD)
+            await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)
         assert GtidSet.decode(pull.node.state.differing.records()[0].lost) == GtidSet.parse(
             f"{SOURCE_UUID}:3-5"
         )
@@ -171,6 +171,7 @@ async def test_what_other_servers_gave_back_hides_nothing() -> None:
     async with pulling(source, lowest_version=4) as pull:
         await pull.until_whole(file)
         other = file_of(range(3, 21), created=1_800_000_000, before=f"{SOURCE_UUID}:1-2")
+        other.time = file.time - 1  # a replica keeps the time of a statement
         other.transaction(UUID(OTHER).bytes, 1, DDL)
         now_has(source, other, f"1-20,{OTHER}:1", purged="1-2")
         source.end()
@@ -200,7 +201,10 @@ async def test_a_replica_that_got_its_lost_end_back_is_gone_on_with() -> None:
         now_has(source, behind, "1-2", writer=OTHER)
         source.end()
         await pull.until_status("error", "transactions that the source lacks")
-        again = file_of(range(3, 8), created=1_800_000_000, before=f"{OTHER}:1-2", writer=OTHER)
+        again = file_of(range(0), created=1_800_000_000, before=f"{OTHER}:1-2")
+        again.time = behind.time  # a replica keeps the time of a statement
+        for number in range(3, 8):
+            again.transaction(UUID(OTHER).bytes, number, DDL)
         now_has(source, again, "1-7", writer=OTHER)
         await pull.until(lambda: pull.node.state.executed == GtidSet.parse(f"{OTHER}:1-7"))
         assert pull.node.state.epoch == 2 and not pull.node.state.differing
@@ -229,7 +233,7 @@ async def test_a_source_that_has_everything_back_is_gone_on_with_when_told() -> 
         source.end()
         await pull.until_status("error", f"{SOURCE_UUID}:4-5")
         now_has(source, file, "1-5")
-        facts = await pull.receiver.check_source(pull.config(source.address), PASSWORD)
+        facts = await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)
         assert facts.server_uuid == SOURCE_UUID
         assert not pull.node.state.differing
         pull.node.configure(pull.config(source.address))

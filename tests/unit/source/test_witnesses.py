@@ -9,7 +9,7 @@ from kingbus.mysql.packet import encode_payload
 from kingbus.replicas.dump_request import DumpRefusedError
 from kingbus.source.candidates import SourceCheckError
 from kingbus.source.facts import SourceRefusedError, SourceUnreachableError
-from kingbus.source.witnesses import ask_source
+from kingbus.source.witnesses import Shown, read_shown
 from tests.unit.source.test_history import witness
 from tests.unit.source.test_receiver import PASSWORD, SOURCE_UUID, ScriptedSource, pulling
 from tests.unit.source.test_source_put_back import ALL, OTHER, file_of, now_has, source_with
@@ -51,7 +51,7 @@ def refusal(code: int, text: str = "no") -> bytes:
 )
 async def test_a_dump_that_breaks_off_is_no_answer(data: bytes, error: type[Exception]) -> None:
     with pytest.raises(error, match=f"db:3306: .*{SOURCE_UUID}:3"):
-        await ask_source(Sent(data), witness())
+        await read_shown(Sent(data), witness(), Shown())
 
 
 @pytest.mark.parametrize(
@@ -63,8 +63,10 @@ async def test_a_dump_that_breaks_off_is_no_answer(data: bytes, error: type[Exce
         refusal(1235),
     ],
 )
-async def test_a_source_may_have_nothing_to_compare(data: bytes) -> None:
-    assert await ask_source(Sent(data), witness()) is None
+async def test_a_source_may_not_show_the_transaction(data: bytes) -> None:
+    shown = Shown()
+    await read_shown(Sent(data), witness(), shown)
+    assert shown.witness is None and shown.refusal
 
 
 class Disturbed(ScriptedSource):
@@ -110,7 +112,7 @@ async def test_a_source_that_was_put_back_is_found_out_after_a_killed_comparison
         assert pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-5")
 
 
-async def test_a_source_that_always_refuses_the_comparison_is_pulled_from() -> None:
+async def test_a_source_that_always_refuses_the_comparison_is_pulled_from_only_when_told() -> None:
     def instead() -> bool:
         raise DumpRefusedError(1236, "HY000", PURGED)
 
@@ -120,6 +122,8 @@ async def test_a_source_that_always_refuses_the_comparison_is_pulled_from() -> N
         await pull.until_whole(file)
         source.instead = instead
         put_back(source)
+        await pull.until_status("error", f"failover --to {source.address} --accept-unproven")
+        await pull.fail_over(source.address, accept_unproven=True)
         await pull.until(lambda: pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-20"))
 
 
@@ -134,4 +138,4 @@ async def test_another_server_at_the_address_does_not_answer_for_the_source() ->
         await pull.until_whole(file)
         source.instead = instead
         with pytest.raises(SourceCheckError, match="became another server"):
-            await pull.receiver.check_source(pull.config(source.address), PASSWORD)
+            await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)

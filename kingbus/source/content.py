@@ -1,0 +1,240 @@
+"""Whether two servers have the same transaction under one GTID, by its content. Pure.
+
+A replica logs a transaction in its own way: other positions and table ids, rows in other events,
+perhaps in another format. What stays is the time of the original commit (from MySQL 8.0 on), the
+time of each statement, the tables, and the values. Only the beginning of a large transaction is
+looked at.
+"""
+
+import re
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kingbus.binlog.boundary import EventClass, classify_query
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.events import TABLE_ID_BYTES, Gtid, query_text, table_id
+from kingbus.binlog.gtid import format_gtid
+from kingbus.binlog.header import HEADER_BYTES
+from kingbus.binlog.mariadb import COMPLETED_XA, STANDALONE, MariaDBGtid
+
+GTID_EVENTS: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
+CONTENT_BYTES_MAX: Final = 64 << 10
+"""So much of a transaction is compared."""
+
+_BODY_AT: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
+_STATEMENT, _UNREADABLE = "statement", "unreadable"
+_ROWS_V1: Final[dict[int, str]] = {
+    EventType.WRITE_ROWS_V1: "insert",
+    EventType.UPDATE_ROWS_V1: "update",
+    EventType.DELETE_ROWS_V1: "delete",
+}
+_ROWS_V2: Final[dict[int, str]] = {
+    EventType.WRITE_ROWS: "insert",
+    EventType.UPDATE_ROWS: "update",
+    EventType.DELETE_ROWS: "delete",
+}
+_OTHER_ROWS: Final[dict[int, str]] = {
+    EventType.PARTIAL_UPDATE_ROWS: "update",
+    EventType.WRITE_ROWS_COMPRESSED_V1: "insert",
+    EventType.UPDATE_ROWS_COMPRESSED_V1: "update",
+    EventType.DELETE_ROWS_COMPRESSED_V1: "delete",
+    EventType.WRITE_ROWS_COMPRESSED: "insert",
+    EventType.UPDATE_ROWS_COMPRESSED: "update",
+    EventType.DELETE_ROWS_COMPRESSED: "delete",
+}
+"""Rows whose bytes depend on the server's settings, so that only their table is compared."""
+_UNREAD: Final = frozenset(
+    {EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY}
+)
+_REWRITTEN: Final = re.compile(rb"/\*.*?\*/|`|\bif (?:not )?exists\b|\bor replace\b", re.DOTALL)
+"""What a replica may add to a statement."""
+_DML: Final = (b"insert", b"update", b"delete", b"replace")
+_HOUSEKEEPING: Final = (b"flush", b"analyze", b"optimize")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """A statement, or consecutive rows of one kind in one table."""
+
+    kind: str
+    time: int
+    """When the statement began at the server that ran it first."""
+    table: bytes = b""
+    form: bytes = b""
+    """Rows can be compared byte for byte if this is equal, and not empty."""
+    data: bytes = b""
+
+    @property
+    def is_housekeeping(self) -> bool:
+        """Whether it leaves the applications' tables alone."""
+        if self.kind == _STATEMENT:
+            return self.data.startswith(_HOUSEKEEPING)
+        return self.table.startswith(b"mysql.") or b"heartbeat" in self.table.partition(b".")[2]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Witness:
+    """A transaction, from the relay or from a server."""
+
+    event: bytes
+    """Its GTID event without the checksum."""
+    changes: tuple[Change, ...] = ()
+    is_whole: bool = False
+
+    @property
+    def gtid(self) -> tuple[bytes, str, int]:
+        """Raises MalformedEventError."""
+        if self.event[4] == EventType.GTID_MARIADB:
+            found = MariaDBGtid.decode(self.event)
+            return found.key, "", found.sequence
+        gtid = Gtid.decode(self.event, crc_bytes=0)
+        return gtid.uuid, gtid.tag, gtid.number
+
+    @property
+    def written(self) -> int:
+        """When the source wrote it, in seconds since 1970 by its clock."""
+        return int.from_bytes(self.event[:4], "little")
+
+    @property
+    def committed(self) -> int:
+        """The original commit time in microseconds, 0 if unknown."""
+        if self.event[4] == EventType.GTID_MARIADB:
+            return 0
+        return Gtid.decode(self.event, crc_bytes=0).committed
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it changes nothing: it stands in for another, or is a group's view change."""
+        return self.is_whole and not self.changes
+
+    @property
+    def is_housekeeping(self) -> bool:
+        """Whether it is a heartbeat, a FLUSH or the like."""
+        return self.is_whole and all(each.is_housekeeping for each in self.changes)
+
+    def __str__(self) -> str:
+        return format_gtid(*self.gtid)
+
+
+class WitnessReader:
+    """Makes a Witness of the events of one transaction."""
+
+    def __init__(self, gtid_event: bytes, *, server_version: str) -> None:
+        """Events have no checksums. `server_version` is that of their file."""
+        self._event = gtid_event
+        # Versions differ in the unused bits of a row.
+        self._series = ".".join(server_version.split(".")[:2]).encode()
+        self._changes: list[Change] = []
+        self._tables: dict[int, tuple[bytes, bytes]] = {}
+        self._room = CONTENT_BYTES_MAX
+        self._is_whole = False
+        self._has_begun = gtid_event[4] == EventType.GTID_MARIADB and not (
+            MariaDBGtid.decode(gtid_event).flags & (STANDALONE | COMPLETED_XA)
+        )
+
+    @property
+    def witness(self) -> Witness:
+        return Witness(event=self._event, changes=tuple(self._changes), is_whole=self._is_whole)
+
+    def take(self, event: bytes) -> bool:
+        """Add the next event, or its beginning. Returns whether more are wanted.
+
+        Raises MalformedEventError.
+        """
+        type_, time = event[4], int.from_bytes(event[:4], "little")
+        try:
+            if type_ == EventType.QUERY:
+                self._query(query_text(event, crc_bytes=0), time)
+            elif type_ == EventType.TABLE_MAP:
+                self._tables[table_id(event)] = _table_of(event)
+            elif type_ in _ROWS_V1 or type_ in _ROWS_V2 or type_ in _OTHER_ROWS:
+                self._rows(event, time)
+            elif type_ in _UNREAD:
+                self._changes.append(Change(kind=_UNREADABLE, time=0))
+                return False
+            elif type_ in {EventType.XID, EventType.XA_PREPARE}:
+                self._is_whole = True
+        except (IndexError, KeyError):
+            raise MalformedEventError("a transaction's events do not fit together") from None
+        self._room -= min(len(event), CONTENT_BYTES_MAX // 8)
+        return not self._is_whole and self._room > 0
+
+    def _query(self, text: bytes, time: int) -> None:
+        kind = classify_query(text)
+        if kind == EventClass.BEGIN:
+            self._has_begun = True
+            return
+        self._is_whole = kind == EventClass.END or not self._has_begun
+        words = _REWRITTEN.sub(b"", text[:CONTENT_BYTES_MAX].lower()).split()
+        if kind == EventClass.END or (self._has_begun and words[:1] in ([b"xa"], [b"savepoint"])):
+            return
+        # Servers of different versions write other statements in their own words.
+        same = words if text[:8].lower().startswith(_DML) else words[:3]
+        self._changes.append(Change(kind=_STATEMENT, time=time, data=b" ".join(same)))
+
+    def _rows(self, event: bytes, time: int) -> None:
+        type_, at = event[4], _BODY_AT
+        kind = _ROWS_V1.get(type_) or _ROWS_V2.get(type_) or _OTHER_ROWS[type_]
+        table, columns = self._tables[table_id(event)]
+        change = Change(kind=kind, time=time, table=table)
+        if type_ not in _OTHER_ROWS:
+            if type_ in _ROWS_V2:
+                at += int.from_bytes(event[at : at + 2], "little")
+            width, at = _packed(event, at)
+            end = at + (width + 7) // 8 * (2 if kind == "update" else 1)
+            form = b" ".join((self._series, columns, event[at:end]))
+            change = replace(change, form=form, data=event[end : end + CONTENT_BYTES_MAX])
+        last = self._changes[-1] if self._changes else None
+        if last is None or (last.kind, last.table) != (kind, table):
+            self._changes.append(change)
+        elif last.form != change.form:
+            self._changes[-1] = replace(last, form=b"", data=b"")
+        else:
+            self._changes[-1] = replace(last, data=(last.data + change.data)[:CONTENT_BYTES_MAX])
+
+
+def _table_of(event: bytes) -> tuple[bytes, bytes]:
+    """The name in a TABLE_MAP event, and the types of the columns with their metadata."""
+    at = _BODY_AT
+    schema = event[at + 1 : at + 1 + event[at]]
+    at += len(schema) + 2
+    name = event[at + 1 : at + 1 + event[at]]
+    count, types_at = _packed(event, at + len(name) + 2)
+    size, metadata_at = _packed(event, types_at + count)
+    return (schema + b"." + name).lower(), event[types_at : metadata_at + size]
+
+
+def _packed(data: bytes, at: int) -> tuple[int, int]:
+    """A length-encoded integer of at most two bytes, as counts of columns are, and its end."""
+    if data[at] < 0xFB:
+        return data[at], at + 1
+    return int.from_bytes(data[at + 1 : at + 3], "little"), at + 3
+
+
+def is_another(stored: Witness, found: Witness, *, is_origin: bool) -> bool:
+    """Whether a server has another transaction under the GTID of the stored one.
+
+    `is_origin`: this server wrote it, and the relay received it from there.
+    """
+    if stored.committed and found.committed:
+        return stored.committed != found.committed
+    if is_origin and stored.event != found.event:
+        return True
+    is_whole = stored.is_whole and found.is_whole
+    for number, (ours, theirs) in enumerate(zip(stored.changes, found.changes, strict=False)):
+        if _UNREADABLE in {ours.kind, theirs.kind}:
+            return False
+        if number == 0 and ours.time != theirs.time:
+            return True
+        if (ours.kind == _STATEMENT) != (theirs.kind == _STATEMENT):
+            return False  # a replica may log a statement as rows, and then nothing else is alike
+        if (ours.kind, ours.table) != (theirs.kind, theirs.table):
+            return True
+        if ours.form == theirs.form and _differ(ours.data, theirs.data, is_whole=is_whole):
+            return True
+    return is_whole and len(stored.changes) != len(found.changes)
+
+
+def _differ(one: bytes, other: bytes, *, is_whole: bool) -> bool:
+    return one != other if is_whole else not (one.startswith(other) or other.startswith(one))

@@ -1,0 +1,709 @@
+"""Decides whether the relay pulls from a server: continue, change, wait or stop. Pure.
+
+`decide` takes what is stored (`Known`), what a server reports (`Report`) and why it is asked
+(`Occasion`). The first rule of `RULES` that applies is the answer. The receiver, the lookout, and
+the commands `source check`, `start`, `candidates` and `failover` all ask here, and `status` and
+`doctor` show the answers. docs/operating/source-decision.md has the same table, and a test holds
+the two together.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
+from kingbus.source.facts import (
+    GALERA_MARK,
+    POSITION,
+    SourceFacts,
+    SourceUnreachableError,
+    is_present,
+    start_set,
+)
+from kingbus.source.group import members_of, reason_to_leave
+from kingbus.source.history import (
+    EMPTIED,
+    HistoryDiffersError,
+    differing,
+    has_written,
+    lacking,
+    lost_by,
+    never_received,
+    own_of,
+    purged_gap,
+    record_of_loss,
+)
+from kingbus.state.choice import (
+    FAILOVER,
+    MOVED,
+    NAMED,
+    PEER,
+    PROMOTED,
+    written_by,
+    written_by_others,
+)
+
+Action: TypeAlias = Literal["continue", "change", "wait", "stop"]
+"""`wait` may end by itself; `stop` needs an operator."""
+
+Standing: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
+"""Of the chosen source. `doubtful`: the last attempt failed, or it has been silent for seconds;
+`demoted`: it replicates although it used to take writes; `lost`: it has not answered for long.
+One that has only become read-only is `doubtful`."""
+
+UNCOMPARED: Final = "uncompared"
+"""The code that asks the caller for a `Proof`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Known:
+    """What is stored."""
+
+    config: SourceConfig
+    choice: SourceChoice
+    source: ReceiverSession | None = None
+    """The last session."""
+    executed: GtidSet = field(default_factory=GtidSet)
+    needed: GtidSet = field(default_factory=GtidSet)
+    """`executed` without what was given up."""
+    accepted: GtidSet = field(default_factory=GtidSet)
+    before_start: GtidSet = field(default_factory=GtidSet)
+    """What MariaDB had before the newest file, also of servers that wrote before the relay
+    began."""
+    is_empty: bool = True
+    differing: Mapping[str, HistoryDiffers] = field(default_factory=dict)
+    own_id: int = 0
+    own_uuid: str = ""
+
+    def differs_of(self, server_uuid: str) -> HistoryDiffers | None:
+        """What is on record against a server."""
+        return self.differing.get(server_uuid.lower())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Proof:
+    """The result of comparing transactions. With nothing set, there was nothing to compare."""
+
+    compared: tuple[bytes, str, int] | None = None
+    """A transaction that both have alike."""
+    replaced: GtidSet = field(default_factory=GtidSet)
+    """GTIDs under which the server has other transactions."""
+    is_emptied: bool = False
+    """Those are empty."""
+    errant: GtidSet = field(default_factory=GtidSet)
+    """Transactions that the relay lacks, and that the server has before the relay's last one."""
+    refusal: str = ""
+    """Why the server did not show a transaction that it has."""
+    is_back: bool = False
+    """The server has everything back that is on record against it."""
+
+    @property
+    def has_fault(self) -> bool:
+        return bool(self.replaced or self.errant or self.refusal)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """What was found at an address, on one connection."""
+
+    address: str
+    facts: SourceFacts | None = None
+    failure: KingbusError | None = None
+    """Why there are no facts, or why the configuration cannot work there."""
+    is_attached: bool = False
+    """The server replicates from this relay."""
+    proof: Proof | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Former:
+    """The source that a change would leave."""
+
+    address: str
+    facts: SourceFacts | None = None
+    """None if it was not asked, or did not answer."""
+    is_attached: bool = False
+    doubt: str = ""
+    """Why it may have more than `facts` show, although it is not lost."""
+    is_written_to: bool = False
+    """It has committed since the change was asked for."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Occasion:
+    """Why a server is asked, and what else is known by then."""
+
+    standing: Standing = "working"
+    is_failover: bool = False
+    """An operator names this server."""
+    is_operator: bool = False
+    """An operator asks, which may settle a difference that is on record."""
+    resumes: bool = False
+    """The dump will resume in the last file, and compare the last transaction itself."""
+    is_better_member: bool = False
+    """The server should have the role in the source's group that is followed."""
+    is_stalled: bool = False
+    """The relay has received nothing since this server last had more."""
+    former: Former | None = None
+    others: tuple[SourceFacts, ...] = ()
+    """The remaining candidates of a failover."""
+    accepts_unproven: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Decision:
+    """`text` says why, and `hint` how to go on."""
+
+    action: Action
+    code: str
+    text: str = ""
+    hint: str = ""
+    differs: HistoryDiffers | None = None
+    """To be put on record."""
+
+    @property
+    def pulls(self) -> bool:
+        return self.action in {"continue", "change"}
+
+
+class Finding(NamedTuple):
+    """What a rule that applies has to say."""
+
+    text: str = ""
+    hint: str = ""
+    differs: HistoryDiffers | None = None
+
+
+class Rule(NamedTuple):
+    code: str
+    action: Action
+    finding: "Callable[[_Case], Finding | None]"
+
+
+def decide(known: Known, report: Report, occasion: Occasion) -> Decision:
+    """What to do about the server of a report. The code of a change is the reason of the choice."""
+    failure = report.failure
+    if failure is not None:
+        is_passing = isinstance(failure, SourceUnreachableError)
+        action: Action = "wait" if is_passing else "stop"
+        code = "unreachable" if is_passing else "refused"
+        return Decision(action=action, code=code, text=str(failure), hint=failure.hint)
+    assert report.facts is not None
+    case = _Case(known, report, report.facts, occasion)
+    for rule in RULES:
+        found = rule.finding(case)
+        if found is not None:
+            return Decision(action=rule.action, code=rule.code, **found._asdict())
+    raise AssertionError("the last rule always applies")
+
+
+def wrong_settings(known: Known, facts: SourceFacts) -> Iterator[tuple[str, str]]:
+    """Each setting of a server that keeps the relay from pulling, and why."""
+    flavor, own_uuid = known.config.flavor or MYSQL, known.own_uuid
+    if facts.flavor != flavor:
+        text = f"the source is a {facts.flavor} server ({facts.version})"
+        yield "version", f"{text}, and a {flavor} source is configured"
+    if not facts.has_binlog:
+        yield "log_bin", "the source writes no binary log; start it with log_bin"
+    if known.config.mode != POSITION and facts.gtid_mode.upper() != "ON":
+        text = f"the source has gtid_mode={facts.gtid_mode or 'OFF'}"
+        yield "gtid_mode", f"{text}; it must be ON, or start the relay with source.mode: position"
+    if not facts.server_uuid:
+        yield "server_uuid", "the source has no server uuid"
+    elif facts.server_uuid.lower() == own_uuid.lower():
+        yield "server_uuid", f"the source has this relay's own server uuid {own_uuid}"
+    if facts.server_id == 0:
+        yield "server_id", "the source has server_id=0, so it refuses every replica"
+    elif facts.server_id == known.own_id:
+        yield (
+            "server_id",
+            f"source and relay have equal server ids ({known.own_id}); they must differ",
+        )
+
+
+def takes_writes(facts: SourceFacts, *, is_attached: bool) -> bool:
+    """Whether a server looks like a primary: it is writable, and does not replicate."""
+    return not (facts.read_only or is_attached or facts.replication == "running")
+
+
+def is_on_purpose(known: Known) -> bool:
+    """Whether the operator wants a replica as the source, so that another one will do as well.
+
+    That is assumed as long as no server has answered. Semi-sync needs the primary.
+    """
+    choice = known.choice
+    if known.config.semi_sync or choice.reason == FAILOVER:
+        return False
+    return choice.is_replica or not choice.server_uuid
+
+
+def suspects_of(known: Known, facts: SourceFacts) -> GtidSet:
+    """Transactions of a new source that may be errant: the relay lacks them, and they do not come
+    from the servers whose transactions it has been receiving.
+    """
+    if known.is_empty or is_present(facts, known.source) or facts.is_galera:
+        return GtidSet()
+    extra = never_received(facts, known.executed.union(known.before_start)).subtract(known.accepted)
+    found = extra.only(extra.uuids() - known.executed.uuids())
+    for uuid in (facts.server_uuid, *(each.server_uuid for each in known.choice.retired)):
+        if known.source is None or uuid != known.source.source_uuid:
+            found.update(written_by(uuid, extra))
+    return found
+
+
+class _Case:
+    """The words that the rules are written in."""
+
+    def __init__(
+        self, known: Known, report: Report, facts: SourceFacts, occasion: Occasion
+    ) -> None:
+        self.known, self.report, self.facts, self.occasion = known, report, facts, occasion
+        self.choice, self.address = known.choice, report.address
+        self.uuid = facts.server_uuid.lower()
+        self.proof = report.proof or Proof()
+        self.by_position = known.config.mode == POSITION
+        self.has_sets = not (self.by_position or known.is_empty)
+        self.is_at_address = report.address == self.choice.address
+        self.is_chosen = self.is_at_address and self.choice.server_uuid in {"", self.uuid}
+        self.is_named = occasion.is_failover or (
+            self.is_chosen and self.choice.is_new and self.choice.reason in {NAMED, FAILOVER}
+        )
+        self.needs_title = not (self.is_chosen or occasion.is_failover)
+        """It would become the source without anybody having said so."""
+        self.retired = next(
+            (each for each in self.choice.retired if each.server_uuid == self.uuid), None
+        )
+
+    @cached_property
+    def needed(self) -> GtidSet:
+        """What the server must have."""
+        if self.by_position:
+            return GtidSet()
+        return (
+            start_set(self.known.config, self.facts) if self.known.is_empty else self.known.needed
+        )
+
+    @cached_property
+    def lacks(self) -> GtidSet:
+        return lacking(self.facts, self.needed, self.known.source)
+
+    @cached_property
+    def lost(self) -> GtidSet:
+        return lost_by(self.facts, self.needed, self.known.source) if self.has_sets else GtidSet()
+
+    @cached_property
+    def written(self) -> GtidSet:
+        """Its own transactions that the relay lacks."""
+        if not self.has_sets:
+            return GtidSet()
+        had = self.known.executed.union(self.known.before_start)
+        return has_written(self.facts, had).subtract(self.known.accepted)
+
+    @cached_property
+    def is_promoted(self) -> bool:
+        if not takes_writes(self.facts, is_attached=self.report.is_attached):
+            return False
+        return self.facts.replication != "stopped" or bool(self.written)
+
+    @cached_property
+    def is_member(self) -> bool:
+        """Whether a replication group or Galera cluster brings it what the others write."""
+        return self.facts.is_galera or (
+            self.facts.group is not None and bool(self.facts.group.role)
+        )
+
+    @cached_property
+    def is_twin(self) -> bool:
+        """Whether it shares its GTIDs with the source: a member of the same group or Galera
+        cluster, or the same server at another address.
+        """
+        if self.uuid == self.choice.server_uuid:
+            return True
+        if self.facts.is_galera:
+            return GALERA_MARK in self.choice.server_uuid or not self.choice.server_uuid
+        members = members_of(self.known.config, self.known.source)
+        seen = self.facts.group.members if self.facts.group is not None else ()
+        return self.address in members or bool({*members, self.choice.address} & set(seen))
+
+    @cached_property
+    def is_peer(self) -> bool:
+        """Whether it is as good a source as the chosen one."""
+        if self.is_twin:
+            return True
+        is_fed = self.facts.replication != "stopped" and not self.report.is_attached
+        return is_on_purpose(self.known) and is_fed
+
+    @cached_property
+    def title(self) -> str:
+        """Why it may replace the source although no operator has named it; "" if it may not."""
+        standing, is_working = self.occasion.standing, self.occasion.standing == "working"
+        if self.is_at_address:
+            # Applications go there too. A stand-in behind a proxy gives way to the primary.
+            is_due = not is_working or (self.choice.is_replica and self.is_promoted)
+            if self.report.is_attached or not (
+                is_due or (self.occasion.is_stalled and self.is_peer)
+            ):
+                return ""
+            return PEER if self.is_peer else MOVED
+        if self.is_peer:
+            is_due = not is_working or self.occasion.is_better_member or self.occasion.is_stalled
+            return PEER if is_due else ""
+        if is_working or not self.is_promoted or not self._may_return():
+            return ""
+        awaits_promotion = self.choice.is_replica and self.choice.reason == FAILOVER
+        # A writable standby whose replication is stopped looks the same until somebody writes.
+        return PROMOTED if self.written or (standing == "lost" and not awaits_promotion) else ""
+
+    def _may_return(self) -> bool:
+        """Whether it was never retired, or has demonstrably been promoted again."""
+        if self.retired is None:
+            return True
+        if self.choice.reason != FAILOVER and self.occasion.standing == "demoted":
+            return True  # its successor is a replica again
+        has_followed = written_by_others(self.uuid, self.known.executed) > self.retired.of_others
+        return has_followed and not self.lacks
+
+    @cached_property
+    def stranded(self) -> GtidSet:
+        """Its own transactions that are not on their way to the relay."""
+        former = self.occasion.former
+        if self.is_twin or not self.needs_title or self.title:
+            return GtidSet()
+        if former is None or former.facts is None:
+            return GtidSet() if is_on_purpose(self.known) else self.written
+        may_get_them = self.choice.is_replica or former.facts.replication == "running"
+        is_unfed = former.facts.replication in {"stopped", "none"} or (
+            former.facts.replication == "unseen" and self.occasion.is_stalled
+        )
+        if may_get_them and not (former.is_attached or is_unfed):
+            return GtidSet()  # the source replicates from it
+        return self.written.subtract(former.facts.gtid_executed)
+
+    def left_at(self, other: SourceFacts) -> GtidSet:
+        """What another server has, and neither the relay nor this one."""
+        had = self.known.executed.union(self.known.before_start).union(self.facts.gtid_executed)
+        return never_received(other, had).union(other.gtid_owned.subtract(had))
+
+    @property
+    def failover(self) -> str:
+        return f"kingbus source failover --to {self.address}"
+
+
+# Can it be pulled from at all? ------------------------------------------------------------------
+
+
+def _unfit(case: _Case) -> Finding | None:
+    reason = next((text for _, text in wrong_settings(case.known, case.facts)), "")
+    return Finding(f"{case.address}: {reason}") if reason else None
+
+
+def _cut_off(case: _Case) -> Finding | None:
+    known, group = case.known, case.facts.group
+    reason = case.facts.galera_problem or (group.problem if group is not None else "")
+    if not reason and not case.is_named:
+        members = members_of(known.config, known.source)
+        if case.is_chosen or case.address in members or (group is not None and group.is_outside):
+            is_last = is_present(case.facts, known.source)
+            reason = reason_to_leave(group, members, is_present=is_last)
+    if not reason:
+        return None
+    hint = f"Let it join again: START GROUP_REPLICATION. If it replaces the group: {case.failover}"
+    return Finding(
+        f"{case.address}: {reason}", hint if group is not None and not group.members else ""
+    )
+
+
+def _other_server(case: _Case) -> Finding | None:
+    if not case.by_position or case.known.is_empty or is_present(case.facts, case.known.source):
+        return None
+    return Finding(
+        f"{case.address} is not the server that the relay was pulling from; without GTIDs the "
+        "relay cannot tell where to resume",
+        "Start again with an empty relay.",
+    )
+
+
+# May it be the source? --------------------------------------------------------------------------
+
+
+def _loop(case: _Case) -> Finding | None:
+    if case.is_chosen and case.report.is_attached and not (case.is_named or case.choice.is_replica):
+        return _attached(case)
+    return None
+
+
+def _attached(case: _Case) -> Finding:
+    return Finding(f"{case.address} replicates from this relay; it can be used once it is promoted")
+
+
+def _second_writer(case: _Case) -> Finding | None:
+    is_writer = not case.facts.read_only if case.retired is not None else case.is_promoted
+    if not is_writer or not case.stranded:
+        return None
+    stop = (
+        "SET GLOBAL read_only = ON"
+        if case.facts.flavor == MARIADB
+        else "SET GLOBAL super_read_only = ON"
+    )
+    if case.retired is not None:
+        return Finding(
+            f"{case.address} is a second writer: it was replaced as the source, and has committed "
+            f"transactions that no replica gets: {case.stranded}",
+            f"Stop its writes at once, at {case.address}: {stop}",
+        )
+    return Finding(
+        f"{case.address} is a second writer: it takes writes beside the source, and has committed "
+        f"transactions that no replica gets: {case.stranded}",
+        f"If it is the primary now, make the source read-only ({stop}), and: {case.failover}. "
+        f"Otherwise stop its writes with the same statement at {case.address}",
+    )
+
+
+def _stranded(case: _Case) -> Finding | None:
+    if case.retired is None or not case.stranded:
+        return None
+    return Finding(
+        f"{case.address}, a former source, has transactions that no replica has: {case.stranded}",
+        "Read them from its binary log, repeat at the source what matters, and rebuild it. Or "
+        f"stop watching it: kingbus source forget {case.address}",
+    )
+
+
+def _ahead(case: _Case) -> Finding | None:
+    former = case.occasion.former
+    if not case.needs_title or case.title or not case.occasion.is_stalled or former is None:
+        return None
+    if former.facts is None or not former.facts.read_only or case.is_twin:
+        return None
+    extra = never_received(case.facts, case.known.executed.union(case.known.before_start))
+    extra = extra.subtract(own_of(case.facts, extra)).subtract(former.facts.gtid_executed)
+    if not extra:
+        return None
+    return Finding(
+        f"{case.address} has transactions that the read-only source does not get: {extra}",
+        f"Fail over to the server that wrote them, or to this one: {case.failover}",
+    )
+
+
+def _retired(case: _Case) -> Finding | None:
+    if case.needs_title and not case.title and case.retired is not None and not case.is_at_address:
+        return Finding(f"{case.address} was replaced as the source", f"To go back: {case.failover}")
+    return None
+
+
+def _standby(case: _Case) -> Finding | None:
+    if not case.needs_title or case.title:
+        return None
+    if case.report.is_attached:
+        return _attached(case)
+    if case.is_promoted or case.is_peer:
+        return Finding(f"{case.address} is not written to, and the source is not lost")
+    return Finding(f"{case.address} is a standby; it can be used once it is promoted")
+
+
+# Is its history the relay's? --------------------------------------------------------------------
+
+
+def _differs(differs: HistoryDiffers) -> Finding:
+    return Finding(differs.reason, HistoryDiffersError(differs).hint, differs)
+
+
+def _on_record(case: _Case) -> Finding | None:
+    differs = case.known.differs_of(case.uuid)
+    if differs is None:
+        return None
+    if case.occasion.is_operator and not case.lacks:
+        is_open = case.report.proof is None or case.proof.is_back
+        if is_open or case.occasion.accepts_unproven:
+            return None
+    return _differs(differs)
+
+
+def _gap(case: _Case) -> Finding | None:
+    facts = case.facts
+    had = case.known.executed if case.has_sets else case.needed
+    missing = GtidSet() if case.by_position else purged_gap(facts, had)
+    if not missing:
+        return None
+    named: object = missing
+    if facts.flavor == MARIADB:
+        named, position = Position.of(missing), str(Position.of(had)) or "nothing"
+        text = f"up to {named}, which the relay lacks: it has up to {position}"
+    else:
+        why = f"; with {facts.unlogged}=OFF it never logged what it applied" * bool(facts.unlogged)
+        text = f"that the relay lacks: {missing}{why}"
+    return Finding(
+        f"the source has purged transactions {text}",
+        "Pull from a source that still has them, or accept that they are lost to every replica "
+        f"that lacks them: kingbus source accept-gap {named}",
+    )
+
+
+def _stray(case: _Case) -> Finding | None:
+    if case.lost or not case.lacks or not case.is_promoted or case.is_member:
+        return None
+    if not (case.has_sets and can_give_up(case.facts, case.lacks)):
+        return None
+    return Finding(
+        f"the relay has transactions that the source lacks: {case.lacks}",
+        f"{case.address} does not replicate, so it will not get them. Let it replicate them from "
+        "the relay (kingbus replica sql), and detach it again. Or see what they changed, and leave "
+        f"that on the replicas: kingbus source give-up {case.lacks}",
+    )
+
+
+def _lagging(case: _Case) -> Finding | None:
+    if case.lost or not case.lacks:
+        return None
+    hint = ""
+    if not (case.report.is_attached or case.is_member):
+        hint = "Unless it only lags, let it replicate them from the relay (kingbus replica sql)."
+        if case.has_sets and can_give_up(case.facts, case.lacks):
+            hint += (
+                f" Or see what they changed, and do without: kingbus source give-up {case.lacks}"
+            )
+    return Finding(f"the relay has transactions that the source lacks: {case.lacks}", hint)
+
+
+def can_give_up(facts: SourceFacts, gtids: GtidSet) -> bool:
+    """Whether a server that lacks these transactions will not write others under their GTIDs."""
+    return not (own_of(facts, gtids) or facts.is_galera)
+
+
+def _uncompared(case: _Case) -> Finding | None:
+    if not case.has_sets or case.report.proof is not None:
+        return None
+    is_trusted = case.occasion.accepts_unproven or (
+        case.is_chosen and case.choice.accepted_unproven
+    )
+    is_shown = case.occasion.resumes and is_present(case.facts, case.known.source)
+    if not case.lost and (is_trusted or is_shown):
+        return None
+    return Finding(f"{case.address} has not shown its last transactions yet")
+
+
+def _lost(case: _Case) -> Finding | None:
+    if not case.lost:
+        return None
+    lost = case.lost.union(case.proof.replaced)
+    return _differs(record_of_loss(case.facts, lost, case.known.source))
+
+
+def _replaced(case: _Case) -> Finding | None:
+    gtids = case.proof.replaced
+    if not gtids:
+        return None
+    reason = f"has other transactions than the relay received under the GTIDs {gtids}"
+    return _differs(
+        differing(case.facts, f"{EMPTIED}: {gtids}" if case.proof.is_emptied else reason, gtids)
+    )
+
+
+def _errant(case: _Case) -> Finding | None:
+    errant = case.proof.errant
+    if case.occasion.is_failover and not case.is_promoted and not case.is_twin:
+        # Nobody should have written there yet.
+        errant = errant.union(written_by(case.uuid, suspects_of(case.known, case.facts)))
+    if not errant:
+        return None
+    effect = "never get them" if case.facts.flavor == MARIADB else "apply them too late"
+    return Finding(
+        f"{case.address} has errant transactions, which did not come from the source: {errant}. "
+        f"Replicas would {effect}, and might differ from it",
+        "Choose another server (kingbus source candidates), or rebuild this one. If its binary log "
+        f"shows that they do no harm: {case.failover} --accept-errant {errant}",
+    )
+
+
+def _unproven(case: _Case) -> Finding | None:
+    if not case.proof.refusal:
+        return None
+    return Finding(
+        f"{case.address}: {case.proof.refusal}",
+        "Choose another server (kingbus source candidates). If you know that its data equals that "
+        f"of the replicas: {case.failover} --accept-unproven",
+    )
+
+
+# Would a change lose anything? ------------------------------------------------------------------
+
+
+def _undrained(case: _Case) -> Finding | None:
+    former = case.occasion.former
+    if former is None or case.is_chosen or case.is_twin or not case.has_sets:
+        return None
+    if case.needs_title and case.title != PROMOTED:
+        return None
+    lose = f"To go on without them: {case.failover} --accept-loss"
+    if former.doubt:
+        return Finding(f"the old source may have more transactions: {former.doubt}", lose)
+    if former.facts is None or case.known.differs_of(former.facts.server_uuid) is not None:
+        return None
+    left = case.left_at(former.facts)
+    is_fed = case.facts.replication == "running" and not case.report.is_attached
+    if left:
+        text = f"{former.address} has transactions that the relay has yet to receive: {left}"
+    elif former.is_written_to and not is_fed:
+        text = f"{former.address} is still being written to"
+    else:
+        return None
+    if former.facts.read_only:
+        return Finding(text, f"Wait for them: {case.failover} --wait 120s. {lose}")
+    return Finding(
+        text,
+        f"Make it read-only and repeat, or have that done: {case.failover} --promote USER. {lose}",
+    )
+
+
+def _elsewhere(case: _Case) -> Finding | None:
+    if not case.has_sets or case.is_twin or case.known.source is None:
+        return None
+    if case.occasion.former is not None and case.occasion.former.facts is not None:
+        return None  # it has all that the others have of it
+    for other in case.occasion.others:
+        if left := written_by(case.known.source.source_uuid, case.left_at(other)):
+            return Finding(
+                f"{other.address} has transactions of the old source that {case.address} and the "
+                f"relay lack: {left}",
+                f"Take that server instead: kingbus source failover --to {other.address}. To go "
+                f"on without them: {case.failover} --accept-loss",
+            )
+    return None
+
+
+def _because(reason: str) -> Callable[[_Case], Finding | None]:
+    return lambda case: Finding() if case.needs_title and case.title == reason else None
+
+
+RULES: Final = (
+    Rule("unfit", "stop", _unfit),
+    Rule("cut-off", "wait", _cut_off),
+    Rule("other-server", "stop", _other_server),
+    Rule("loop", "wait", _loop),
+    Rule("second-writer", "stop", _second_writer),
+    Rule("stranded", "stop", _stranded),
+    Rule("ahead", "stop", _ahead),
+    Rule("retired", "wait", _retired),
+    Rule("standby", "wait", _standby),
+    Rule("on-record", "stop", _on_record),
+    Rule("gap", "stop", _gap),
+    Rule("errant", "stop", _errant),
+    Rule("elsewhere", "stop", _elsewhere),
+    Rule("undrained", "wait", _undrained),
+    Rule("stray", "stop", _stray),
+    Rule("lagging", "wait", _lagging),
+    Rule(UNCOMPARED, "wait", _uncompared),
+    Rule("lost", "stop", _lost),
+    Rule("differs", "stop", _replaced),
+    Rule("unproven", "stop", _unproven),
+    Rule(PEER, "change", _because(PEER)),
+    Rule(MOVED, "change", _because(MOVED)),
+    Rule(PROMOTED, "change", _because(PROMOTED)),
+    Rule(FAILOVER, "change", lambda case: None if case.is_chosen else Finding()),
+    Rule("source", "continue", lambda _case: Finding()),
+)
+"""In their order, after `unreachable` and `refused`, which need no facts."""

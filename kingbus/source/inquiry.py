@@ -1,0 +1,378 @@
+"""Asks the server at an address what `decision` needs to know, until there is a decision.
+
+Nothing is changed, so operators may ask too. An address is not a server: behind a balancer each
+connection may reach another. So facts are always those of the connection that they came on, and a
+comparison counts only for the server with which it was made.
+"""
+
+import math
+import secrets
+import socket
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final, Protocol
+from uuid import uuid4
+
+import trio
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.secrets import SOURCE_PASSWORD, ClusterSecret, Secret, SecretError
+from kingbus.source.connection import HEARTBEAT_SECONDS, SourceConnection
+from kingbus.source.decision import UNCOMPARED, Decision, Known, Occasion, Proof, Report, decide
+from kingbus.source.facts import (
+    ANSWER_SECONDS,
+    POSITION,
+    SourceFacts,
+    SourceUnfitError,
+    SourceUnreachableError,
+    mariadb_uuid,
+    other_mode,
+    unfit_config,
+    unfit_flavor,
+)
+from kingbus.source.history import has_written
+from kingbus.source.mode_change import check_change
+from kingbus.source.proof import Prover
+from kingbus.source.records import SourceRecords
+from kingbus.state.choice import decoded
+
+LAG_TRIES: Final = 3
+LAG_PAUSE_SECONDS: Final = 0.3
+"""A source sends a transaction a moment before its gtid_executed shows it: ask again."""
+REACH_TRIES: Final = 24
+"""Connections that may be needed to reach the same server again through a balancer."""
+_MAY_CATCH_UP: Final = frozenset({"lagging", "stray", "lost"})
+
+
+class Identity(Protocol):
+    """The server id and uuid that the whole cluster uses, given a configuration."""
+
+    def reported(self, source: str) -> tuple[str, int]: ...
+    def server_id_of(self, config: SourceConfig | None) -> int: ...
+    def server_uuid_of(self, config: SourceConfig | None) -> str: ...
+
+
+class Connect(Protocol):
+    """Opens a connection and logs in; raises as `SourceConnection.open` does."""
+
+    async def __call__(
+        self,
+        address: str,
+        *,
+        user: str,
+        password: Secret,
+        tls: TlsOptions,
+        compression: str,
+        seconds: float,
+    ) -> SourceConnection: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Login:
+    """Where and how to ask. `config` need not be stored; without a password the stored one is
+    used.
+    """
+
+    config: SourceConfig
+    address: str
+    password: Secret | None = None
+    accepted: GtidSet | None = None
+    """Errant transactions that an operator accepts with this request."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Examined:
+    """A decision, and what it was made from."""
+
+    known: Known
+    report: Report
+    decision: Decision
+
+
+def passing_server_id() -> int:
+    """An unused id. A source drops the dump and the registration of a replica with the same."""
+    return secrets.randbits(31) | 1 << 31
+
+
+class Inquiry:
+    """`binlog_size` is the source's last known max_binlog_size in bytes, 0 if unknown."""
+
+    def __init__(
+        self,
+        *,
+        relay: ChannelLog,
+        records: SourceRecords,
+        identity: Identity,
+        secret: Callable[[], ClusterSecret | None],
+        attached: Callable[[], Collection[str]],
+        connect: Connect,
+    ) -> None:
+        """`secret` returns the cluster key once this node has it, `attached` the uuids of the
+        cluster's replicas; `connect` opens a connection to a source.
+        """
+        self.binlog_size = 0
+        self.comparing = 0
+        """How many comparisons are under way for a dump."""
+        self._relay = relay
+        self._records = records
+        self._identity = identity
+        self._secret = secret
+        self._attached = attached
+        self._connect = connect
+
+    def note_size(self, variables: Mapping[str, str]) -> None:
+        """Remember max_binlog_size, if it is among the source's variables."""
+        size = variables.get("max_binlog_size", "")
+        if size.isdecimal():
+            self.binlog_size = int(size)
+
+    # -- what is stored -----------------------------------------------------------------------
+
+    def needed(self) -> GtidSet:
+        """What a source must have by now."""
+        state = self._relay.state
+        giving_up = GtidSet() if state.choice is None else decoded(state.choice.giving_up)
+        return state.executed.subtract(state.given_up).subtract(giving_up)
+
+    def known(self, login: Login, needed: GtidSet | None = None) -> Known:
+        """The stored state. `needed` is as of before a server was asked: it may seem to lack what
+        came since, even if it is the source.
+        """
+        state, config = self._relay.state, login.config
+        choice = self._records.choice(config)
+        before = state.files[-1].start.previous_gtids if state.flavor == MARIADB else b""
+        return Known(
+            config=config,
+            choice=choice,
+            source=state.source,
+            executed=state.executed.copy(),
+            needed=self.needed() if needed is None else needed,
+            accepted=decoded(choice.accepted).union(login.accepted or GtidSet()),
+            before_start=decoded(before),
+            is_empty=state.is_empty,
+            differing=self._records.differing(),
+            own_id=self._identity.server_id_of(config),
+            own_uuid=self._identity.server_uuid_of(config),
+        )
+
+    def _password(self, config: SourceConfig) -> Secret:
+        """The stored password, as it is now. Raises SourceUnreachableError, SourceUnfitError."""
+        stored = self._relay.state.source_config
+        if stored is not None and stored.user == config.user:
+            config = stored  # it may have changed since the session began
+        if not config.HasField("password"):
+            return Secret("")
+        secret = self._secret()
+        if secret is None:
+            raise SourceUnreachableError("this node does not have the cluster key yet")
+        try:
+            return Secret(secret.open(config.password, SOURCE_PASSWORD))
+        except SecretError as error:
+            raise SourceUnfitError(f"the stored password cannot be read: {error}") from error
+
+    # -- connections --------------------------------------------------------------------------
+
+    async def connect(self, login: Login) -> SourceConnection:
+        """A connection that is logged in; the caller closes it."""
+        config = login.config
+        return await self._connect(
+            login.address,
+            user=config.user,
+            password=self._password(config) if login.password is None else login.password,
+            tls=config.tls,
+            compression=config.compression,
+            seconds=config.connect_timeout or ANSWER_SECONDS,
+        )
+
+    async def open(self, login: Login) -> tuple[SourceConnection, SourceFacts]:
+        """A connection, and the facts of the server that it has reached; the caller closes it."""
+        connection = await self.connect(login)
+        try:
+            # Not the relay's uuid: a dump with it would end the session's.
+            facts = await connection.ask(
+                replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS
+            )
+        except BaseException:
+            connection.close()
+            raise
+        if facts.is_galera and login.config.mode == POSITION:
+            # Such a relay cannot begin a new epoch, as it would if the node's host were renamed.
+            facts = replace(facts, server_uuid=mariadb_uuid(facts.server_id))
+        return connection, facts
+
+    async def reach(self, login: Login, facts: SourceFacts) -> tuple[SourceConnection, SourceFacts]:
+        """As `open`, but with the server of these facts. Raises SourceUnreachableError
+        otherwise.
+        """
+        for _ in range(REACH_TRIES):
+            connection, now = await self.open(login)
+            if now.instance == facts.instance:
+                return connection, replace(now, replication=facts.replication)
+            connection.close()
+        raise SourceUnreachableError(f"{login.address} became another server")
+
+    async def facts(self, login: Login) -> SourceFacts:
+        """The facts alone. Raises as `open` does."""
+        connection, facts = await self.open(login)
+        connection.close()
+        return facts
+
+    # -- deciding -----------------------------------------------------------------------------
+
+    async def examine(
+        self,
+        login: Login,
+        occasion: Callable[[], Occasion],
+        *,
+        patience: float = math.inf,
+        waits: bool = True,
+        registers: bool = True,
+    ) -> Examined:
+        """The decision on the server at an address.
+
+        After `patience` seconds of comparing it is `uncompared`, unless a difference is certain by
+        then. `waits`: give a server that lags a moment. `registers`: check the user's privilege,
+        which puts the relay into the server's list of replicas for that moment.
+        """
+        examined, connection = await self._examine(
+            login, occasion, patience=patience, waits=waits, registers=registers
+        )
+        assert connection is None
+        return examined
+
+    async def for_dump(
+        self, login: Login, occasion: Callable[[], Occasion]
+    ) -> tuple[Examined, SourceConnection | None]:
+        """The decision and, if it is to pull, the connection that it holds for.
+
+        If the answer is to wait, another server behind the address may be ready.
+        """
+        seen: set[tuple[str, str]] = set()
+        while True:
+            examined, connection = await self._examine(login, occasion, keeps=True)
+            facts = examined.report.facts
+            if examined.decision.action != "wait" or facts is None or facts.instance in seen:
+                return examined, connection
+            seen.add(facts.instance)
+            if len(seen) == REACH_TRIES:
+                return examined, None
+
+    async def _examine(
+        self,
+        login: Login,
+        occasion: Callable[[], Occasion],
+        *,
+        patience: float = math.inf,
+        waits: bool = True,
+        registers: bool = False,
+        keeps: bool = False,
+    ) -> tuple[Examined, SourceConnection | None]:
+        needed = self.needed()
+
+        def decided(report: Report) -> Examined:
+            known = self.known(login, needed)
+            return Examined(known=known, report=report, decision=decide(known, report, occasion()))
+
+        connection: SourceConnection | None = None
+        facts: SourceFacts | None = None
+        try:
+            state, config = self._relay.state, login.config
+            if reason := unfit_config(config) or unfit_flavor(state.flavor, config):
+                raise SourceUnfitError(reason)
+            connection, facts = await self.open(login)
+            facts = replace(facts, replication=await connection.replication(self._file_names()))
+            found = decided(self._report(facts))
+            for _ in range(LAG_TRIES - 1 if waits else 0):
+                if not self._may_catch_up(found, occasion()):
+                    break
+                await trio.sleep(LAG_PAUSE_SECONDS)
+                executed, purged, owned = await connection.gtid_sets()
+                facts = replace(facts, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
+                found = decided(self._report(facts))
+            if found.decision.pulls or found.decision.code == UNCOMPARED:
+                await self._check_login(login, facts, connection, registers=registers)
+            if found.decision.code == UNCOMPARED:
+                unused, connection = connection, None
+                self.comparing += keeps
+                try:
+                    proof = await self._proof(login, found.known, facts, unused, patience)
+                finally:
+                    self.comparing -= keeps
+                if keeps and proof is not None and not proof.has_fault:
+                    connection, facts = await self.reach(login, facts)
+                found = decided(replace(self._report(facts), proof=proof))
+            if keeps and found.decision.pulls:
+                kept, connection = connection, None
+                return found, kept
+            return found, None
+        except KingbusError as error:
+            return decided(Report(address=login.address, facts=facts, failure=error)), None
+        finally:
+            if connection is not None:
+                connection.close()
+
+    def _may_catch_up(self, found: Examined, occasion: Occasion) -> bool:
+        """Whether the server lacks transactions, be that the reason for the decision or not yet."""
+        if found.decision.code == UNCOMPARED:
+            supposed = replace(found.report, proof=Proof())
+            return decide(found.known, supposed, occasion).code in _MAY_CATCH_UP
+        return found.decision.code in _MAY_CATCH_UP
+
+    def _file_names(self) -> list[str]:
+        """A file of the source, and one of the relay: those from which a standby would read."""
+        return [
+            name for row in self._relay.state.files[-1:] for name in (row.name, row.served_name)
+        ]
+
+    def _report(self, facts: SourceFacts) -> Report:
+        is_galera = facts.is_galera  # as a replica it is known by its server id alone
+        uuid = mariadb_uuid(facts.server_id) if is_galera else facts.server_uuid.lower()
+        is_attached = uuid in {each.lower() for each in self._attached()}
+        # The list of replicas is some seconds old. The server knows better, if it tells.
+        if facts.replication in {"stopped", "none"}:
+            is_attached = False
+        elif is_attached and facts.replication == "unseen" and not facts.read_only:
+            is_attached = not has_written(facts, self._relay.state.executed)
+        return Report(address=facts.address, facts=facts, is_attached=is_attached)
+
+    async def _check_login(
+        self, login: Login, facts: SourceFacts, connection: SourceConnection, *, registers: bool
+    ) -> None:
+        """Raise if the user may not replicate, or if the relay cannot change its mode here."""
+        state = self._relay.state
+        await check_change(state, login.config, facts, connection)
+        if reason := other_mode(state, login.config):
+            raise SourceUnfitError(reason)
+        if registers:
+            await connection.register(
+                server_id=passing_server_id(), host=socket.gethostname(), port=0
+            )
+
+    async def _proof(
+        self,
+        login: Login,
+        known: Known,
+        facts: SourceFacts,
+        connection: SourceConnection,
+        patience: float,
+    ) -> Proof | None:
+        """Compare. Uses the connection up before it opens another: the user may have only one."""
+        unused = [(connection, facts)]
+        again = partial(self.reach, login, facts)
+
+        async def reach() -> tuple[SourceConnection, SourceFacts]:
+            return unused.pop() if unused else await again()
+
+        prover = Prover(self._relay, known, facts, reach, server_id=passing_server_id())
+        try:
+            with trio.move_on_after(patience):
+                await prover.run()
+        finally:
+            if unused:
+                connection.close()
+        return prover.proof

@@ -1,0 +1,221 @@
+"""Compares transactions that a server and the relay both have under the same GTIDs.
+
+GTID sets alone prove nothing: they fit again once a server has written as many other transactions
+under the old numbers. This module finds out; `decision` says what follows from it.
+
+A dump uses up its connection, so each transaction needs another, which must lead to the same
+server.
+"""
+
+import contextlib
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Final, TypeAlias
+
+import trio
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.errors import KingbusError
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.source.connection import SourceConnection
+from kingbus.source.content import Witness, is_another
+from kingbus.source.decision import Known, Proof, suspects_of
+from kingbus.source.facts import SourceFacts, is_present
+from kingbus.source.history import ends_of, has_in_files, lost_by, lost_in, never_received, own_ends
+from kingbus.source.witnesses import Shown, Stored, ask_for, find_stored, last_stored, read_shown
+from kingbus.state.choice import written_by
+
+SEARCH_SECONDS_MAX: Final = 20.0
+"""The limit for finding all that differs once something does; after that, fewer are named."""
+WITNESS_TRIES: Final = 2
+"""A dump that is killed, or whose server shuts down, may end like one that has nothing to send."""
+EMPTY_ONES_MAX: Final = 16
+"""So many heartbeats that the server has as empty transactions are passed over."""
+
+Reach: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceFacts]]]
+"""Returns a new connection to the server that is being compared, and its facts by now."""
+
+
+class Prover:
+    """One comparison of one server."""
+
+    def __init__(
+        self, relay: ChannelLog, known: Known, facts: SourceFacts, reach: Reach, *, server_id: int
+    ) -> None:
+        """`server_id` is for the dumps; it must not be the relay's, whose dump they would end."""
+        self._relay = relay
+        self._known = known
+        self._facts = facts
+        self._reach = reach
+        self._server_id = server_id
+        self.proof: Proof | None = None
+        """What is certain so far, for a caller that cannot wait until all of it is named."""
+
+    async def run(self) -> None:
+        """Set `proof`. Raises as a connection does if the server could not be asked."""
+        known, facts = self._known, self._facts
+        if lost := lost_by(facts, known.needed, known.source):
+            self.proof = Proof()
+            with self._searching():
+                await self._find_replaced(lost)
+            return
+        differs = known.differs_of(facts.server_uuid)
+        if differs is not None and not await self._has_back(lost_in(differs)):
+            self.proof = Proof()
+            return
+        found = await self._compare_last()
+        for gtid in own_ends(facts, known.needed):
+            if found.has_fault:
+                break
+            stored = await find_stored(self._relay, *gtid)
+            if stored is not None and self._counts(stored[0]) and gtid != found.compared:
+                found = await self._judged(stored, await self._shown(stored[0]))
+        self.proof = replace(found, is_back=differs is not None)
+
+    def _searching(self) -> contextlib.ExitStack:
+        """For naming more of a difference that is certain, which may fail or take too long."""
+        stack = contextlib.ExitStack()
+        stack.enter_context(trio.move_on_after(SEARCH_SECONDS_MAX))
+        stack.enter_context(contextlib.suppress(KingbusError))
+        return stack
+
+    def _counts(self, stored: Witness) -> bool:
+        """Whether the server must have the same transaction, and can show it."""
+        gtid = stored.gtid
+        is_needed = self._known.needed.contains_gtid(*gtid)
+        if not is_needed or self._known.accepted.contains_gtid(*gtid) or stored.is_empty:
+            return False
+        return has_in_files(gtid, self._facts)
+
+    async def _compare_last(self) -> Proof:
+        """Compare the last transaction that both have, and look for errant ones before it."""
+        passed: set[tuple[bytes, str, int]] = set()
+        suspects = suspects_of(self._known, self._facts)
+        while len(passed) <= EMPTY_ONES_MAX:
+            stored = await last_stored(
+                self._relay, lambda each: self._counts(each) and each.gtid not in passed
+            )
+            if stored is None:
+                break
+            shown = await self._shown(stored[0], also=suspects)
+            self.proof = None
+            # An empty transaction was added later, so what comes before it may be in order.
+            is_in_place = shown.witness is not None and not shown.witness.is_empty
+            if is_in_place and (errant := self._errant(shown, suspects)):
+                return Proof(errant=errant)
+            if shown.witness is None or not (shown.witness.is_empty and stored[0].is_housekeeping):
+                return await self._judged(stored, shown)
+            passed.add(stored[0].gtid)
+        return Proof()
+
+    def _errant(self, shown: Shown, suspects: GtidSet) -> GtidSet:
+        """The suspects that the server has before the last transaction of the relay."""
+        if self._facts.flavor != MARIADB:
+            return shown.before.intersect(suspects)
+        earlier = replace(self._facts, gtid_executed=shown.before)
+        found = GtidSet()
+        for key, tag, first, last in never_received(earlier, self._known.executed).runs():
+            if suspects.contains_gtid(key, tag, last):
+                found.add(key, tag, first, last)
+        return found
+
+    async def _judged(self, stored: Stored, shown: Shown) -> Proof:
+        """The result for one transaction; if it differs, with those before it that differ too."""
+        witness = stored[0]
+        if shown.witness is None:
+            return Proof(refusal=f"{witness} could not be compared: {shown.refusal}")
+        if shown.witness.is_empty and witness.is_housekeeping:
+            return Proof(compared=witness.gtid)
+        if not self._differs(stored, shown.witness):
+            return Proof(compared=witness.gtid)
+        uuid, tag, last = witness.gtid
+        self._note(uuid, tag, last, last, is_emptied=shown.witness.is_empty)
+        with self._searching():
+            await self._find_first(uuid, tag, last)
+        assert self.proof is not None
+        return self.proof
+
+    def _note(self, uuid: bytes, tag: str, first: int, last: int, *, is_emptied: bool) -> None:
+        before = self.proof or Proof()
+        gtids = before.replaced.copy()
+        gtids.add(uuid, tag, first, last)
+        is_emptied &= before.is_emptied or not before.replaced
+        self.proof = Proof(replaced=gtids.intersect(self._known.needed), is_emptied=is_emptied)
+
+    async def _find_first(self, uuid: bytes, tag: str, last: int) -> None:
+        """Search by bisection for the first transaction that the server has replaced."""
+        same, first = 0, last
+        while first - same > 1:
+            middle = (same + first) // 2
+            other = await self._other_under((uuid, tag, middle))
+            if other is None:
+                same = middle
+            else:
+                first = middle
+                self._note(uuid, tag, first, last, is_emptied=other.is_empty)
+
+    async def _find_replaced(self, lost: GtidSet) -> None:
+        """Find what a server has written anew under the numbers before those that it lacks."""
+        firsts = {(uuid, tag): first for uuid, tag, first, _ in reversed(list(lost.runs()))}
+        for (uuid, tag), first in firsts.items():
+            if first > 1 and await self._other_under((uuid, tag, first - 1)) is not None:
+                self._note(uuid, tag, first - 1, first - 1, is_emptied=False)
+                await self._find_first(uuid, tag, first - 1)
+
+    async def _other_under(self, gtid: tuple[bytes, str, int]) -> Witness | None:
+        """The server's transaction under this GTID, if it is known to be another one."""
+        stored = await find_stored(self._relay, *gtid)
+        if stored is None or not self._counts(stored[0]):
+            return None
+        theirs = (await self._shown(stored[0])).witness
+        return theirs if theirs is not None and self._differs(stored, theirs) else None
+
+    async def _has_back(self, lost: GtidSet) -> bool:
+        """Whether the server has everything back that it had lost, unchanged.
+
+        Compares the first and last lost transactions and the one before each gap, where the server
+        would have written something else first.
+        """
+        for gtid in ends_of(lost):
+            stored = await find_stored(self._relay, *gtid)
+            if stored is None and not self._known.executed.contains_gtid(*gtid):
+                continue  # nothing came before it
+            if stored is None or not has_in_files(gtid, self._facts):
+                return False
+            theirs = (await self._shown(stored[0])).witness
+            if theirs is None or self._differs(stored, theirs):
+                return False
+        return True
+
+    def _differs(self, stored: Stored, theirs: Witness) -> bool:
+        (witness, file), state, facts = stored, self._relay.state, self._facts
+        if theirs.is_empty or witness.is_empty:
+            return not witness.is_empty
+        one = GtidSet()
+        one.add(*witness.gtid, witness.gtid[2])
+        is_writer = bool(written_by(facts.server_uuid, one)) and not facts.is_galera
+        is_origin = is_writer and is_present(facts, state.source) and file.epoch == state.epoch
+        return is_another(witness, theirs, is_origin=is_origin)
+
+    async def _shown(self, stored: Witness, also: GtidSet | None = None) -> Shown:
+        """The server's copy of a stored transaction."""
+        also = GtidSet() if also is None else also
+        for _ in range(WITNESS_TRIES):
+            shown = Shown()
+            connection, now = await self._reach()
+            try:
+                position, command, body = ask_for(
+                    stored, now, self._known.executed, server_id=self._server_id, also=also
+                )
+                if position is not None:
+                    await connection.go_on_from(position)
+                await connection.start_dump(command, body)
+                await read_shown(connection, stored, shown)
+            finally:
+                connection.close()
+                if errant := self._errant(shown, also):
+                    self.proof = Proof(errant=errant)  # if the rest takes too long
+            if shown.witness is not None:
+                break
+        return shown

@@ -1,0 +1,156 @@
+"""What the log records about servers: which one is the source, and whose history differs.
+
+Every leader reads it there. While a member is too old for such an entry, this leader alone
+remembers it, and the next one goes by the last session.
+"""
+
+from collections.abc import Callable
+
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import Command, HistoryDiffers, SourceChoice, SourceConfig
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.proposing import Node, propose_and_apply
+from kingbus.source.decision import Decision, Known, Report, takes_writes
+from kingbus.source.facts import SourceFacts, is_present
+from kingbus.state.choice import (
+    FAILOVER,
+    PEER,
+    amended,
+    decoded,
+    encoded,
+    implied_choice,
+    replaced,
+    under_config,
+)
+from kingbus.state.command import CHOICE_VERSION, version_needed
+from kingbus.state.contents import copy_of
+
+
+class ChoiceChangedError(KingbusError):
+    """Another choice was stored while this one was being made."""
+
+
+def choice_after(known: Known, report: Report, decision: Decision) -> SourceChoice:
+    """The choice that follows from a decision to pull; the present one if nothing changes."""
+    choice, facts = known.choice, report.facts
+    assert facts is not None
+    uuid = facts.server_uuid.lower()
+    is_replica = not takes_writes(facts, is_attached=report.is_attached)
+    if decision.action == "change":
+        found = replaced(
+            choice, known.executed, address=report.address, server_uuid=uuid, reason=decision.code
+        )
+        is_member = facts.is_galera or (facts.group is not None and bool(facts.group.members))
+        keeps_role = decision.code == PEER and is_member and bool(choice.server_uuid)
+        found.is_replica = choice.is_replica if keeps_role else is_replica
+        return _for_new_source(found, known, facts)
+    if choice.server_uuid and choice.number and (is_replica or not choice.is_replica):
+        return choice
+    found = amended(choice)
+    found.server_uuid, found.is_replica = uuid, is_replica
+    if report.is_attached and choice.is_new:
+        found.reason = FAILOVER  # it can only be meant to be promoted
+    del found.retired[:]
+    found.retired.extend(each for each in choice.retired if each.server_uuid != uuid)
+    return _for_new_source(found, known, facts)
+
+
+def _for_new_source(choice: SourceChoice, known: Known, facts: SourceFacts) -> SourceChoice:
+    """With what was given up for this server. What it has after all must reach every replica."""
+    if not is_present(facts, known.source):
+        given_up = decoded(choice.given_up).union(decoded(choice.giving_up))
+        choice.given_up, choice.giving_up = encoded(given_up.subtract(facts.gtid_executed)), b""
+    return choice
+
+
+class SourceRecords:
+    """For one channel."""
+
+    def __init__(self, *, node: Node, relay: ChannelLog, lowest_version: Callable[[], int]) -> None:
+        """`lowest_version` returns the version of commands that all members understand."""
+        self._node = node
+        self._relay = relay
+        self._lowest_version = lowest_version
+        self._differing: dict[str, HistoryDiffers] = {}
+        self._choice: tuple[SourceChoice, SourceConfig] | None = None
+        """With the configuration under which it was made."""
+
+    # -- the choice ---------------------------------------------------------------------------
+
+    def choice(self, config: SourceConfig) -> SourceChoice:
+        """Who the source is, or would be if this configuration were stored."""
+        state = self._relay.state
+        if state.choice is not None:
+            return under_config(state.choice, state.executed, state.source_config, config)
+        if self._choice is not None:
+            return under_config(self._choice[0], state.executed, self._choice[1], config)
+        stored = state.source_config
+        if stored is None or not stored.addresses:
+            return implied_choice(config, state.source, has_session=False)
+        implied = implied_choice(stored, state.source, has_session=bool(state.session))
+        return under_config(implied, state.executed, stored, config)
+
+    @property
+    def is_logged(self) -> bool:
+        """Whether all members are new enough for the choice to be in the log."""
+        return self._relay.state.choice is not None or self._lowest_version() >= CHOICE_VERSION
+
+    async def choose(self, choice: SourceChoice) -> None:
+        """Store a choice. Raises ChoiceChangedError, and the node's errors."""
+        state, wanted = self._relay.state, copy_of(choice)
+        if not self.is_logged:
+            assert state.source_config is not None
+            self._choice = wanted, state.source_config
+            return
+        wanted.channel = state.channel
+        if state.choice is None:
+            wanted.number = 1
+        await propose_and_apply(self._node, Command(source_choice=wanted))
+        if self._relay.state.choice != wanted:
+            raise ChoiceChangedError("another source was chosen meanwhile")
+
+    async def follow(self, known: Known, report: Report, decision: Decision) -> None:
+        """Store what follows from a decision to pull. Raises as `choose` does."""
+        choice = choice_after(known, report, decision)
+        if choice is not known.choice or (self.is_logged and self._relay.state.choice is None):
+            await self.choose(choice)
+
+    def session_began(self) -> None:
+        """What applying a session does to a choice in the log."""
+        if self._choice is not None:
+            self._choice[0].is_new = False
+
+    def forget_choice(self) -> None:
+        """Another member may have led."""
+        self._choice = None
+
+    # -- histories that differ ----------------------------------------------------------------
+
+    def differing(self) -> dict[str, HistoryDiffers]:
+        """The known differences, by server uuid."""
+        logged = self._relay.state.differing.records()
+        return self._differing | {each.source_uuid: each for each in logged}
+
+    async def remember(self, differs: HistoryDiffers) -> None:
+        """Put a difference on record: the server may later purge the files that prove it."""
+        if self._relay.state.differing.against(differs.source_uuid) is not None:
+            return
+        if self._lowest_version() < version_needed(Command(history_differs=differs)):
+            self._differing[differs.source_uuid] = differs
+            return
+        await self._propose(differs)
+
+    async def settle(self, source_uuid: str) -> None:
+        """An operator has dealt with a server's difference: take it off the record."""
+        self._differing.pop(source_uuid.lower(), None)
+        if self._relay.state.differing.against(source_uuid) is not None:
+            await self._propose(HistoryDiffers(source_uuid=source_uuid.lower(), settled=True))
+
+    async def _propose(self, differs: HistoryDiffers) -> None:
+        command = Command(history_differs=differs)
+        command.history_differs.channel = self._relay.state.channel
+        await propose_and_apply(self._node, command)
+
+    def forget_differences(self) -> None:
+        """The configuration has changed, so servers are checked again."""
+        self._differing.clear()

@@ -1,0 +1,32 @@
+"""Asks `source.decision` about a server, with little to write."""
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
+from kingbus.source.decision import Decision, Known, Occasion, Proof, Report, decide
+from kingbus.source.facts import SourceFacts
+
+
+def as_source(
+    facts: SourceFacts,
+    executed: GtidSet | None = None,
+    *,
+    known: ReceiverSession | None = None,
+    own_id: int = 0,
+    own_uuid: str = "",
+    **settings: object,
+) -> Decision:
+    """The decision on a server that an operator has stored, and whose transactions are the same.
+
+    `executed` is what the relay has, None if it is empty; `known` is its last session.
+    """
+    stored = Known(
+        config=SourceConfig(addresses=[facts.address], **{"flavor": facts.flavor, **settings}),
+        choice=SourceChoice(address=facts.address, reason="named", is_new=True),
+        source=known,
+        executed=executed or GtidSet(),
+        needed=executed or GtidSet(),
+        is_empty=executed is None,
+        own_id=own_id,
+        own_uuid=own_uuid,
+    )
+    return decide(stored, Report(address=facts.address, facts=facts, proof=Proof()), Occasion())
