@@ -52,19 +52,26 @@ class Operator:
         self._answer = ""
 
     def follow_advice(self, status: str) -> None:
-        """Read `status`, `doctor` and the last command's answer, and do one thing that they say."""
+        """Read `status`, `doctor` and the last answer, and act on them until something is done."""
         findings = json.loads(self._estate.kingbus("doctor", "--json").stdout)["findings"]
         told = [
             " ".join(str(each[key] or "") for key in ("subject", "problem", "cause", "action"))
             for each in findings
         ]
-        text = "\n".join([status, *told, self._answer])
-        self._estate.note(f"the operator reads:\n{text}")
-        if way := min(self._ways(text), key=self._cost, default=None):
-            self._estate.note(f"the operator tries: {way.name} {way.details}")
-            self._tries[way.name, way.details] += 1
+        self._estate.note("the operator reads:\n" + "\n".join(told))
+        refused: set[tuple[str, str]] = set()
+        while way := min(
+            self._ways("\n".join([status, *told, self._answer])), key=self._cost, default=None
+        ):
+            key = way.name, way.details
+            if key in refused:
+                return
+            self._estate.note(f"the operator tries: {way.name}")
+            self._tries[key] += 1
             if way.take() is not False:
                 self.followed.append(way.name)
+                return
+            refused.add(key)
 
     def fail_over(self, new: Database, *, promotes: bool) -> bool:
         """Change the source by one command or by the manual's steps, and move the application.
@@ -72,7 +79,7 @@ class Operator:
         False if the server has errant transactions, and the operator would rather take another.
         """
         estate = self._estate
-        options = ["--wait", "2s", *["--promote", ADMIN_USER] * promotes]
+        options = ["--promote", ADMIN_USER, "--wait", "10s"] if promotes else ["--wait", "2s"]
         deadline = time.monotonic() + _FAILOVER_SECONDS
         while (
             done := estate.kingbus("source", "failover", "--to", new.address, *options)
