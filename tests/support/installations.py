@@ -33,6 +33,7 @@ RELEASES = {
 }
 RCLONE_VERSION = "1.73.3"
 MARIADB = "mariadb"
+GALERA_LIBRARY = "usr/lib/galera/libgalera_smm.so"
 MARIADB_SUITE = "bookworm"
 
 
@@ -252,6 +253,14 @@ def mariadb() -> Installation:
     share = _mariadb_share(root)
     unpacked = _unpacked(MARIADB, root, program, _mariadb_version, share=share)
     return replace(unpacked, scripts=_system_scripts(share, share.name))
+
+
+def galera_provider() -> Path:
+    """Galera's library. The one that came with the cached MariaDB fits its other libraries."""
+    library = mariadb_directory() / GALERA_LIBRARY
+    if not library.exists() or shutil.which("rsync") is None:
+        raise MissingServerError(f"Galera needs {library} and rsync; run scripts/servers")
+    return library
 
 
 def check_mariadb_plugins() -> None:
