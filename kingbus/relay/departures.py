@@ -19,6 +19,7 @@ _TEXTS: Final = {
     GAP_REACHED: PURGED,
     "has more GTIDs than the source has": AHEAD,
     "which is not in the master's binlog": AHEAD,
+    "has transactions that the source has lost": AHEAD,
 }
 """The texts of MySQL and MariaDB do not change."""
 

@@ -72,18 +72,20 @@ def test_a_refused_replica_is_shown_until_it_is_back_or_forgotten(
     wait_away(cluster, {})
     assert verdict(asked)[0] == 0
 
-    # It gets everything, and then one transaction more than the relay.
-    asked.ask("PUT", "/binlog/syncer/stop")
-    workload.small_transactions(source, 1)
+    # It gets everything, and then one transaction more than the source.
     replica.stop_replica()
     replica.change_source(host="127.0.0.1", port=source.port)
     replica.start_replica()
     replica.wait_for_gtids(source.gtid_executed())
+    extra = (f"SET GTID_NEXT='{source.server_uuid()}:1000'", "BEGIN", "COMMIT")
+    for statement in (*extra, "SET GTID_NEXT='AUTOMATIC'"):
+        replica.execute(statement)
     attach(replica, refusing)
     wait_away(cluster, {uuid: "ahead"})
     assert "replica-does-not-fit" in found(other)
 
-    asked.ask("PUT", "/binlog/syncer/start", {})
+    for statement in (*extra, "SET GTID_NEXT='AUTOMATIC'"):
+        source.execute(statement)
     cluster.wait_for_gtids(source.gtid_executed(), source)
     attach(replica, other)
     wait_away(cluster, {})

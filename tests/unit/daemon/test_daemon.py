@@ -1,6 +1,7 @@
 """One real process: its `ready` line, what it keeps over restarts, and what it refuses."""
 
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -53,6 +54,23 @@ def test_ready_then_a_clean_stop(node: KingbusNode) -> None:
     wait_for(lambda: node.metric("kingbus_raft_is_leader") == 1.0, what="its metric, a tick later")
     assert node.stop() == 0
     assert node.output().count("\nready ") + node.output().startswith("ready ") == 1
+
+
+def test_one_configuration_makes_clusters_that_a_source_tells_apart(node: KingbusNode) -> None:
+    """Each keeps its identity over a restart."""
+
+    def identity() -> tuple[object, ...]:
+        node.start()
+        wait_for(node.is_leader, what="leadership", tolerate=(httpx.HTTPError,))
+        told = node.receiver_status()
+        group_name = node.get("/binlog/server/nodes")["group_name"]
+        assert node.stop() == 0
+        return told["syncer_id"], told["syncer_uuid"], group_name
+
+    first = identity()
+    assert identity() == first
+    shutil.rmtree(node.data_dir)
+    assert not set(identity()) & set(first)
 
 
 def test_what_is_configured_is_seeded_once(node: KingbusNode, tmp_path: Path) -> None:
