@@ -230,6 +230,11 @@ def takes_writes(facts: SourceFacts, *, is_attached: bool) -> bool:
     return not (facts.read_only or is_attached or facts.replication == "running")
 
 
+def awaits_promotion(choice: SourceChoice) -> bool:
+    """Whether an operator has failed over to a server that has not taken writes yet."""
+    return choice.is_replica and choice.reason == FAILOVER
+
+
 def is_on_purpose(known: Known) -> bool:
     """Whether the operator wants a replica as the source, so that another one will do as well.
 
@@ -354,9 +359,12 @@ class _Case:
             return PEER if is_due else ""
         if is_working or not self.is_promoted or not self._may_return():
             return ""
-        awaits_promotion = self.choice.is_replica and self.choice.reason == FAILOVER
         # A writable standby whose replication is stopped looks the same until somebody writes.
-        return PROMOTED if self.written or (standing == "lost" and not awaits_promotion) else ""
+        return (
+            PROMOTED
+            if self.written or (standing == "lost" and not awaits_promotion(self.choice))
+            else ""
+        )
 
     def _may_return(self) -> bool:
         """Whether it was never retired, or has demonstrably been promoted again."""
@@ -431,7 +439,11 @@ def _other_server(case: _Case) -> Finding | None:
 
 
 def _loop(case: _Case) -> Finding | None:
-    if case.is_chosen and case.report.is_attached and not (case.is_named or case.choice.is_replica):
+    if (
+        case.is_chosen
+        and case.report.is_attached
+        and not (case.is_named or awaits_promotion(case.choice))
+    ):
         return _attached(case)
     return None
 

@@ -10,6 +10,8 @@ RESERVE_FULL: Final = "reserve full"
 """The receiver's whole error while it waits for space."""
 NO_GROUP_MEMBER: Final = "of the replication group can be pulled from"
 """Part of its error if no member with the wanted role is fit."""
+SEMI_SYNC: Final = "semi-sync-"
+"""The codes of problems with its promise begin so."""
 CLOCK_SECONDS_MAX: Final = 5.0
 """Tolerated difference of clocks. The source reports its own in whole seconds."""
 

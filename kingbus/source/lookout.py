@@ -22,6 +22,7 @@ from kingbus.source.decision import (
     Former,
     Occasion,
     Standing,
+    awaits_promotion,
     is_on_purpose,
     takes_writes,
 )
@@ -127,9 +128,9 @@ class Lookout:
         facts = seen.report.facts if seen is not None else None
         is_member = bool(members_of(config, self._relay.state.source))
         has_led = not choice.is_replica and not is_member
-        if seen is not None and facts is not None and has_led:  # noqa: SIM102
-            if seen.report.is_attached or facts.replication == "running":
-                return "demoted"
+        is_loop = seen is not None and seen.decision.code == "loop"
+        if is_loop or (has_led and facts is not None and facts.replication == "running"):
+            return "demoted"
         is_failing = not link.is_running and seen is not None and not seen.decision.pulls
         if link.failures or is_failing or link.silent_seconds >= self._pace.doubt:
             return "doubtful"
@@ -155,24 +156,22 @@ class Lookout:
         facts = seen.report.facts if seen is not None else None
         is_attached = seen is not None and seen.report.is_attached
         is_fed = facts is not None and facts.replication == "running" and not is_attached
-        if choice.is_replica:
-            if choice.reason == FAILOVER and link.read_only and not is_fed:
-                yield Problem(
-                    code="not-promoted",
-                    severity="warning",
-                    subject=choice.address,
-                    text=f"the new source {choice.address} is still read-only",
-                    action=f"kingbus source failover --to {choice.address} --promote USER",
-                )
-        elif link.read_only or (
-            is_attached and facts is not None and facts.replication == "running"
-        ):
+        is_loop = seen is not None and seen.decision.code == "loop"
+        if awaits_promotion(choice) and link.read_only and not is_fed:
+            yield Problem(
+                code="not-promoted",
+                severity="warning",
+                subject=choice.address,
+                text=f"the new source {choice.address} is still read-only",
+                action=f"kingbus source failover --to {choice.address} --promote USER",
+            )
+        elif is_loop or (link.read_only and not choice.is_replica):
+            now = "a replica of the relay" if is_loop else "read-only"
             yield Problem(
                 code="demoted",
                 severity="warning" if is_fed and not config.semi_sync else "degraded",
                 subject=choice.address,
-                text=f"the source {choice.address} used to take writes, and is "
-                f"{'read-only' if link.read_only else 'a replica of the relay'} now",
+                text=f"the source {choice.address} is {now} now",
                 action="If another server has been promoted, find it with kingbus source "
                 "candidates, and: kingbus source failover --to HOST:PORT. Otherwise make the "
                 "source writable again: SET GLOBAL read_only = OFF",

@@ -8,7 +8,7 @@ from kingbus.admin.urgent import LAG_SECONDS, duration
 from kingbus.cli.diagnosis.finding import BROKEN, WARNING, Facts, Finding
 from kingbus.cli.diagnosis.warnings import NO_ROOM, SYNCHRONIZE
 from kingbus.cli.glance import members_warnings, sources_of
-from kingbus.source.faults import CLOCK_SECONDS_MAX, NO_GROUP_MEMBER, RESERVE_FULL
+from kingbus.source.faults import CLOCK_SECONDS_MAX, NO_GROUP_MEMBER, RESERVE_FULL, SEMI_SYNC
 from kingbus.texts import for_channel
 from kingbus.units import parse_time
 
@@ -73,7 +73,7 @@ def servers(facts: Facts) -> Iterator[Finding]:
             of_channel = f" of channel {channel}" if channel else ""
             yield Finding(
                 severity=WARNING
-                if each["code"].startswith("semi-sync")
+                if each["code"].startswith(SEMI_SYNC)
                 else _SEVERITIES[each["severity"]],
                 code=each["code"],
                 subject=f"{'source' if is_source else 'server'} {each['subject']}{of_channel}",
@@ -155,7 +155,7 @@ def following(facts: Facts) -> Iterator[Finding]:
                 "is slower than the source",
                 action="watch BEHIND: `kingbus status --watch`",
             )
-        is_told = any(each["code"].startswith("semi-sync") for each in source.get("problems") or ())
+        is_told = any(each["code"].startswith(SEMI_SYNC) for each in source.get("problems") or ())
         if source.get("semi_sync") and not source.get("semi_sync_active") and not is_told:
             yield Finding(
                 severity=WARNING,

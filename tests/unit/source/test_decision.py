@@ -1,0 +1,366 @@
+"""The decision on a server: each row of the manual's table, and what no sequence of events may
+do."""
+
+import re
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
+from kingbus.source.decision import (
+    RULES,
+    Decision,
+    Former,
+    Known,
+    Occasion,
+    Proof,
+    Report,
+    decide,
+    suspects_of,
+)
+from kingbus.source.facts import SourceFacts, SourceRefusedError, SourceUnreachableError
+from kingbus.source.group import Group
+from kingbus.source.records import choice_after
+from tests.unit.source.test_source_facts import facts
+
+PAGE = Path(__file__).parents[3] / "docs/operating/source-decision.md"
+TABLE = re.findall(
+    r"^\| `([a-z-]+)` \| (continue|change|wait|stop) \|", PAGE.read_text(), re.MULTILINE
+)
+A, B, C = (str(UUID(int=number)) for number in (0xA, 0xB, 0xC))
+SAME = Proof()
+
+
+def server(uuid: str, has: str = f"{A}:1-5", purged: str = "", **more: Any) -> SourceFacts:
+    found = {"address": f"{uuid[-1]}:1", "gtid_executed": GtidSet.parse(has), **more}
+    return facts(server_uuid=uuid, gtid_purged=GtidSet.parse(purged), **found)
+
+
+def asked(
+    told: SourceFacts,
+    *,
+    source: str = A,
+    has: str = f"{A}:1-5",
+    choice: dict[str, Any] | None = None,
+    config: dict[str, Any] | None = None,
+    differing: str = "",
+    is_attached: bool = False,
+    proof: Proof | None = SAME,
+    **occasion: Any,
+) -> Decision:
+    """The relay has `has`, and pulls from `source`."""
+    known = Known(
+        config=SourceConfig(addresses=["a:1", "b:1", "c:1"], **config or {}),
+        choice=SourceChoice(
+            **{
+                "address": f"{source[-1]}:1",
+                "server_uuid": source,
+                "reason": "named",
+                **(choice or {}),
+            }
+        ),
+        source=ReceiverSession(source_uuid=source),
+        executed=GtidSet.parse(has),
+        needed=GtidSet.parse(has),
+        is_empty=False,
+        differing={differing: HistoryDiffers(source_uuid=differing, reason="x")},
+    )
+    report = Report(address=told.address, facts=told, is_attached=is_attached, proof=proof)
+    return decide(known, report, Occasion(**occasion))
+
+
+def failed(error: Exception) -> Decision:
+    known = Known(config=SourceConfig(), choice=SourceChoice())
+    return decide(known, Report(address="a:1", failure=error), Occasion())
+
+
+REPLACED = {"source": B, "choice": {"reason": "failover", "retired": [{"server_uuid": A}]}}
+NAMED = {"is_failover": True}
+ONE = GtidSet.parse(f"{A}:5")
+EXAMPLES = {
+    "unreachable": lambda: failed(SourceUnreachableError("no")),
+    "refused": lambda: failed(SourceRefusedError("no")),
+    "unfit": lambda: asked(server(A, gtid_mode="OFF")),
+    "cut-off": lambda: asked(server(A, group=Group(members=("a:1",), problem="no majority"))),
+    "other-server": lambda: asked(server(B, address="a:1"), config={"mode": "position"}),
+    "loop": lambda: asked(server(A), is_attached=True),
+    "second-writer": lambda: asked(server(A, f"{A}:1-6"), **REPLACED),
+    "stranded": lambda: asked(server(A, f"{A}:1-6", read_only=True), **REPLACED),
+    "ahead": lambda: asked(
+        server(C, f"{A}:1-5,{B}:1", read_only=True),
+        standing="doubtful",
+        is_stalled=True,
+        former=Former(address="a:1", facts=server(A, read_only=True)),
+    ),
+    "retired": lambda: asked(server(A), **REPLACED, standing="lost"),
+    "standby": lambda: asked(server(B, read_only=True), standing="lost"),
+    "on-record": lambda: asked(server(A), differing=A),
+    "gap": lambda: asked(server(A, f"{A}:1-9", f"{A}:1-7")),
+    "errant": lambda: asked(server(B, f"{A}:1-5,{B}:1", read_only=True), **NAMED),
+    "elsewhere": lambda: asked(server(B), **NAMED, others=(server(C, f"{A}:1-6"),)),
+    "undrained": lambda: asked(
+        server(B), **NAMED, former=Former(address="a:1", facts=server(A, f"{A}:1-6"))
+    ),
+    "stray": lambda: asked(server(B, f"{A}:1-4"), **NAMED),
+    "lagging": lambda: asked(server(B, f"{A}:1-4"), **NAMED, is_attached=True),
+    "uncompared": lambda: asked(server(B), **NAMED, proof=None, resumes=True),
+    "lost": lambda: asked(server(A, f"{A}:1-4")),
+    "differs": lambda: asked(server(A), proof=Proof(replaced=ONE)),
+    "unproven": lambda: asked(server(B), **NAMED, proof=Proof(refusal="no")),
+    "peer": lambda: asked(
+        server(B, read_only=True), choice={"is_replica": True}, standing="doubtful"
+    ),
+    "moved": lambda: asked(server(B, address="a:1"), standing="doubtful"),
+    "promoted": lambda: asked(server(B), standing="lost"),
+    "failover": lambda: asked(server(A), **REPLACED, **NAMED),
+    "source": lambda: asked(server(A), proof=None, resumes=True),
+}
+
+
+def test_the_manual_has_the_rules_in_their_order() -> None:
+    assert TABLE[2:] == [(rule.code, rule.action) for rule in RULES]
+
+
+@pytest.mark.parametrize(("code", "action"), TABLE)
+def test_each_row_of_the_manual_has_a_case(code: str, action: str) -> None:
+    decision = EXAMPLES[code]()
+    assert (decision.code, decision.action) == (code, action)
+    assert bool(decision.text) != decision.pulls
+    assert decision.hint or action != "stop" or code in {"refused", "unfit"}
+
+
+@pytest.mark.parametrize(
+    ("told", "standing", "is_taken"),
+    [
+        (server(B), "lost", True),
+        (server(B), "doubtful", False),
+        (server(B, f"{A}:1-5,{B}:1"), "doubtful", True),
+        (server(B, gtid_owned=GtidSet.parse(f"{B}:1")), "doubtful", True),  # it waits for semi-sync
+        (server(B, f"{A}:1-5,{B}:1"), "working", False),
+        (server(B, replication="running"), "lost", False),
+        (server(B, replication="stopped"), "lost", False),
+        (server(B, f"{A}:1-5,{B}:1", replication="stopped"), "lost", True),
+        (server(B, read_only=True, replication="none"), "lost", False),
+    ],
+)
+def test_only_a_promoted_server_takes_over(
+    told: SourceFacts, standing: str, is_taken: bool
+) -> None:
+    assert asked(told, standing=standing).pulls == is_taken
+
+
+def test_a_retired_server_returns_only_after_it_has_followed_its_successor() -> None:
+    later = f"{A}:1-5,{B}:1"
+    assert asked(server(A, later), **REPLACED, has=later, standing="lost").code == "promoted"
+    assert asked(server(A), **REPLACED, has=later, standing="lost").code == "retired"
+    assert asked(server(A, f"{A}:1-6"), **REPLACED, standing="demoted").code == "second-writer"
+    by_itself = {"reason": "promoted", "retired": [{"server_uuid": A}]}
+    assert asked(server(A, f"{A}:1-6"), source=B, choice=by_itself, standing="demoted").pulls
+
+
+def test_a_replica_stands_in_only_for_a_replica_and_without_semi_sync() -> None:
+    reader, on_purpose = server(B, read_only=True, replication="running"), {"is_replica": True}
+    assert asked(reader, choice=on_purpose, standing="lost").code == "peer"
+    assert asked(reader, choice=on_purpose, is_stalled=True).code == "peer"
+    assert not asked(reader, choice=on_purpose).pulls
+    assert not asked(reader, choice=on_purpose, config={"semi_sync": True}, standing="lost").pulls
+    assert not asked(reader, choice=on_purpose, standing="lost", is_attached=True).pulls
+
+
+# A model of an estate ---------------------------------------------------------------------------
+
+Transaction = tuple[str, int, int]
+"""Uuid, number and content."""
+
+
+def set_of(history: list[Transaction]) -> GtidSet:
+    found = GtidSet()
+    for uuid, number, _ in history:
+        found.add(UUID(uuid).bytes, "", number, number)
+    return found
+
+
+@dataclass
+class Server:
+    uuid: str
+    history: list[Transaction] = field(default_factory=list)
+    is_up: bool = True
+    read_only: bool = True
+    upstream: "Server | Estate | None" = None
+    is_stopped: bool = False
+
+    def fetch(self) -> None:
+        if self.is_up and self.upstream is not None and self.upstream.is_up and not self.is_stopped:
+            has = {each[:2] for each in self.history}
+            self.history += [each for each in self.upstream.history if each[:2] not in has]
+
+
+class Estate:
+    """Three servers and a relay that does what it is told by `decide`; `history` is the relay's."""
+
+    is_up = True
+
+    def __init__(self, *, sees_status: bool) -> None:
+        self.servers = [Server(A, read_only=False), Server(B, upstream=self), Server(C)]
+        self.primary = self.servers[2].upstream = self.servers[0]
+        self.sees_status, self.contents = sees_status, iter(range(1000))
+        self.history: list[Transaction] = []
+        self.choice = SourceChoice(address="a:1", server_uuid=A, reason="named", number=1)
+        self.last_source = A
+        self.write(self.primary)
+        self.history += self.primary.history
+
+    @property
+    def source(self) -> Server:
+        return next(each for each in self.servers if each.uuid == self.choice.server_uuid)
+
+    def write(self, at: Server) -> None:
+        if at.is_up:
+            number = 1 + sum(each[0] == at.uuid for each in at.history)
+            at.history.append((at.uuid, number, next(self.contents)))
+
+    def facts(self, at: Server) -> SourceFacts | None:
+        replication = "none" if at.upstream is None else "stopped" if at.is_stopped else "running"
+        if replication != "running" and not self.sees_status:
+            replication = "unseen"
+        told = server(
+            at.uuid, str(set_of(at.history)), read_only=at.read_only, replication=replication
+        )
+        return told if at.is_up else None
+
+    def ask(self, at: Server, *, is_failover: bool = False) -> Decision:
+        """Decide on a server, and store what follows."""
+        known = Known(
+            config=SourceConfig(addresses=["a:1", "b:1", "c:1"]),
+            choice=self.choice,
+            source=ReceiverSession(source_uuid=self.last_source),
+            executed=set_of(self.history),
+            needed=set_of(self.history),
+            is_empty=False,
+        )
+        told, source = self.facts(at), self.source
+        if told is None:
+            return failed(SourceUnreachableError("down"))
+        report = Report(
+            address=told.address, facts=told, is_attached=at.upstream is self and not at.is_stopped
+        )
+        standing = "doubtful" if source.read_only else "working"
+        if source.upstream is not None and not source.is_stopped and not self.choice.is_replica:
+            standing = "demoted"
+        occasion = Occasion(
+            standing=standing if source.is_up else "lost",
+            is_failover=is_failover,
+            is_stalled=True,
+            former=Former(
+                address=self.choice.address,
+                facts=self.facts(source),
+                is_attached=source.upstream is self,
+            ),
+        )
+        decision = decide(known, report, occasion)
+        if decision.code == "uncompared":
+            report = replace(report, proof=self.proof(at, suspects_of(known, told)))
+            decision = decide(known, report, occasion)
+        if decision.pulls:
+            self.choice = choice_after(known, report, decision)
+        return decision
+
+    def proof(self, at: Server, suspects: GtidSet) -> Proof:
+        theirs = {each[:2]: each for each in at.history}
+        other = [each for each in self.history if theirs.get(each[:2], each) != each]
+        if self.history[-1] not in at.history:
+            return Proof(replaced=set_of(other))
+        before = set_of(at.history[: at.history.index(self.history[-1])])
+        own = [each for each in self.history if each[0] == at.uuid][-1:]
+        return Proof(
+            errant=before.intersect(suspects),
+            replaced=set_of(other if set(own) & set(other) else []),
+        )
+
+    def settle(self) -> list[Decision]:
+        """Let everything replicate; returns the last decision on each server."""
+        for _ in range(3):
+            for each in self.servers:
+                each.fetch()
+            decisions = [self.ask(each) for each in self.servers]
+            if self.ask(self.source).pulls:
+                self.last_source, has = self.source.uuid, set(self.history)
+                self.history += [each for each in self.source.history if each not in has]
+                assert self.history == self.source.history, "replicas differ from the source"
+        return decisions
+
+    def promote(self, new: Server, *, tells_relay: bool) -> None:
+        """As a failover tool does, or as the manual says."""
+        old = self.primary
+        if new is old or not new.is_up:
+            return
+        old.read_only |= old.is_up
+        if tells_relay:
+            self.settle()
+            if not self.ask(new, is_failover=True).pulls:
+                old.read_only = False
+                return
+            assert not old.is_up or self.source is not old, "it has changed"
+        new.upstream, new.read_only, self.primary = None, False, new
+
+    def happen(self, event: str, at: Server) -> None:
+        match event:
+            case "write":
+                self.write(self.primary)
+            case "errant":
+                self.write(at)
+            case "kill" | "start":
+                at.is_up = event == "start"
+            case "stop" | "resume":
+                at.is_stopped = event == "stop"
+            case "tool" | "failover":
+                self.promote(at, tells_relay=event == "failover")
+            case "follow" if at is not self.primary:
+                at.upstream, at.read_only = self.primary, True
+            case "put back" if (
+                at is self.source and at.history[-1:] and at.history[-1][0] == at.uuid
+            ):
+                del at.history[-1]
+            case "settle":
+                self.settle()
+
+
+EVENTS = (
+    "write",
+    "errant",
+    "kill",
+    "start",
+    "stop",
+    "resume",
+    "tool",
+    "failover",
+    "follow",
+    "put back",
+    "settle",
+)
+
+
+@settings(max_examples=300, derandomize=True, deadline=None)
+@given(st.booleans(), st.lists(st.tuples(st.sampled_from(EVENTS), st.integers(0, 2)), max_size=12))
+def test_the_relay_has_what_the_primary_has_or_says_that_it_does_not(
+    sees_status: bool, events: list[tuple[str, int]]
+) -> None:
+    """`settle` checks that whatever is pulled from has the relay's history, in the same order."""
+    estate = Estate(sees_status=sees_status)
+    for event, number in events:
+        estate.happen(event, estate.servers[number])
+    estate.primary.is_up = True
+    estate.write(estate.primary)
+    decisions = estate.settle()
+    is_green = (
+        estate.ask(estate.source).pulls
+        and not estate.source.read_only
+        and all(each.action != "stop" for each in decisions)
+    )
+    assert not is_green or estate.history == estate.primary.history
