@@ -56,6 +56,12 @@ def give_up(
         if is_on_terminal():
             typer.confirm("Give these transactions up?", abort=True, err=True)
         api.ask("PUT", "/binlog/syncer/give-up", of_channel(channel, {"gtid_set": gtid_set}))
+    if ".." in searched:  # only MariaDB's sets are written so
+        say(
+            "a replica that has applied them stops with error 1950 in gtid_strict_mode if the "
+            "source uses their numbers again; switch the mode off there until it has caught up: "
+            "`STOP SLAVE; SET GLOBAL gtid_strict_mode=OFF; START SLAVE`"
+        )
     say(
         f"gave up {plain(gtid_set, _LINE_CHARS_MAX)}: replicas that have applied these "
         "transactions keep their changes, which the source does not have"

@@ -1,10 +1,14 @@
-"""A gap costs its own set: what real replicas get on both sides of it."""
+"""Accepted gaps and transactions that are given up: what real replicas get around them."""
+
+import re
 
 import pytest
 
-from tests.integration.test_source_failover import assert_equal, attach, relayed
+from tests.integration.test_source_failover import address, assert_equal, attach, relayed
 from tests.support import workload
+from tests.support.cluster import run_kingbus
 from tests.support.installations import Installation
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -52,3 +56,57 @@ def test_a_set_that_is_added_at_the_source(world: World, modern: Installation) -
     assert ADDED in node.command("binlog", "list").stdout
     exported = node.command("binlog", "export", "--to", str(world.directory / "exported"))
     assert exported.returncode == 0 and ADDED in exported.stderr, exported.stderr
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
+def test_a_stray_transaction_is_shown_and_given_up(
+    world: World, request: pytest.FixtureRequest, flavor: str
+) -> None:
+    """A replica that has it keeps it. A copy of the new source and a recovery do without it."""
+    installation = request.getfixturevalue("modern" if flavor == "mysql" else "mariadb")
+    old, cluster = relayed(world, installation, flavor=flavor)
+    node = cluster.nodes[0]
+    old.execute("CREATE TABLE mysql.beats (beat INT PRIMARY KEY)")
+    new, replica, copy, restored = (
+        world.server(installation, name, server_id=number, is_lean=True)
+        for number, name in enumerate(("new", "replica", "copy", "restored"), 2)
+    )
+    for server in (new, replica, copy, restored):
+        attach(server, node)
+        server.wait_for_gtids(old.gtid_executed())
+    for server in (new, copy, restored):
+        server.stop_replica()
+        server.execute("RESET REPLICA ALL")
+    old.execute("INSERT INTO mysql.beats VALUES (4711)")
+    replica.wait_for_gtids(old.gtid_executed())
+    old.kill9()
+    workload.small_transactions(new, 3)
+
+    failover = ("source", "failover", "--to", address(new))
+    refusal = node.command(*failover).stderr
+    named = re.search(r"kingbus source give-up (\S*\d)", refusal)
+    assert named is not None, refusal
+    done = node.command("source", "give-up", named[1])
+    assert done.returncode == 0, done.stderr
+    assert "mysql.beats" in done.stdout and "4711" in done.stdout, done.stdout
+    if advice := re.search(r"`(STOP SLAVE.*)`", done.stdout):
+        for statement in advice[1].split("; "):
+            replica.execute(statement)
+    node.command(*failover)
+    attach(copy, node)
+    wait_for(
+        lambda: replica.checksums() == copy.checksums() == new.checksums(),
+        what="both replicas to go on",
+        explain=lambda: (replica.replica_errors(), copy.replica_errors(), node.receiver_status()),
+    )
+    recovered = run_kingbus(
+        *("recover", "run", "--admin", node.admin_url),
+        *("--after", node.receiver_status()["current_gtid"]),
+        *("--target", f"mysql://{ADMIN_USER}@{address(restored)}"),
+        environment={"KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD},
+    )
+    assert recovered.returncode == 0, recovered.stderr
+    assert restored.checksums() == new.checksums()
+    beats = [each.value("SELECT COUNT(*) FROM mysql.beats") for each in (replica, copy, restored)]
+    assert beats == [1, 0, 0]
