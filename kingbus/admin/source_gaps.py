@@ -208,7 +208,7 @@ class SourceGaps:
             raise ConflictError(
                 "the relay is empty and has no gap", hint="choose where it starts: --start-from"
             )
-        missing = purged_gap(facts, state.executed)
+        missing = purged_gap(facts, state.executed, state.before_start)
         if not missing:
             raise ConflictError(f"{facts.address} has purged nothing that the relay lacks")
         if running:
@@ -240,7 +240,8 @@ class SourceGaps:
                 facts = await candidates.ask_facts(
                     refused.config, refused.password.reveal(), refused.address
                 )
-                if purged_gap(facts, executed) == gtids.subtract(executed):
+                before = self._relay.state.before_start
+                if purged_gap(facts, executed, before) == gtids.subtract(executed):
                     return facts
         try:
             return await candidates.ask_facts(stored, password)
@@ -253,4 +254,6 @@ def _missing(examined: Examined) -> GtidSet:
     known, facts, decision = examined.known, examined.report.facts, examined.decision
     if decision.differs is not None:
         return lost_in(decision.differs) if is_stray(decision.differs) else GtidSet()
-    return GtidSet() if facts is None else lacking(facts, known.needed, known.source)
+    return (
+        GtidSet() if facts is None else lacking(facts, known.needed, known.source, known.position)
+    )

@@ -81,6 +81,12 @@ def state_text(gtids: GtidSet, position: Position) -> str:
     return ",".join(f"{domain}-{server}-{end}" for domain, server, end in ends)
 
 
+def position_in_state(text: str) -> Position:
+    """The position in `gtid_binlog_state`. Raises MalformedPositionError."""
+    parts = (Position.parse(each).last for each in text.split(","))
+    return Position({domain: end for part in parts for domain, end in part.items()})
+
+
 def passed_domains(position: Position, gtids: GtidSet, last: Position) -> set[int]:
     """The domains in which a log with this set, which ends at `last`, has something after the
     position. A replica there cannot start with the file that follows.

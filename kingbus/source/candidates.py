@@ -116,7 +116,7 @@ def compared(examined: Examined) -> Compared:
         version=facts.version,
         server_uuid=facts.server_uuid,
         is_replica=report.is_attached,
-        missing=lacking(facts, known.needed, known.source),
+        missing=lacking(facts, known.needed, known.source, known.position),
         extra=never_received(facts, known.executed.union(known.before_start)),
     )
     if decision.pulls:

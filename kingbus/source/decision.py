@@ -23,6 +23,7 @@ from kingbus.source.facts import (
     SourceUnreachableError,
     is_present,
     start_set,
+    starts_now,
 )
 from kingbus.source.group import members_of, reason_to_leave
 from kingbus.source.history import (
@@ -70,6 +71,8 @@ class Known:
     executed: GtidSet = field(default_factory=GtidSet)
     needed: GtidSet = field(default_factory=GtidSet)
     """`executed` without what was given up."""
+    position: Position | None = None
+    """Of MariaDB, the last GTIDs of `needed` in the order of the log; None for the highest."""
     accepted: GtidSet = field(default_factory=GtidSet)
     before_start: GtidSet = field(default_factory=GtidSet)
     """What MariaDB had before the newest file, also of servers that wrote before the relay
@@ -294,11 +297,13 @@ class _Case:
 
     @cached_property
     def lacks(self) -> GtidSet:
-        return lacking(self.facts, self.needed, self.known.source)
+        return lacking(self.facts, self.needed, self.known.source, self.known.position)
 
     @cached_property
     def lost(self) -> GtidSet:
-        return lost_by(self.facts, self.needed, self.known.source) if self.has_sets else GtidSet()
+        if not self.has_sets:
+            return GtidSet()
+        return lost_by(self.facts, self.needed, self.known.source, self.known.position)
 
     @cached_property
     def written(self) -> GtidSet:
@@ -538,12 +543,18 @@ def _on_record(case: _Case) -> Finding | None:
 def _gap(case: _Case) -> Finding | None:
     facts = case.facts
     had = case.known.executed if case.has_sets else case.needed
-    missing = GtidSet() if case.by_position else purged_gap(facts, had)
+    before = case.known.before_start
+    if case.known.is_empty and starts_now(case.known.config):
+        before = facts.gtid_executed
+    missing = GtidSet() if case.by_position else purged_gap(facts, had, before)
     if not missing:
         return None
     named: object = missing
     if facts.flavor == MARIADB:
-        named, position = Position.of(missing), str(Position.of(had)) or "nothing"
+        named, position = (
+            Position.of(missing),
+            str(case.known.position or Position.of(had)) or "nothing",
+        )
         text = f"up to {named}, which the relay lacks: it has up to {position}"
     else:
         why = f"; with {facts.unlogged}=OFF it never logged what it applied" * bool(facts.unlogged)

@@ -13,7 +13,8 @@ from typing import Final, Literal, Protocol, TypeAlias
 from kingbus.addresses import Address
 from kingbus.binlog.errors import DifferentFileError, SourceError, UnknownFileError
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key
+from kingbus.binlog.mariadb_order import ending_at
 from kingbus.errors import KingbusError
 from kingbus.mysql.compression import Algorithm
 from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig
@@ -111,6 +112,8 @@ class SourceFacts:
     has_semi_sync: bool = False
     semi_sync: bool = True
     """As in SourceSettings, like the fields from `variables` to here."""
+    position: Position = field(default_factory=lambda: Position({}))
+    """MariaDB's last GTID of each domain in `gtid_executed`, which need not be the highest."""
     is_galera: bool = False
     """A MariaDB Galera node; all nodes of such a cluster write under one server id."""
     galera_problem: str = ""
@@ -265,9 +268,14 @@ def start_set(config: SourceConfig, facts: SourceFacts) -> GtidSet:
         return GtidSet()
     if config.start_from in {"", _EARLIEST}:
         return facts.gtid_purged.copy()
-    if config.start_from == _NOW:
-        return facts.gtid_executed.copy()
+    if starts_now(config):
+        return ending_at(facts.gtid_executed, facts.position).copy()
     return GtidSet.parse(config.start_from)
+
+
+def starts_now(config: SourceConfig) -> bool:
+    """Whether an empty relay starts after all that the source has."""
+    return config.start_from == _NOW
 
 
 class FileQuestions(Protocol):

@@ -8,6 +8,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position, is_key, key_of, split_key
+from kingbus.binlog.mariadb_order import server_ends
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.source.facts import SourceFacts, SourceMissesError, is_present
 from kingbus.state.choice import written_by
@@ -79,15 +80,26 @@ def differing(facts: SourceFacts, reason: str, lost: GtidSet) -> HistoryDiffers:
 # What only one of them has ----------------------------------------------------------------------
 
 
-def purged_gap(facts: SourceFacts, executed: GtidSet) -> GtidSet:
+def purged_gap(
+    facts: SourceFacts, executed: GtidSet, before_start: GtidSet | None = None
+) -> GtidSet:
     """What the source has purged and `executed` does not contain.
 
-    In a MariaDB domain only the last number counts, since gaps before it are allowed.
+    MariaDB only tells the last purged GTID of each domain. The relay is past it if it has it, or if
+    it came `before_start`. Otherwise it is missing if its number is above the relay's, or if it is
+    next for a server that still writes there; the source itself refuses a dump in any other case.
     """
     if facts.flavor != MARIADB:
         return facts.gtid_purged.subtract(executed)
-    ends = Position.of(facts.gtid_purged).beyond(Position.of(executed))
-    return GtidSet.parse(str(ends)).subtract(executed)
+    highest, ends, missing = Position.of(executed), server_ends(executed), GtidSet()
+    for key, tag, _, last in facts.gtid_purged.runs():
+        is_past = before_start is not None and before_start.contains_gtid(key, tag, last)
+        domain, server = split_key(key)
+        is_writer = facts.position.last.get(domain, (None, 0))[0] == server
+        is_next = is_writer and 0 < ends.get(key, 0) < last
+        if not is_past and (last > highest.end_of(key) or is_next):
+            missing.add(key, tag, 1, last)
+    return missing.subtract(executed)
 
 
 def committing(facts: SourceFacts, known: ReceiverSession | None) -> GtidSet:
@@ -101,16 +113,22 @@ def committing(facts: SourceFacts, known: ReceiverSession | None) -> GtidSet:
     return facts.gtid_owned if is_present(facts, known) or is_member else GtidSet()
 
 
-def lacking(facts: SourceFacts, executed: GtidSet, known: ReceiverSession | None) -> GtidSet:
+def lacking(
+    facts: SourceFacts,
+    executed: GtidSet,
+    known: ReceiverSession | None,
+    position: Position | None = None,
+) -> GtidSet:
     """What the relay has and a server lacks; `known` is the relay's source so far.
 
     A MariaDB source checks its replicas the same way: their position must be in its binary log,
     except for domains that it does not know (deleted, or of another source), which it compares if
     they appear again. A server that has none of the domains is not a source of this log.
+    `position` is the relay's, where that may not be the highest of `executed`.
     """
     if facts.flavor != MARIADB:
         return executed.subtract(facts.gtid_executed).subtract(committing(facts, known))
-    source, had = facts.gtid_executed, Position.of(executed).last
+    source, had = facts.gtid_executed, (position or Position.of(executed)).last
     shared = Position.of(source).last.keys() & had.keys()
     behind = {
         domain
@@ -156,42 +174,51 @@ def has_written(facts: SourceFacts, executed: GtidSet) -> GtidSet:
 # What a server can never get --------------------------------------------------------------------
 
 
-def lost_by(facts: SourceFacts, executed: GtidSet, known: ReceiverSession | None) -> GtidSet:
+def lost_by(
+    facts: SourceFacts,
+    executed: GtidSet,
+    known: ReceiverSession | None,
+    position: Position | None = None,
+) -> GtidSet:
     """Transactions that a source lacks and can never get.
 
     That is what the current source wrote itself, by the GTIDs, and no longer has. Another server
     with such a gap may be a replica that is still filling it, and the relay does not pull from it
     before that; of MariaDB see `_passed`. A server without any GTID was just reset, and its
     gtid_purged may still be set. A Galera node may lag another node that wrote under the same
-    server id.
+    server id. `position` is as for `lacking`.
     """
     if not facts.gtid_executed or facts.is_galera:
         return GtidSet()
-    is_fed = facts.replication == "running"
-    lost = _passed(facts, executed) if facts.flavor == MARIADB and not is_fed else GtidSet()
+    lost = GtidSet()
+    if facts.flavor == MARIADB and facts.replication != "running":
+        lost = _passed(facts, executed, position or Position.of(executed))
     if is_present(facts, known):
         own = _written_by(facts, executed).subtract(facts.gtid_executed)
         lost = lost.union(own.subtract(facts.gtid_owned))
     return lost
 
 
-def _passed(facts: SourceFacts, executed: GtidSet) -> GtidSet:
+def _passed(facts: SourceFacts, executed: GtidSet, position: Position) -> GtidSet:
     """What a MariaDB server lacks of a domain in which it is past these numbers.
 
     It became the source without having received everything, and has written other transactions
     since.
     """
     now, found = Position.of(facts.gtid_executed), GtidSet()
-    for domain, (server, last) in Position.of(executed).last.items():
+    for domain, (server, last) in position.last.items():
         key = key_of(domain, server)
         if now.end_of(key) < last or facts.gtid_executed.contains_gtid(key, "", last):
             continue
         keys = {each for each in executed_keys(executed) if split_key(each)[0] == domain}
         had = executed.only(keys)
         common = Position.of(had.intersect(facts.gtid_executed)).end_of(key)
-        for each, _, first, end in had.runs():
-            if end > common:
-                found.add(each, "", max(first, common + 1), end)
+        for each, _, first, end in had.subtract(facts.gtid_executed).runs():
+            # A server that was restored from a backup does not list those that wrote before.
+            begin = first if each in facts.gtid_executed.uuids() else max(first, common + 1)
+            if begin <= end:
+                found.add(each, "", begin, end)
+        found.add(key, "", last, last)
     return found
 
 

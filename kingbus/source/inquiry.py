@@ -17,7 +17,8 @@ from uuid import uuid4
 import trio
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.binlog.mariadb_gtid import MARIADB, Position
+from kingbus.binlog.mariadb_order import without
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
@@ -139,21 +140,30 @@ class Inquiry:
         giving_up = GtidSet() if state.choice is None else decoded(state.choice.giving_up)
         return state.executed.subtract(state.given_up).subtract(giving_up)
 
-    def known(self, login: Login, needed: GtidSet | None = None) -> Known:
-        """The stored state. `needed` is as of before a server was asked: it may seem to lack what
+    def _needs(self) -> tuple[GtidSet, Position | None]:
+        """`needed`, and its position if MariaDB's log has one."""
+        state, needed = self._relay.state, self.needed()
+        if state.flavor != MARIADB:
+            return needed, None
+        given_up = state.executed.subtract(needed)
+        return needed, without(state.mariadb_position, state.executed, given_up)
+
+    def known(self, login: Login, needs: tuple[GtidSet, Position | None] | None = None) -> Known:
+        """The stored state. `needs` is as of before a server was asked: it may seem to lack what
         came since, even if it is the source.
         """
+        needed, position = needs or self._needs()
         state, config = self._relay.state, login.config
         choice = self._records.choice(config)
-        before = state.files[-1].start.previous_gtids if state.flavor == MARIADB else b""
         return Known(
             config=config,
             choice=choice,
             source=state.source,
             executed=state.executed.copy(),
-            needed=self.needed() if needed is None else needed,
+            needed=needed,
+            position=position,
             accepted=decoded(choice.accepted).union(login.accepted or GtidSet()),
-            before_start=decoded(before),
+            before_start=state.before_start,
             is_empty=state.is_empty,
             differing=self._records.differing(),
             own_id=self._identity.server_id_of(config),
@@ -272,10 +282,10 @@ class Inquiry:
         registers: bool = False,
         keeps: bool = False,
     ) -> tuple[Examined, SourceConnection | None]:
-        needed = self.needed()
+        needs = self._needs()
 
         def decided(report: Report) -> Examined:
-            known = self.known(login, needed)
+            known = self.known(login, needs)
             return Examined(known=known, report=report, decision=decide(known, report, occasion()))
 
         connection: SourceConnection | None = None

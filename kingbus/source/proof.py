@@ -55,7 +55,7 @@ class Prover:
     async def run(self) -> None:
         """Set `proof`. Raises as a connection does if the server could not be asked."""
         known, facts = self._known, self._facts
-        if lost := lost_by(facts, known.needed, known.source):
+        if lost := lost_by(facts, known.needed, known.source, known.position):
             self.proof = Proof()
             with self._searching():
                 await self._find_replaced(lost)

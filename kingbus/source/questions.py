@@ -17,6 +17,7 @@ from pymysql.constants import CR
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position
+from kingbus.binlog.mariadb_order import fallen_of, position_in_state
 from kingbus.source import expiry
 from kingbus.source.driver import Parts
 from kingbus.source.facts import (
@@ -309,9 +310,9 @@ class Questions:
         read_only = self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0")
         galera = self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}
         place = self._place()
-        executed, purged = GtidSet(), GtidSet()
+        executed, purged, position = GtidSet(), GtidSet(), Position({})
         if has_binlog:
-            executed, purged, _ = self.gtid_sets()
+            executed, purged, position = self._mariadb_sets()
         settings = self.settings()
         return SourceFacts(
             address=self._address,
@@ -325,6 +326,7 @@ class Questions:
             has_binlog=has_binlog,
             gtid_executed=executed,
             gtid_purged=purged,
+            position=position,
             checksum=checksum.upper(),
             clock=clock,
             max_binlog_size=int(binlog_size) if binlog_size.isdigit() else 0,
@@ -336,15 +338,24 @@ class Questions:
             semi_sync=settings.semi_sync,
         )
 
+    def _mariadb_sets(self) -> tuple[GtidSet, GtidSet, Position]:
+        """What MariaDB has logged, what it has purged, and where its binary log ends."""
+        # The GTID position at the start of its oldest file is what was purged. Queried first,
+        # because that only grows.
+        oldest = self._query("SELECT BINLOG_GTID_POS('', 4)")[0][0] or b""
+        text = oldest.decode() if isinstance(oldest, bytes) else str(oldest)
+        state = self._value("SELECT @@GLOBAL.GTID_BINLOG_STATE")
+        executed, position = GtidSet.parse(state), position_in_state(state)
+        if fallen_of(executed, position):
+            # A relay of an earlier version lists the servers in another order.
+            position = Position.parse(self._value("SELECT @@GLOBAL.GTID_BINLOG_POS"))
+            executed.update(GtidSet.parse(str(position)))
+        return executed, GtidSet.parse(str(Position.parse(text))), position
+
     def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
         """gtid_executed, gtid_purged and gtid_owned."""
         if self._flavor == MARIADB:
-            # The GTID position at the start of its oldest file is what was purged. Queried first,
-            # because that only grows.
-            oldest = self._query("SELECT BINLOG_GTID_POS('', 4)")[0][0] or b""
-            text = oldest.decode() if isinstance(oldest, bytes) else str(oldest)
-            state = GtidSet.parse(self._value("SELECT @@GLOBAL.GTID_BINLOG_STATE"))
-            return state, GtidSet.parse(str(Position.parse(text))), GtidSet()
+            return *self._mariadb_sets()[:2], GtidSet()
         # Queried before gtid_executed, so that a transaction which leaves the one set is in the
         # other.
         owned = owned_set(self._value("SELECT @@GLOBAL.GTID_OWNED", unknown=""))

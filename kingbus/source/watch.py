@@ -98,6 +98,7 @@ class SourceWatch:
         self._session = session
         self._facts = facts
         self._had = relay.state.executed.subtract(relay.state.given_up)
+        self._position = relay.state.position_to_ask
         """What the source had at the last check of its binary log."""
         self._checks_at = 0.0
         self._lowest_version = lowest_version
@@ -216,10 +217,11 @@ class SourceWatch:
             await self._check_end(connection)
             return
         had, self._had = self._had, state.executed.subtract(state.given_up)
+        position, self._position = self._position, state.position_to_ask
         self._checks_at = now + had.interval_count / INTERVALS_PER_SECOND
         executed, purged, owned = await connection.gtid_sets()
         facts = replace(self._facts, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
-        if had and (not executed or lost_by(facts, had, state.source)):
+        if had and (not executed or lost_by(facts, had, state.source, position)):
             raise LogResetError(f"{facts.address}: its binary log was reset, or its end was lost")
 
     async def _check_end(self, connection: SourceConnection) -> None:

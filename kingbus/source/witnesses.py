@@ -178,12 +178,12 @@ def _before(uuid: bytes, number: int, facts: SourceFacts, executed: GtidSet) -> 
     domain, _ = split_key(uuid)
     last = dict(Position.of(facts.gtid_executed).last)
     last.pop(domain, None)
-    before = Position.of(facts.gtid_purged).last.get(domain, (0, 0))
+    # Of equal numbers, another server's may come after it in the log.
+    found = [(*Position.of(facts.gtid_purged).last.get(domain, (0, 0)), True)]
     for key, _, first, end in executed.runs():
         if is_key(key) and split_key(key)[0] == domain and first < number:
-            before = max(
-                before, (split_key(key)[1], min(end, number - 1)), key=lambda each: each[1]
-            )
+            found.append((split_key(key)[1], min(end, number - 1), key == uuid))
+    before = max(found, key=lambda each: each[1:])[:2]
     if before[1]:
         last[domain] = before
     return Position(last)

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 from google.protobuf.message import Message
 
 from kingbus.binlog.gtid import GtidSet, GtidsHad, MalformedGtidSetError, format_gtid
-from kingbus.binlog.mariadb_gtid import MYSQL, Position, key_of
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, key_of
 from kingbus.binlog.mariadb_order import position_of, without
 from kingbus.binlog.resume import ResumePoint
 from kingbus.pb.command_pb2 import (
@@ -146,6 +146,11 @@ class RelayContents:
     def mariadb_position(self) -> Position:
         """The last visible GTID of each MariaDB domain, in the order of the log."""
         return position_of(self.executed, self.fallen)
+
+    @property
+    def before_start(self) -> GtidSet:
+        """What MariaDB had before the newest file, also from before the relay began."""
+        return decoded(self.files[-1].start.previous_gtids if self.flavor == MARIADB else b"")
 
     @property
     def position_to_ask(self) -> Position:

@@ -248,3 +248,22 @@ def test_numbers_need_not_rise(world: World, mariadb: Installation) -> None:
         for until in ("", written[8]) if position in written[:8] else ("",):
             theirs = sent_from(source.port, position, until=until)
             assert sent_from(node.listen_port, position, until=until, **login) == theirs, position
+
+    # A relay that starts here, and a change to the primary, which lacks the highest numbers.
+    late = world.cluster(count=1, directory="late")
+    late.start_receiver(source, flavor="mariadb", start_from="now")
+    wait_for(lambda: late.leader().get("/binlog/files"), what="the relay to start")
+    write(primary, 1)
+    wait_for_end(late, source)
+    is_equal(source)
+    source.stop()
+    insert(primary, next(rows), 0)
+    answer = node.command("source", "failover", "--to", f"{primary.host}:{primary.port}")
+    assert answer.returncode == 0, answer.stderr
+    for _ in range(10):
+        insert(primary, last := next(rows), 0)
+    wait_for(
+        lambda: replica.value("SELECT COUNT(*) FROM t.a") == last + 1,
+        what="every row of both servers",
+        explain=lambda: (replica.replica_errors(), node.receiver_status()),
+    )

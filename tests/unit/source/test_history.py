@@ -5,7 +5,7 @@ from uuid import UUID
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import key_of, split_key
+from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.source.content import Witness, is_another
 from kingbus.source.history import (
@@ -13,8 +13,10 @@ from kingbus.source.history import (
     differing,
     gap_behind,
     has_in_files,
+    lacking,
     lost_by,
     own_ends,
+    purged_gap,
 )
 from kingbus.source.witnesses import ask_for
 from tests.support.decisions import as_source
@@ -239,3 +241,22 @@ def test_an_operator_is_told_what_was_lost_and_each_way_on() -> None:
     assert text.startswith("db:3306 lost it (")
     for way in ("source failover --to", "source start", f"source accept-gap {SOURCE}:4"):
         assert way in text
+
+
+def test_a_mariadb_relay_is_where_its_log_ends_and_not_at_its_highest_number() -> None:
+    """Its source, a replica, wrote 4 to 9 itself; then the primary's 4 and 5 came."""
+    had, position = GtidSet.parse("0-1-5,0-2-4..9"), Position.parse("0-1-5")
+    primary = mariadb_facts(gtid_executed=GtidSet.parse("0-1-12"))
+    assert not lacking(primary, had, None, position)
+    assert not lost_by(primary, had, None, position)
+    other = mariadb_facts(gtid_executed=GtidSet.parse("0-1-4,0-2-9"))
+    assert str(lacking(other, had, None, position)) == "0-1-5..5"
+    assert str(lost_by(other, had, None, position)) == "0-1-5..5"
+    for purged, before, gap in (
+        ("0-1-7", "", "0-1-6..7"),
+        ("0-2-9", "", ""),
+        ("0-3-2", "", ""),
+        ("0-3-20", "0-3-20", ""),
+    ):
+        told = mariadb_facts(gtid_purged=GtidSet.parse(purged), position=Position.parse("0-1-8"))
+        assert str(purged_gap(told, had, GtidSet.parse(before))) == gap
