@@ -2,7 +2,8 @@
 
 import re
 
-_VALUE = r"(?:[\w.]+:\d+|HOST:PORT|SET|USER|\d+m?s|[0-9a-f]+-[0-9a-f]+-[-\w:.,]*\w)"
+_UUID_OR_SET = r"mariadb-server-\d+|[0-9a-f]+-[0-9a-f]+-[-\w:.,]*\w"
+_VALUE = rf"(?:[\w.]+:\d+|HOST:PORT|SET|USER|\d+m?s|{_UUID_OR_SET})"
 _OPTION = rf"--[a-z-]*[a-z](?: {_VALUE}(?:,{_VALUE})*)?"
 _COMMAND = re.compile(rf"kingbus ((?:source|replica) [a-z-]*[a-z](?: (?:{_OPTION}|{_VALUE}))*)")
 

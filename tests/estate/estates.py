@@ -116,10 +116,11 @@ class Estate:
 
     def rebuild(self, database: Database, donor: Database | None = None) -> None:
         self.note(f"{database.name} is rebuilt")
+        if stale := self.stale_writers.pop(database, None):
+            stale.end()
         self.writer.write(0)
         database.rebuild(donor or self.source)
         self.attach(database, database.follows or self.drill.standbys)
-        self.writer.write(3)
 
     def rejoin(self, former: Database) -> None:
         """Make a former source a standby. What only it has is for its new source to notice."""
@@ -130,6 +131,7 @@ class Estate:
         former.demote()
         if former.was_put_back:
             self.rebuild(former)
+            self.writer.write()
         else:
             former.count_own_writes()
             self.attach(former, self.drill.standbys)

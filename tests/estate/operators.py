@@ -120,6 +120,11 @@ class Operator:
         for former in estate.standbys:
             if "read_only = ON" in text and former.is_up and former.is_writable:
                 yield _Way("read_only", former.name, former.demote)
+            # `source forget`, the other way, would take it off the list that tools rely on.
+            is_stranded = f"{former.address}, a former source" in text and "rebuild it" in text
+            if is_stranded and former.is_up and estate.drill.naming == "list":
+                rebuild = functools.partial(estate.rebuild, former)
+                yield _Way("rebuild a standby", former.name, rebuild)
         stopped = {each: each.server.replica_status() for each in estate.following("relay")}
         stopped = {each: it for each, it in stopped.items() if it["Replica_IO_Running"] == "No"}
         for each, status in stopped.items():
@@ -131,8 +136,10 @@ class Operator:
         if "replica sql" in text and not estate.source.was_put_back:
             yield _Way("replica sql", estate.source.name, self._let_source_catch_up)
         for name in (*_HARMLESS, *_COSTLY):
+            if name == "source forget" and estate.drill.naming == "list":
+                continue
             for words in commands:
-                is_premature = name == "replica forget" and stopped
+                is_premature = name == "replica forget" and (stopped or _REFUSED not in text)
                 if " ".join(words[:2]) == name and "SET" not in words and not is_premature:
                     yield from self._by_command(name, words)
 
