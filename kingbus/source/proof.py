@@ -82,7 +82,9 @@ class Prover:
 
     def _counts(self, stored: Witness) -> bool:
         """Whether the server must have the same transaction, and can show it."""
-        gtid = stored.gtid
+        gtid, state = stored.gtid, self._relay.state
+        if state.accepted_gap and not state.gap_keeps_files:
+            return False  # an operator has chosen the source's history over these files
         is_needed = self._known.needed.contains_gtid(*gtid)
         if not is_needed or self._known.accepted.contains_gtid(*gtid) or stored.is_empty:
             return False
