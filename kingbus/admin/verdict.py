@@ -68,7 +68,9 @@ def verdict_of(
     spare = up - needed
     faults = [f"{counted}; {_can_lose(spare)}"] if lost else []
     for channel, each in {"": source, **named}.items():
-        found = (*_problems(each, "down"), _source_fault(each), *_problems(each, "degraded"))
+        own = _source_fault(each)
+        others = [text for text in _problems(each, "degraded") if text not in own]
+        found = (*_problems(each, "down"), own, *others)
         faults += [f"channel {channel}: {fault}" if channel else fault for fault in found if fault]
     faults += [f"GET {path} failed: {error}" for path, error in failed.items()]
     if told is not None:

@@ -8,6 +8,7 @@ the admin API.
 import contextlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, Literal, TypeAlias, get_args
 
 import trio
@@ -21,7 +22,7 @@ from kingbus.secrets import Secret
 from kingbus.source.decision import UNCOMPARED, Occasion, wrong_settings
 from kingbus.source.facts import ANSWER_SECONDS, SourceFacts, unanswered, warnings_of
 from kingbus.source.history import lacking, never_received
-from kingbus.source.inquiry import Examined, Inquiry, Login
+from kingbus.source.inquiry import Examined, Inquiry, Login, until_ready
 from kingbus.source.records import SourceRecords
 from kingbus.source.witnesses import find_stored
 
@@ -172,7 +173,7 @@ class Candidates:
         with trio.move_on_after(CHECK_SECONDS_MAX):
             for address in dict.fromkeys([chosen, *config.addresses]):
                 login = Login(config=config, address=address, password=Secret(password))
-                examined = await self.examine(login, occasion)
+                examined = await until_ready(partial(self.examine, login, occasion))
                 decision, facts = examined.decision, examined.report.facts
                 if facts is not None and (decision.pulls or decision.code in {UNCOMPARED, "loop"}):
                     if decision.pulls:

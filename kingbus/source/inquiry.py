@@ -8,7 +8,7 @@ comparison counts only for the server with which it was made.
 import math
 import secrets
 import socket
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
@@ -98,6 +98,21 @@ class Examined:
 def passing_server_id() -> int:
     """An unused id. A source drops the dump and the registration of a replica with the same."""
     return secrets.randbits(31) | 1 << 31
+
+
+async def until_ready(examine: Callable[[], Awaitable[Examined]]) -> Examined:
+    """Ask again while the answer is to wait, since another server behind the address may be ready.
+
+    Ends when a server answers a second time.
+    """
+    seen: set[tuple[str, str]] = set()
+    while True:
+        examined = await examine()
+        facts, decision = examined.report.facts, examined.decision
+        is_open = decision.action == "wait" and decision.code != UNCOMPARED
+        if not is_open or facts is None or facts.instance in seen or len(seen) == REACH_TRIES:
+            return examined
+        seen.add(facts.instance)
 
 
 class Inquiry:
@@ -258,19 +273,16 @@ class Inquiry:
     async def for_dump(
         self, login: Login, occasion: Callable[[], Occasion]
     ) -> tuple[Examined, SourceConnection | None]:
-        """The decision and, if it is to pull, the connection that it holds for.
+        """The decision and, if it is to pull, the connection that it holds for."""
+        kept: SourceConnection | None = None
 
-        If the answer is to wait, another server behind the address may be ready.
-        """
-        seen: set[tuple[str, str]] = set()
-        while True:
-            examined, connection = await self._examine(login, occasion, keeps=True)
-            facts = examined.report.facts
-            if examined.decision.action != "wait" or facts is None or facts.instance in seen:
-                return examined, connection
-            seen.add(facts.instance)
-            if len(seen) == REACH_TRIES:
-                return examined, None
+        async def examine() -> Examined:
+            nonlocal kept
+            examined, kept = await self._examine(login, occasion, keeps=True)
+            return examined
+
+        examined = await until_ready(examine)
+        return examined, kept
 
     async def _examine(
         self,

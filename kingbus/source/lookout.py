@@ -180,8 +180,9 @@ class Lookout:
     def reasons(self) -> Iterator[str]:
         """Why the other servers that answer are not taken."""
         for seen in self._seen.values():
-            if seen.decision.action == "wait" and seen.report.facts is not None:
-                yield seen.decision.text
+            if not seen.decision.pulls and seen.report.facts is not None:
+                address, text = seen.report.address, seen.decision.text
+                yield text if address in text else f"{address}: {text}"
 
     # -- looking ------------------------------------------------------------------------------
 

@@ -252,7 +252,7 @@ class Receiver:
 
     def _trouble(self) -> str:
         """Why nothing arrives. A silent source has a minute until its connection is given up."""
-        if self._status != "connecting":
+        if self._status != "connecting" and self._code not in {"unreachable", "cut-off"}:
             return self._error
         silent = self._silent_seconds()
         text = self._error
@@ -478,7 +478,8 @@ class Receiver:
             stops = isinstance(error, SourceRefusedError | SourceUnfitError) or (
                 decision is not None and decision.action == "stop"
             )
-            self._show("error" if stops or is_behind else "connecting", error.explain())
+            needs_operator = stops or is_behind or any(self._lookout.problems())
+            self._show("error" if needs_operator else "connecting", error.explain())
             if stops and not is_behind:
                 await trio.sleep(timings.operator_retry)
                 continue

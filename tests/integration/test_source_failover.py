@@ -348,7 +348,10 @@ def test_divergent_transactions_are_named_and_refused(world: World, modern: Inst
     alone = str(old.value("SELECT GTID_SUBTRACT(@@global.gtid_executed, %s)", before))
 
     promote(new)
-    done = node.command("source", "failover", "--to", address(new))
+    words = ("source", "failover", "--to", address(new))
+    refused = node.command(*words)
+    assert refused.returncode == 1 and alone in refused.stderr, refused.stderr
+    done = node.command(*words, "--accept-loss")
     assert done.returncode == 0, done.stderr
     assert f"{address(old)} has transactions that the relay never received: {alone}" in done.stderr
     workload.small_transactions(new, 10)
@@ -542,7 +545,7 @@ def test_divergent_transactions_of_a_mariadb_source_are_named_and_refused(
     alone = old.gtid_executed()
 
     promote(new)
-    done = node.command("source", "failover", "--to", address(new))
+    done = node.command("source", "failover", "--to", address(new), "--accept-loss")
     assert done.returncode == 0, done.stderr
     told = f"{address(old)} has transactions that the relay never received: 0-1-"
     assert told in done.stderr and alone.rpartition("-")[2] in done.stderr, done.stderr

@@ -286,3 +286,26 @@ def test_the_primary_is_killed_again_and_again_under_load(
 
 def is_primary(member: MySQLServer) -> bool:
     return bool(member.value("SELECT @@GLOBAL.super_read_only") == 0)
+
+
+@pytest.mark.thorough
+def test_a_group_that_is_bootstrapped_from_a_stale_member_is_not_joined(
+    world: World, modern: Installation
+) -> None:
+    """It writes other transactions under the same GTIDs, so that its set fits again."""
+    first, stale = group(world, modern, 2)
+    node = follow(world, [first, stale])
+    wait_for(lambda: stale.has_executed(first.gtid_executed()), what="the other member")
+    stale.execute("STOP GROUP_REPLICATION")
+    workload.small_transactions(first, 5)
+    held = first.gtid_executed()
+    wait_for(lambda: node.status()["executed_gtid_set"] == held, what="the relay")
+    first.kill9()
+    stale.execute("SET GLOBAL group_replication_bootstrap_group = 1")
+    stale.execute("START GROUP_REPLICATION")
+    wait_for(lambda: not stale.value("SELECT @@super_read_only"), what="a primary")
+    workload.small_transactions(stale, 8)
+    wait_for(
+        lambda: "other transactions" in node.receiver_status()["error"], what="the relay to stop"
+    )
+    assert node.status()["executed_gtid_set"] == held

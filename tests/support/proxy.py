@@ -1,6 +1,7 @@
 """A TCP proxy that can slow down, hold or cut what a server sends to a client."""
 
 import contextlib
+import itertools
 import socket
 import threading
 import time
@@ -15,8 +16,10 @@ class Proxy:
 
     def __init__(self, host: str, port: int, *, rate: float | None = None) -> None:
         """Listen on a free port at once."""
-        self._target = (host, port)
+        self._targets = itertools.cycle([(host, port)])
         self.rate = rate
+        self.greeting = b""
+        """A version to name in place of the server's, as SQL proxies do."""
         self.passed = 0
         """Bytes that came from the server, over all connections."""
         self.last_sent: deque[bytes] = deque(maxlen=100)
@@ -49,7 +52,11 @@ class Proxy:
 
     def aim(self, host: str, port: int) -> None:
         """Pass connections that begin from now on to another address."""
-        self._target = (host, port)
+        self.take_turns([(host, port)])
+
+    def take_turns(self, targets: list[tuple[str, int]]) -> None:
+        """Pass each connection to the next of these addresses, as a balancer does."""
+        self._targets = itertools.cycle(targets)
 
     def hold(self) -> None:
         """Let nothing more through from the server until `release`; connections stay."""
@@ -79,7 +86,7 @@ class Proxy:
             except OSError:
                 return
             try:
-                server = socket.create_connection(self._target, timeout=10)
+                server = socket.create_connection(next(self._targets), timeout=10)
             except OSError:
                 client.close()
                 continue
@@ -96,6 +103,11 @@ class Proxy:
         self, one: socket.socket, other: socket.socket, limited: bool, done: threading.Event
     ) -> None:
         try:
+            if limited and self.greeting:
+                length = int.from_bytes(one.recv(4, socket.MSG_WAITALL)[:3], "little")
+                hello = one.recv(length, socket.MSG_WAITALL)
+                hello = hello[:1] + self.greeting + hello[hello.find(0) :]
+                other.sendall(len(hello).to_bytes(4, "little") + hello)
             while data := one.recv(_BLOCK_BYTES):
                 if limited:
                     self._flowing.wait()

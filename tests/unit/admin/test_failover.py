@@ -10,7 +10,7 @@ from kingbus.admin import schema
 from kingbus.admin.failover import SourceFailover
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import ProposalLostError
-from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
+from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.source.history import differing, never_received
 from kingbus.state.differing import DifferingSources
 from kingbus.transport.errors import PeerUnreachableError
@@ -539,3 +539,23 @@ def test_what_another_server_wrote_in_between_is_not_missing(
     """MariaDB tells the last number of each server; MySQL's sets are exact."""
     facts = replace(pair.n1.receiver.facts, version=version, gtid_executed=GtidSet.parse(source))
     assert str(never_received(facts, GtidSet.parse(relay))) == missing
+
+
+async def test_the_command_line_of_a_restarted_node_does_not_undo_a_failover(pair: Pair) -> None:
+    """`kingbus run --source` still names the old source."""
+    browser = Browser(pair.n1)
+    await browser.data("PUT", "/binlog/syncer/start", SOURCE)
+    arguments = stored(pair)
+    estate(pair)
+    await browser.data("PUT", FAILOVER, {"to": SECOND})
+    await pair.n1.channel.source.replace(arguments, "hunter2")
+    assert pair.shared.state.choice.address == SECOND
+
+
+async def test_a_new_password_is_tried_at_the_present_source(pair: Pair) -> None:
+    """Not at the first address, which is lost."""
+    browser = await started(pair)
+    estate(pair, old=None)
+    await pair.n1.receiver.records.choose(SourceChoice(address=SECOND, server_uuid=B))
+    await browser.data("PUT", "/binlog/syncer/password", {"mysql_password": "another"})
+    assert pair.n1.receiver.checked[-1] == (SECOND, "another")

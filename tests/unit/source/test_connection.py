@@ -151,3 +151,18 @@ async def test_nothing_follows_half_a_packet() -> None:
             nursery.cancel_scope.cancel()
         with trio.fail_after(20), pytest.raises(SourceUnreachableError, match="is incomplete"):
             await connection.send(b"next")
+
+
+@pytest.mark.parametrize(("configured", "waited"), [(5, 30), (60, 60), (120, 120)])
+async def test_a_dump_may_be_silent_for_as_long_as_a_login(
+    autojump_clock: object, configured: int, waited: int
+) -> None:
+    """A source sends nothing while it searches its files for the beginning."""
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        connection = SourceConnection(
+            pymysql.Connection(defer_connect=True), "db:1", "u", configured
+        )
+        connection._socket = ours
+        with pytest.raises(SourceUnreachableError, match=f"for {waited} s"):
+            await connection.wait_readable()
