@@ -222,7 +222,7 @@ class SourceGaps:
                 f"the gap at {facts.address} is {missing}, and not {wanted or 'empty'}",
                 hint="accept exactly that set, or pull from a source that still has it",
             )
-        keeps = state.lowest_version(state.members) >= KEPT_FILES_VERSION
+        keeps = self._receiver.records.lowest_version() >= KEPT_FILES_VERSION
         await self._propose(
             Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps))
         )

@@ -70,7 +70,7 @@ class SourceRecords:
         """`lowest_version` returns the version of commands that all members understand."""
         self._node = node
         self._relay = relay
-        self._lowest_version = lowest_version
+        self.lowest_version = lowest_version
         self._differing: dict[str, HistoryDiffers] = {}
         self._choice: tuple[SourceChoice, SourceConfig] | None = None
         """With the configuration under which it was made."""
@@ -93,7 +93,7 @@ class SourceRecords:
     @property
     def is_logged(self) -> bool:
         """Whether all members are new enough for the choice to be in the log."""
-        return self._relay.state.choice is not None or self._lowest_version() >= CHOICE_VERSION
+        return self._relay.state.choice is not None or self.lowest_version() >= CHOICE_VERSION
 
     async def choose(self, choice: SourceChoice) -> None:
         """Store a choice. Raises ChoiceChangedError, and the node's errors."""
@@ -135,7 +135,7 @@ class SourceRecords:
         """Put a difference on record: the server may later purge the files that prove it."""
         if self._relay.state.differing.against(differs.source_uuid) is not None:
             return
-        if self._lowest_version() < version_needed(Command(history_differs=differs)):
+        if self.lowest_version() < version_needed(Command(history_differs=differs)):
             self._differing[differs.source_uuid] = differs
             return
         await self._propose(differs)
