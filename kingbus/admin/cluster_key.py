@@ -30,7 +30,7 @@ _log = get_logger("admin")
 
 CALL_METHOD = "cluster-key"
 _CALL_SECONDS_MAX = 3.0
-WAIT_SECONDS_MAX = 5.0  # the first leader of a new cluster announces it within milliseconds
+WAIT_SECONDS_MAX = 5.0  # the first leader of a new cluster announces it within seconds
 
 
 class KeyDistribution:
@@ -61,6 +61,8 @@ class KeyDistribution:
         self._secret: ClusterSecret | None = None
         self._verified: ClusterKey | None = None
         self._known = Broadcast()
+        self.is_needed = False
+        """Whether anything has asked for the key."""
 
     @property
     def secret(self) -> ClusterSecret | None:
@@ -110,6 +112,7 @@ class KeyDistribution:
 
     async def wait(self) -> ClusterSecret:
         """The key. Raises UnavailableError if it does not arrive in time."""
+        self.is_needed = True
         with trio.move_on_after(WAIT_SECONDS_MAX):
             while (secret := self.secret) is None:
                 await self._known.wait()

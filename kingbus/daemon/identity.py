@@ -17,8 +17,10 @@ from kingbus.pb.command_pb2 import Command, DrawnIdentity
 from kingbus.state.command import version_needed
 from kingbus.state.relay_state import RelayState
 
-MEMBERS_SECONDS_MAX: Final = 3.0
-"""How long the first leader waits for all members to say which version they run."""
+MEMBERS_SECONDS_MAX: Final = 15.0
+NEEDED_SECONDS_MAX: Final = 3.0
+"""How long the first leader waits for all members to say which version they run; and how long if
+the identity or the key is needed."""
 WAIT_SECONDS_MAX: Final = 5.0
 """How long a client waits for the identity."""
 
@@ -32,9 +34,10 @@ class IdentityDraw:
         self._node = node
         self._state = state
         self._changed = changed
-        self._give_up_at: float | None = None
+        self._led_at: float | None = None
+        self._is_needed = False
 
-    async def step(self) -> bool:
+    async def step(self, *, needs_key: bool = False) -> bool:
         """Draw the number if it is time; False while the key has to wait for it. KingbusErrors."""
         state, node = self._state(), self._node
         if state.has_identity:
@@ -45,15 +48,17 @@ class IdentityDraw:
         members = [member.id for member in node.cluster]
         if state.lowest_version(members) < version_needed(command):
             return True  # an older member could only derive the identity from the cluster id
-        if self._give_up_at is None:
-            self._give_up_at = trio.current_time() + MEMBERS_SECONDS_MAX
-        if set(members) - set(state.members) and trio.current_time() < self._give_up_at:
+        if self._led_at is None:
+            self._led_at = trio.current_time()
+        patience = NEEDED_SECONDS_MAX if needs_key or self._is_needed else MEMBERS_SECONDS_MAX
+        if set(members) - set(state.members) and trio.current_time() < self._led_at + patience:
             return False
         await propose(node, state, command)
         return True
 
     async def wait(self) -> bool:
         """Wait a moment until this node knows the identity; returns whether it does."""
+        self._is_needed = True
         with trio.move_on_after(WAIT_SECONDS_MAX):
             while not self._state().has_identity:
                 await self._changed().wait()

@@ -704,7 +704,7 @@ class Member:
 
     async def _keep_key(self) -> None:
         """The key makes the identity final, so that is drawn first."""
-        if await self._draw.step():
+        if await self._draw.step(needs_key=self._keys.is_needed):
             await self._keys.step()
 
     async def _watch_leadership(self) -> None:

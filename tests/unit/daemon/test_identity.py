@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from kingbus.daemon import identity
-from kingbus.daemon.identity import MEMBERS_SECONDS_MAX, IdentityDraw
+from kingbus.daemon.identity import NEEDED_SECONDS_MAX, IdentityDraw
 from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity, MemberAttributes
 from kingbus.state.command import COMMAND_VERSION, IDENTITY_VERSION
 from kingbus.state.relay_state import RelayState
@@ -46,11 +46,13 @@ async def test_a_late_member_is_waited_for_a_moment(
     for is_old in (True, False):
         state = RelayState()
         draw = leader_of(state, monkeypatch, COMMAND_VERSION, COMMAND_VERSION)
+        assert not await draw.step(needs_key=True)
+        await trio.sleep(NEEDED_SECONDS_MAX)
         assert not await draw.step()
         if is_old:
             state.members[2] = MemberAttributes(command_version=IDENTITY_VERSION - 1)
         else:
-            await trio.sleep(MEMBERS_SECONDS_MAX)
+            assert await draw.step(needs_key=True)
         assert await draw.step()
         assert bool(state.drawn_identity) != is_old
 
