@@ -171,13 +171,8 @@ class Estate:
         assert not new.replica_status(), new.replica_status()
         prefix = f"rpl_semi_sync_{self.word}"
         told = dict(new.execute("SHOW GLOBAL VARIABLES LIKE %s", f"{prefix}%"))
-        if "source_semi_sync" not in self.cluster.leader().receiver_status():
-            # Such members do not know the settings of a lost source.
-            new.execute(f"SET GLOBAL {prefix}_timeout = {TIMEOUT}")
-            new.execute(f"SET GLOBAL {prefix}_wait_point = AFTER_SYNC")
-        else:
-            settings = told[f"{prefix}_timeout"], told[f"{prefix}_wait_point"]
-            assert settings == (TIMEOUT, "AFTER_SYNC"), told
+        settings = told[f"{prefix}_timeout"], told[f"{prefix}_wait_point"]
+        assert settings == (TIMEOUT, "AFTER_SYNC"), told
         status = dict(new.execute("SHOW GLOBAL STATUS LIKE %s", f"{prefix}%"))
         assert status[f"R{prefix[1:]}_status"] == "ON", status
         assert status[f"R{prefix[1:]}_yes_tx"] != "0", status
