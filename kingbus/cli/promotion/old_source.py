@@ -14,6 +14,7 @@ from kingbus.errors import KingbusError
 
 LOGIN_SECONDS: Final = 1.0
 """What a frozen server costs."""
+PROMPT_SECONDS: Final = 0.2
 ANSWER_SECONDS: Final = 3.0
 GRACE_SECONDS: Final = 1.0
 """How long running statements may hold up the change to read-only, which holds up all others."""
@@ -48,13 +49,18 @@ class OldSource:
         self._silent: Old | None = None
         self._asked: Future[Old] | None = None
 
-    def look(self, *, candidate: str) -> Old:
-        """Once it has not answered, it is asked on in the background. `candidate` is a uuid."""
+    def begin_look(self) -> Future[Old]:
+        """Ask it in the background; the next `look` has the answer."""
         if self._asked is None:
             self._asked = _begin(self._ask)
-        if self._silent is not None and not self._asked.done():
+        return self._asked
+
+    def look(self, *, candidate: str) -> Old:
+        """Once it has not answered, this no longer waits for it. `candidate` is a uuid."""
+        asked = self.begin_look()
+        if self._silent is not None and not asked.done():
             return self._silent
-        found, self._asked = self._asked.result(), None
+        found, self._asked = asked.result(), None
         self._silent = found if found.reach is Reach.LOST else None
         if found.facts is not None:
             uuid = found.facts.uuid
@@ -68,9 +74,10 @@ class OldSource:
             self._server.close()
 
     def _ask(self) -> Old:
+        answer = _begin(lambda: self._answer(otherwise=Reach.LOST))
         # In parallel, so that a frozen server costs its second only once.
-        is_heard = None if self._server.is_connected else _begin(self._is_heard)
-        found = self._answer(otherwise=Reach.LOST)
+        is_heard = None if wait([answer], timeout=PROMPT_SECONDS).done else _begin(self._is_heard)
+        found = answer.result()
         if found.reach is Reach.LOST and (is_heard or _begin(self._is_heard)).result():
             self._server = self._server.twin()  # with more patience
             return self._answer(otherwise=Reach.HIDDEN)

@@ -14,7 +14,7 @@ from kingbus.cli.next_source import CONFLICT, Request
 from kingbus.cli.promotion.facts import PromotionError, RelayFacts, Verdict, mariadb_name
 
 ASK_SECONDS_MAX: Final = 10.0
-HEAR_SECONDS_MAX: Final = 1.0
+HEAR_SECONDS_MAX: Final = 0.8
 _FORBIDDEN: Final = 403
 
 
@@ -37,9 +37,9 @@ class Relay:
         status = self._get("/binlog/syncer/status")
         return facts_in(status, self._nodes["nodes"], to=self._request.to)
 
-    def verdict(self, *, is_old_lost: bool) -> Verdict:
-        """The relay need not wait for a lost source each time: the change asks it once more."""
-        found = self._request.compare(self._member.api, ignores_old_source=is_old_lost)
+    def verdict(self, *, with_old_source: bool) -> Verdict:
+        """It may take a second longer `with_old_source`, which the change asks in any case."""
+        found = self._request.compare(self._member.api, ignores_old_source=not with_old_source)
         # A writable server that does not replicate is attached like any other, unless it is in use.
         is_late = found.get("code") == "stray" and not found["extra_transactions"]
         return Verdict(

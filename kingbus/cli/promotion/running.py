@@ -19,6 +19,7 @@ from kingbus.cli.promotion.facts import (
     RelayFacts,
     ServerFacts,
     ServerLostError,
+    Verdict,
 )
 from kingbus.cli.promotion.old_source import OldSource
 from kingbus.cli.promotion.relay import Relay
@@ -157,8 +158,9 @@ class Promotion:
             self._origin = self._new.read_only_origin(new.dialect)
         if relay.is_changed:
             self._note_change()
-        old = self._look_at_old(relay, new)
-        verdict = self._relay.verdict(is_old_lost=old.reach is Reach.LOST and not self._was_refused)
+        self._begin_look_at_old(relay)
+        verdict = self._verdict(relay, new)
+        old = self._look_at_old(new)
         now = time.monotonic()
         progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
         if progress != self._progress or not verdict.missing:
@@ -174,10 +176,19 @@ class Promotion:
             is_late=now >= self._late_at,
         )
 
-    def _look_at_old(self, relay: RelayFacts, new: ServerFacts) -> Old:
+    def _verdict(self, relay: RelayFacts, new: ServerFacts) -> Verdict:
+        """The relay compares transactions for each verdict, and again for the change. So after the
+        first one it is only asked while something is amiss.
+        """
+        is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
+        if self._scene is None or is_amiss or steps.beyond(new, relay.executed, new.executed):
+            return self._relay.verdict(with_old_source=self._was_refused and not relay.is_changed)
+        return Verdict(verdict="ready")
+
+    def _begin_look_at_old(self, relay: RelayFacts) -> None:
         if self._old is None:
             if not relay.former:
-                return Old(reach=Reach.GONE)
+                return
             self._old = OldSource(
                 self._server(relay.former, old_source.LOGIN_SECONDS, old_source.ANSWER_SECONDS),
                 uuid=relay.former_uuid,
@@ -190,6 +201,11 @@ class Promotion:
             raise PromotionError(
                 f"the relay has changed to {relay.former} meanwhile", hint="kingbus source status"
             )
+        self._old.begin_look()
+
+    def _look_at_old(self, new: ServerFacts) -> Old:
+        if self._old is None:
+            return Old(reach=Reach.GONE)
         old = self._old.look(candidate=new.uuid)
         if old.why and (self._scene is None or self._scene.old.reach is not old.reach):
             self._report(f"the old source cannot be asked: {old.why}")
