@@ -86,6 +86,8 @@ def test_replicas_take_over_in_turn(world: World, name: str) -> None:
     assert estate.write(old)
 
     switch_over_with_interruptions(estate, world.directory / "promote.log")
+    if estate.is_mariadb:  # when it wakes up, one session waits for semi-sync on behalf of all
+        estate.source.execute("SET GLOBAL binlog_commit_wait_count = 4")
     estate.round(FREEZE)
     estate.round(KILL)
     assert estate.source is old

@@ -134,28 +134,41 @@ class OldSource:
         self, other: Server, facts: ServerFacts, fenced: Future[None], own: int
     ) -> None:
         """End what holds up the lock. While that is pending, no other write begins."""
+
+        def sessions() -> list[Row]:
+            return [row for row in _clients(other) if row["Id"] != own]
+
         # An idle session may hold LOCK TABLES, or commit later.
         for spares_idle in (True, False):
-            ids = [
-                int(row["Id"])
-                for row in _clients(other)
-                if row["Id"] != own and not (spares_idle and row["Command"] == "Sleep")
-            ]
-            if ended := _kill(other, ids):
-                self._report(f"read_only is held up at {self.address}; sessions ended: {ended}")
-            if _ends(fenced):
+            rows = sessions()
+            self._end(
+                other,
+                [
+                    row
+                    for row in rows
+                    if not _awaits_replica(row) and not (spares_idle and row["Command"] == "Sleep")
+                ],
+            )
+            if not any(map(_awaits_replica, rows)) and _ends(fenced):
                 return
-        semi_sync = facts.semi_sync
-        if semi_sync is None or not semi_sync.is_enabled:
-            return
-        if any(_may_be_committing(row) for row in _clients(other) if row["Id"] != own):
+        # One session waits for semi-sync on behalf of a whole group of commits. If it ended first,
+        # the others would be confirmed although no replica has them.
+        rows = sessions()
+        waiting = [row for row in rows if _awaits_replica(row)]
+        if any(_may_be_committing(row) for row in rows if row not in waiting):
             return  # the user may not end that session
-        # A commit waits for semi-sync also after it was killed. Its client is gone, so it is not
-        # confirmed if it is released now.
-        if int(other.semi_sync_status(semi_sync.word).get("wait_sessions", 0)):
-            other.ask(statements.switch(semi_sync, "OFF"))
+        if self._end(other, waiting) < len(waiting) or facts.semi_sync is None:
+            return
+        # MySQL goes on waiting after a KILL. The clients are gone, so nothing is confirmed now.
+        if int(other.semi_sync_status(facts.semi_sync.word).get("wait_sessions", 0)):
+            other.ask(statements.switch(facts.semi_sync, "OFF"))
             wait([fenced], timeout=GRACE_SECONDS)
-            other.ask(statements.switch(semi_sync, "ON"))
+            other.ask(statements.switch(facts.semi_sync, "ON"))
+
+    def _end(self, other: Server, rows: Iterable[Row]) -> int:
+        if ended := _kill(other, [int(row["Id"]) for row in rows]):
+            self._report(f"read_only is held up at {self.address}; sessions ended: {ended}")
+        return ended
 
     def _blocked(self) -> list[Row]:
         rows = _clients(self._server) if self._is_locked else []
@@ -172,6 +185,10 @@ def _clients(server: Server) -> list[Row]:
         and row["User"] not in _SERVERS_OWN
         and not str(row["Command"]).startswith(("Binlog Dump", "Daemon", "Killed"))
     ]
+
+
+def _awaits_replica(row: Row) -> bool:
+    return "semi-sync ACK" in str(row["State"])
 
 
 def _may_be_committing(row: Row) -> bool:
