@@ -65,6 +65,9 @@ ASK_SECONDS: Final = 0.5
 """Between two calls to a member while the log grows; each opens a connection."""
 IDLE_ASK_SECONDS: Final = 5.0
 """Between two calls to a member while the log does not grow."""
+REFUSED_SOURCE_SECONDS: Final = 60.0
+"""How long the refusal of the source as a replica is remembered. It shows if the source is replaced
+in this time: in a switchover the old one was attached too early, and has stopped for good."""
 ATTACHED_SECONDS: Final = 5.0
 """A purge by hand does not remove files of replicas that were seen within this time. It asks all
 members first, which then check their replicas at once."""
@@ -312,7 +315,8 @@ class Purger:
         }
         for need in self._needs.all():
             index = sources.get((need.replica, need.channel))
-            if index is not None and need.seen_seconds_ago > 2 * IDLE_ASK_SECONDS:
+            seconds = REFUSED_SOURCE_SECONDS if need.refusal else 2 * IDLE_ASK_SECONDS
+            if index is not None and need.seen_seconds_ago > seconds:
                 self._needs.forget_replica(need.replica, index, need.channel)
 
     async def _keep_asking(self) -> None:
@@ -405,8 +409,6 @@ class Purger:
             known = self._needs.index_of(left.replica, channel.number)
             if known is None and index is None and not left.is_server:
                 return  # such programs may invent a uuid for each attempt, and never come back
-            if state.source is not None and state.source.source_uuid == left.replica:
-                return  # it has become the source
             if left.refusal == PURGED:
                 index = 0  # so earlier versions know that it is cut off, too
             elif index is None:
@@ -637,8 +639,13 @@ class Purger:
     def _seen_replicas(self) -> list[SeenReplica]:
         usage, now = self._usage(), trio.current_time()
         files = {each.number: each.state.files for each in self._all()}
+        sources = {
+            (it.source_uuid, each.number) for each in self._all() if (it := each.state.source)
+        }
         found = []
         for need in self._needs.all():
+            if need.refusal and (need.replica, need.channel) in sources:
+                continue  # it has become the source
             held: Sequence[FileRow] = files.get(need.channel) or ()
             is_held = bool(held) and need.index >= held[0].first_index
             left = usage.until_purged(need.index) if is_held else 0

@@ -439,6 +439,20 @@ async def test_who_is_remembered_as_refused() -> None:
     assert len(rig.purger.seen()) == 2
 
 
+async def test_a_source_that_was_refused_as_a_replica_shows_once_it_is_replaced() -> None:
+    """In a switchover the old source may be attached before the relay has left it."""
+    rig = Rig()
+    old = rig.node.state.source.source_uuid
+    rig.left = [Departure(replica=old, host="h", file="", refusal="other", is_server=True)]
+    assert rig.purger.seen() == []
+
+    rig.node.held.session(epoch=2, uuid=bytes(range(16)))
+
+    assert [(each.need.replica, each.need.refusal) for each in rig.purger.seen()] == [
+        (old, "other")
+    ]
+
+
 async def test_a_follower_tells_the_others_once_that_a_replica_has_left(autojump_clock) -> None:
     """Without this, a replica that was attached only briefly is unknown to them for seconds."""
     rig = Rig(others=(SECOND,))
