@@ -144,6 +144,14 @@ class Database:
         if not self.is_stopped:
             self.server.start_replica()
 
+    def relax(self) -> None:
+        """Switch MariaDB's gtid_strict_mode off for the rest of the drill."""
+        self._is_strict = False
+        self._configure(is_writable=False, semi_sync=False)
+        self._run("STOP SLAVE", "SET GLOBAL gtid_strict_mode = OFF")
+        if not self.is_stopped:
+            self.server.start_replica()
+
     def count_own_writes(self) -> None:
         """Before a former source replicates: MariaDB's position as a replica leaves them out."""
         if self.is_mariadb:

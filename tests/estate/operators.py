@@ -125,21 +125,22 @@ class Operator:
             if is_stranded and former.is_up and estate.drill.naming == "list":
                 rebuild = functools.partial(estate.rebuild, former)
                 yield _Way("rebuild a standby", former.name, rebuild)
-        stopped = {each: each.server.replica_status() for each in estate.following("relay")}
-        stopped = {each: it for each, it in stopped.items() if it["Replica_IO_Running"] == "No"}
-        for each, status in stopped.items():
-            if "START REPLICA" in text:
-                yield _Way("START REPLICA", each.name, each.server.start_replica)
-            if re.search("(?i)rebuil[dt]", text) and _REFUSED in status["Last_IO_Error"]:
-                name = "rebuild a " + ("replica" if each is estate.replica else "standby")
-                yield _Way(name, each.name, functools.partial(estate.rebuild, each))
+        replicas = estate.following("relay")
+        refused = [each for each in replicas if _has_error(each, _REFUSED)]
+        of_refused = "\n".join(line for line in text.splitlines() if _REFUSED in line)
+        if refused and "START REPLICA" in of_refused:
+            yield _Way("START REPLICA", "", lambda: [e.server.start_replica() for e in refused])
+        # Nobody copies a source that is about to be left.
+        if refused and "rebuild" in of_refused and not estate.source.was_put_back:
+            name = "rebuild a " + ("replica" if estate.replica in refused else "standby")
+            yield _Way(name, "", lambda: [estate.rebuild(each) for each in refused])
         if "replica sql" in text and not estate.source.was_put_back:
             yield _Way("replica sql", estate.source.name, self._let_source_catch_up)
         for name in (*_HARMLESS, *_COSTLY):
             if name == "source forget" and estate.drill.naming == "list":
                 continue
             for words in commands:
-                is_premature = name == "replica forget" and (stopped or _REFUSED not in text)
+                is_premature = name == "replica forget" and (refused or not of_refused)
                 if " ".join(words[:2]) == name and "SET" not in words and not is_premature:
                     yield from self._by_command(name, words)
 
@@ -169,6 +170,8 @@ class Operator:
             return False
         if words[1] == "give-up" and len(strays) <= size_of(words[2]):
             self.excused |= strays
+        if "SET GLOBAL gtid_strict_mode=OFF" in self._answer:
+            self._let_replicas_pass()
         if "--accept-errant" in words and estate.source.is_mariadb:
             self.excused |= estate.record.errant
         if words[1] == "accept-gap":
@@ -177,17 +180,27 @@ class Operator:
 
     def _leave_source(self, words: tuple[str, ...]) -> bool:
         """Fail over from a source that was put back, and rebuild it."""
+
+        def is_broken(standby: Database) -> bool:
+            return standby.is_errant or standby.is_stopped or _has_error(standby, _REFUSED)
+
         estate, old = self._estate, self._estate.source
         standbys = [each for each in estate.standbys if each.is_up and each.follows]
-        standbys.sort(key=lambda each: (each.address not in words, each.is_errant, each.is_stopped))
+        standbys.sort(key=lambda each: (each.address not in words, is_broken(each)))
         estate.writer.write(0)
         old.demote()
         new = standbys[0]
-        if new.is_errant:
+        if is_broken(new):
             estate.rebuild(new, estate.replica)
         self.fail_over(new, promotes="--promote" in words)
         estate.rejoin(old)
         return True
+
+    def _let_replicas_pass(self) -> None:
+        """Over numbers that MariaDB has used twice."""
+        for each in self._estate.databases:
+            if each.is_up and each.follows == "relay":
+                each.relax()
 
     def _let_source_catch_up(self) -> None:
         """Give the source what only the relay has, and detach it again."""
@@ -204,3 +217,7 @@ class Operator:
         for statement in statements.splitlines():
             database.server.execute(statement)
         database.follows, database.is_stopped = "relay", False
+
+
+def _has_error(replica: Database, text: str) -> bool:
+    return any(text in each for each in replica.server.replica_errors())
