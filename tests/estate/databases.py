@@ -144,6 +144,14 @@ class Database:
         if not self.is_stopped:
             self.server.start_replica()
 
+    def resume(self) -> None:
+        self.is_stopped = False
+        self.server.start_replica()
+
+    def suspend(self) -> None:
+        self.is_stopped = True
+        self.server.stop_replica()
+
     def relax(self) -> None:
         """Switch MariaDB's gtid_strict_mode off for the rest of the drill."""
         self._is_strict = False

@@ -100,8 +100,7 @@ class Operator:
             elif new.is_errant:
                 return False
             elif re.search("START (REPLICA|SLAVE)", told) and new.is_stopped:
-                new.is_stopped = False
-                new.server.start_replica()
+                new.resume()
             elif "replica sql" in told and new not in estate.following("relay"):
                 self._attach_to_relay(new)
         if not promotes:
@@ -129,11 +128,11 @@ class Operator:
         refused = [each for each in replicas if _has_error(each, _REFUSED)]
         of_refused = "\n".join(line for line in text.splitlines() if _REFUSED in line)
         if refused and "START REPLICA" in of_refused:
-            yield _Way("START REPLICA", "", lambda: [e.server.start_replica() for e in refused])
+            yield _Way("START REPLICA", "", _for_each(refused, Database.resume))
         # Nobody copies a source that is about to be left.
         if refused and "rebuild" in of_refused and not estate.source.was_put_back:
             name = "rebuild a " + ("replica" if estate.replica in refused else "standby")
-            yield _Way(name, "", lambda: [estate.rebuild(each) for each in refused])
+            yield _Way(name, "", _for_each(refused, estate.rebuild))
         if "replica sql" in text and not estate.source.was_put_back:
             yield _Way("replica sql", estate.source.name, self._let_source_catch_up)
         for name in (*_HARMLESS, *_COSTLY):
@@ -221,3 +220,11 @@ class Operator:
 
 def _has_error(replica: Database, text: str) -> bool:
     return any(text in each for each in replica.server.replica_errors())
+
+
+def _for_each(servers: list[Database], act: Callable[[Database], None]) -> Callable[[], None]:
+    def take() -> None:
+        for each in servers:
+            act(each)
+
+    return take

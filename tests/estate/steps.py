@@ -37,8 +37,7 @@ class Fate:
         """Start what was stopped on purpose, and judge."""
         for each in self._estate.standbys:
             if each.is_stopped and each.is_up:
-                each.is_stopped = False
-                each.server.start_replica()
+                each.resume()
         self._judge.settle()
 
     def _restore_standbys(self) -> None:
@@ -85,9 +84,7 @@ class Fate:
         victim.bring_up()
 
     def _stop(self, step: Step) -> None:
-        standby = self._standby(step)
-        standby.is_stopped = True
-        standby.server.stop_replica()
+        self._standby(step).suspend()
 
     def _errant(self, step: Step) -> None:
         standby, number = self._standby(step), next(self._estate.record.numbers)
@@ -136,8 +133,7 @@ class Fate:
         for each in estate.standbys:
             if each.follows == "source":
                 # Or it would mix both histories, and the estate would have no good server left.
-                each.is_stopped = True
-                each.server.stop_replica()
+                each.suspend()
         source.put_back()
         source.bring_up()
         estate.let_write(8)
@@ -188,8 +184,7 @@ class Fate:
     def _promote_by_tool(self, new: Database, needed: set[int]) -> bool:
         """Promote it if it gets these entries, and tell the relay nothing."""
         if new.is_stopped and needed:
-            new.is_stopped = False
-            new.server.start_replica()
+            new.resume()
         can_get_more = self._estate.source.is_up and not new.is_errant
         if not linger(lambda: new.entries() >= needed, _CATCH_UP_SECONDS if can_get_more else 2):
             self._estate.note(f"the tool gives up: {new.name} does not catch up")
