@@ -233,7 +233,9 @@ def is_another(stored: Witness, found: Witness, *, is_origin: bool) -> bool:
             return True
         if ours.form == theirs.form and _differ(ours.data, theirs.data, is_whole=is_whole):
             return True
-    return is_whole and len(stored.changes) != len(found.changes)
+    # After CREATE TABLE ... SELECT, rows follow at one server and not at the other.
+    has_statement = any(each.kind == _STATEMENT for each in (*stored.changes, *found.changes))
+    return is_whole and not has_statement and len(stored.changes) != len(found.changes)
 
 
 def _differ(one: bytes, other: bytes, *, is_whole: bool) -> bool:

@@ -571,11 +571,13 @@ def _stray(case: _Case) -> Finding | None:
         return None
     if not (case.has_sets and can_give_up(case.facts, case.lacks)):
         return None
+    rebuild = " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
+    rebuild *= case.facts.flavor != MARIADB
     return Finding(
         f"the relay has transactions that the source lacks: {case.lacks}",
         f"{case.address} does not replicate, so it will not get them. Let it replicate them from "
-        "the relay (kingbus replica sql), and detach it again. Or see what they changed, and leave "
-        f"that on the replicas: kingbus source give-up {case.lacks}",
+        f"the relay (kingbus replica sql), and detach it again.{rebuild} Or see what they "
+        f"changed, and leave that on the replicas: kingbus source give-up {case.lacks}",
     )
 
 

@@ -231,9 +231,11 @@ def test_the_promise_of_semi_sync_is_checked(world: World, mariadb: Installation
     wait_verdict(node, "DEGRADED", "1 other replica")
     assert "rpl_semi_sync_slave_enabled = OFF" in node.command("doctor").stdout
     url = f"mariadb://{REPLICATION_USER}@{address(source)}"
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("KINGBUS_SOURCE_PASSWORD", REPLICATION_PASSWORD)
-        assert "not safe" in run_kingbus("source", "check", url).stdout
+    (world.directory / "password").write_text(REPLICATION_PASSWORD)
+    checked = run_kingbus(
+        "source", "check", url, "--password-file", str(world.directory / "password")
+    )
+    assert "not safe" in checked.stdout
     for statement in (
         "SET GLOBAL rpl_semi_sync_slave_enabled = OFF",
         "STOP SLAVE IO_THREAD",
