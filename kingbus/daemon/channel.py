@@ -183,6 +183,7 @@ class Channel:
             is_full=shared.is_full,
             changed=shared.changed,
             attached=partial(shared.purger.replicas_seen, self.number),
+            attached_now=partial(shared.purger.replicas_now, self.number),
             lowest_version=shared.lowest_version,
             random=random.SystemRandom(),
             connect=partial(SourceConnection.open, contexts=shared.source_tls),

@@ -47,6 +47,8 @@ LAG_PAUSE_SECONDS: Final = 0.3
 """A source sends a transaction a moment before its gtid_executed shows it: ask again."""
 REACH_TRIES: Final = 24
 """Connections that may be needed to reach the same server again through a balancer."""
+MEMBERS_SECONDS_MAX: Final = 1.0
+"""For all members to say which replicas they have; without their answers the older list holds."""
 _MAY_CATCH_UP: Final = frozenset({"lagging", "stray", "lost"})
 
 
@@ -127,9 +129,11 @@ class Inquiry:
         secret: Callable[[], ClusterSecret | None],
         attached: Callable[[], Collection[str]],
         connect: Connect,
+        attached_now: Callable[[], Awaitable[Collection[str]]] | None = None,
     ) -> None:
         """`secret` returns the cluster key once this node has it, `attached` the uuids of the
-        cluster's replicas; `connect` opens a connection to a source.
+        cluster's replicas, and `attached_now` the same after asking the members; `connect` opens a
+        connection to a source.
         """
         self.binlog_size = 0
         self.comparing = 0
@@ -139,6 +143,7 @@ class Inquiry:
         self._identity = identity
         self._secret = secret
         self._attached = attached
+        self._attached_now = attached_now
         self._connect = connect
 
     def note_size(self, variables: Mapping[str, str]) -> None:
@@ -308,14 +313,14 @@ class Inquiry:
                 raise SourceUnfitError(reason)
             connection, facts = await self.open(login)
             facts = replace(facts, replication=await connection.replication(self._file_names()))
-            found = decided(self._report(facts))
+            found = decided(await self._report(facts))
             for _ in range(LAG_TRIES - 1 if waits else 0):
                 if not self._may_catch_up(found, occasion()):
                     break
                 await trio.sleep(LAG_PAUSE_SECONDS)
                 executed, purged, owned = await connection.gtid_sets()
                 facts = replace(facts, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
-                found = decided(self._report(facts))
+                found = decided(await self._report(facts))
             if found.decision.pulls or found.decision.code == UNCOMPARED:
                 await self._check_login(login, facts, connection, registers=registers)
             if found.decision.code == UNCOMPARED:
@@ -327,7 +332,7 @@ class Inquiry:
                     self.comparing -= keeps
                 if keeps and proof is not None and not proof.has_fault:
                     connection, facts = await self.reach(login, facts)
-                found = decided(replace(self._report(facts), proof=proof))
+                found = decided(replace(await self._report(facts), proof=proof))
             if keeps and found.decision.pulls:
                 kept, connection = connection, None
                 return found, kept
@@ -351,16 +356,26 @@ class Inquiry:
             name for row in self._relay.state.files[-1:] for name in (row.name, row.served_name)
         ]
 
-    def _report(self, facts: SourceFacts) -> Report:
+    async def _report(self, facts: SourceFacts) -> Report:
+        return Report(
+            address=facts.address, facts=facts, is_attached=await self._is_attached(facts)
+        )
+
+    async def _is_attached(self, facts: SourceFacts) -> bool:
+        """The list of replicas is some seconds old. The server knows better, if it tells."""
         is_galera = facts.is_galera  # as a replica it is known by its server id alone
         uuid = mariadb_uuid(facts.server_id) if is_galera else facts.server_uuid.lower()
-        is_attached = uuid in {each.lower() for each in self._attached()}
-        # The list of replicas is some seconds old. The server knows better, if it tells.
-        if facts.replication in {"stopped", "none"}:
-            is_attached = False
-        elif is_attached and facts.replication == "unseen" and not facts.read_only:
-            is_attached = not has_written(facts, self._relay.state.executed)
-        return Report(address=facts.address, facts=facts, is_attached=is_attached)
+        if facts.replication in {"stopped", "none"} or uuid not in map(str.lower, self._attached()):
+            return False
+        if facts.replication != "unseen" or facts.read_only:
+            return True
+        if has_written(facts, self._relay.state.executed):
+            return False
+        # It may just have been promoted, and the relay have all that it wrote since.
+        if self._attached_now is not None:
+            with trio.move_on_after(MEMBERS_SECONDS_MAX):
+                return uuid in map(str.lower, await self._attached_now())
+        return True
 
     async def _check_login(
         self, login: Login, facts: SourceFacts, connection: SourceConnection, *, registers: bool

@@ -28,7 +28,7 @@ the next leader pulls as configured.
 import contextlib
 import math
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
@@ -131,6 +131,7 @@ class Receiver:
         is_full: Callable[[], bool] = lambda: False,
         changed: Callable[[], trio.Event] = trio.Event,
         attached: Callable[[], Collection[str]] = tuple,
+        attached_now: Callable[[], Awaitable[Collection[str]]] | None = None,
         lowest_version: Callable[[], int] = lambda: COMMAND_VERSION,
         random: Random,
         clock: Callable[[], float] = time.time,
@@ -145,7 +146,7 @@ class Receiver:
         of the cluster's replicas, `lowest_version` the version of commands that all members
         understand. `clock` is the wall clock, `connect` opens a connection to a source, and
         `batch_bytes` is about the size of a batch under load. `channel_name` is only shown; the
-        relay knows its channel.
+        relay knows its channel. `attached_now` is `attached` after asking all members.
         """
         self._node = node
         self._relay = relay
@@ -156,6 +157,7 @@ class Receiver:
             identity=identity,
             secret=secret,
             attached=attached,
+            attached_now=attached_now,
             connect=connect,
         )
         self.candidates = Candidates(relay=relay, inquiry=self.inquiry, records=self.records)

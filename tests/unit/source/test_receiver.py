@@ -152,7 +152,15 @@ async def serving(source: ScriptedSource) -> AsyncIterator[ScriptedSource]:
 
 
 class Pull:
-    def __init__(self, *, is_full=lambda: False, attached=tuple, lowest_version=2, channel_name=""):
+    def __init__(
+        self,
+        *,
+        is_full=lambda: False,
+        attached=tuple,
+        attached_now=None,
+        lowest_version=2,
+        channel_name="",
+    ):
         self.node = SoloNode()
         self.key = ClusterSecret.generate()
         self.identity = ClusterIdentity(1234, lambda: self.node.state)
@@ -163,6 +171,7 @@ class Pull:
             secret=lambda: self.key,
             is_full=is_full,
             attached=attached,
+            attached_now=attached_now,
             lowest_version=lambda: lowest_version,
             changed=lambda: self.node.changed,
             random=random.Random(1),
@@ -212,12 +221,14 @@ async def pulling(source: ScriptedSource, *more: str, **options) -> AsyncIterato
     """A receiver that pulls from the source."""
     is_full = options.pop("is_full", lambda: False)
     attached = options.pop("attached", tuple)
+    attached_now = options.pop("attached_now", None)
     lowest_version = options.pop("lowest_version", 2)
     channel_name = options.pop("channel_name", "")
     async with serving(source):
         pull = Pull(
             is_full=is_full,
             attached=attached,
+            attached_now=attached_now,
             lowest_version=lowest_version,
             channel_name=channel_name,
         )
@@ -1199,6 +1210,23 @@ async def test_a_source_that_came_back_as_a_replica_of_the_relay_is_not_pulled_f
         assert pull.node.sessions() == sessions
         await pull.fail_over(source.address)
         await pull.until_status("running")
+
+
+@pytest.mark.usefixtures("_hides_its_status")
+async def test_a_replica_that_was_just_promoted_is_no_loop():
+    """It stays in the list of replicas for some seconds, so the members are asked."""
+
+    async def nobody():
+        return ()
+
+    file, attached = one_file(), set()
+    source = source_of(file, executed=f"{A_TEXT}:1-2")
+    async with pulling(source, attached=lambda: attached, attached_now=nobody) as pull:
+        await pull.until_whole(file)
+        attached.add(SOURCE_UUID)
+        sessions = pull.node.sessions()
+        source.end()
+        await pull.until(lambda: pull.node.sessions() > sessions)
 
 
 async def test_a_new_leader_goes_on_with_the_present_source():
