@@ -180,9 +180,10 @@ class Candidates:
                         await self._records.settle(facts.server_uuid)
                     self._inquiry.binlog_size = facts.max_binlog_size
                     return facts
-                first = first or SourceCheckError(decision.text, hint=decision.hint)
+                first = first or examined
         if first is not None:
-            raise first
+            refusal = SourceCheckError(first.decision.text, hint=first.decision.hint)
+            raise refusal from first.report.failure
         stored = self._relay.state.source_config
         if stored is not None and stored.addresses == config.addresses:
             _log.warning("the source is not checked: it has not answered yet")

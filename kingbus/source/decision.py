@@ -640,7 +640,8 @@ def _errant(case: _Case) -> Finding | None:
         f"{case.address} has errant transactions, which did not come from the source: {errant}. "
         f"Replicas would {effect}, and might differ from it",
         "Choose another server (kingbus source candidates), or rebuild this one. If its binary log "
-        f"shows that they do no harm: {case.failover} --accept-errant {errant}",
+        f"shows that they do no harm: kingbus source failover --to {case.address} "
+        f"--accept-errant {errant}",
     )
 
 
@@ -650,7 +651,7 @@ def _unproven(case: _Case) -> Finding | None:
     return Finding(
         f"{case.address}: {case.proof.refusal}",
         "Choose another server (kingbus source candidates). If you know that its data equals that "
-        f"of the replicas: {case.failover} --accept-unproven",
+        f"of the replicas: kingbus source failover --to {case.address} --accept-unproven",
     )
 
 

@@ -212,11 +212,11 @@ async def test_what_an_operator_must_deal_with_is_said_in_one_sentence(modern, t
 
         async def refusal(config, password=REPLICATION_PASSWORD) -> str:
             with pytest.raises(SourceCheckError) as caught:
-                await pull.receiver.check_source(config, password)
+                await pull.receiver.candidates.check_source(config, password)
             assert REPLICATION_PASSWORD not in caught.value.explain()
             return str(caught.value)
 
-        facts = await pull.receiver.check_source(
+        facts = await pull.receiver.candidates.check_source(
             pull.config(source, tls="required"), REPLICATION_PASSWORD
         )
         assert facts.server_uuid == source.server_uuid() and facts.version.startswith("9.")
@@ -233,7 +233,7 @@ async def test_what_an_operator_must_deal_with_is_said_in_one_sentence(modern, t
         # What passes by itself is no matter for an operator.
         await in_thread(source.execute, "SET GLOBAL offline_mode = ON")
         with pytest.raises(SourceCheckError, match="offline mode") as caught:
-            await pull.receiver.check_source(pull.config(source), REPLICATION_PASSWORD)
+            await pull.receiver.candidates.check_source(pull.config(source), REPLICATION_PASSWORD)
         assert isinstance(caught.value.__cause__, SourceUnreachableError)
         await in_thread(source.execute, "SET GLOBAL offline_mode = OFF")
         own = pull.config(source, server_uuid=source.server_uuid())
@@ -271,12 +271,16 @@ async def test_what_an_operator_must_deal_with_is_said_in_one_sentence(modern, t
         other = f"{UUID}:1"
         for statement in (f"SET gtid_next = '{other}'", "COMMIT", "SET gtid_next = AUTOMATIC"):
             await in_thread(source.execute, statement)
-        facts = await pull.receiver.check_source(pull.config(source), REPLICATION_PASSWORD)
+        facts = await pull.receiver.candidates.check_source(
+            pull.config(source), REPLICATION_PASSWORD
+        )
         assert facts.unlogged == "log_replica_updates"
         await in_thread(source.execute, "RESET BINARY LOGS AND GTIDS")
         await in_thread(source.execute, f"GRANT REPLICATION CLIENT ON *.* TO {REPLICATION_USER}")
         for is_replica in (False, True):
-            facts = await pull.receiver.check_source(pull.config(source), REPLICATION_PASSWORD)
+            facts = await pull.receiver.candidates.check_source(
+                pull.config(source), REPLICATION_PASSWORD
+            )
             assert bool(facts.unlogged) == is_replica
             await in_thread(source.execute, "CHANGE REPLICATION SOURCE TO SOURCE_HOST = 'nowhere'")
 

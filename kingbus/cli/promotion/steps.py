@@ -114,7 +114,7 @@ def _before_change(scene: Scene) -> Step:
         raise PromotionError(
             f"the relay lacks transactions of {scene.old.address}, and does not pull from it: "
             + (relay.error or "the receiver is stopped"),
-            hint="kingbus source start; or go on without them: --accept-loss",
+            hint="add --accept-loss to go on without them, or: kingbus source start",
         )
     step = _applying_own_log(scene) or _supplying(scene) or _fencing(scene) or _draining(scene)
     if step is not None:
