@@ -1213,12 +1213,13 @@ async def test_a_source_that_came_back_as_a_replica_of_the_relay_is_not_pulled_f
 
 
 @pytest.mark.usefixtures("_hides_its_status")
-async def test_a_replica_that_was_just_promoted_is_no_loop():
+async def test_a_replica_that_was_just_promoted_is_no_loop(monkeypatch):
     """It stays in the list of replicas for some seconds, so the members are asked."""
 
     async def nobody():
         return ()
 
+    monkeypatch.setitem(TABLE, "read_only", replace(TABLE["read_only"], value="OFF"))
     file, attached = one_file(), set()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
     async with pulling(source, attached=lambda: attached, attached_now=nobody) as pull:
