@@ -67,8 +67,8 @@ class Database:
         self.bring_up()
         self.demote()
         if self.is_mariadb:
-            self.server.server_id = self._first_id
-            self._run(f"SET GLOBAL gtid_strict_mode = {is_strict}, server_id = {self._first_id}")
+            self._set_id(self._first_id)
+            self._run(f"SET GLOBAL gtid_strict_mode = {is_strict}")
         self._load((), "")
 
     # Its process.
@@ -242,12 +242,16 @@ class Database:
     def _take_new_identity(self) -> None:
         """The manual asks for it, because the old one has written some GTIDs twice."""
         if self.is_mariadb:
-            self.server.server_id += 10
-            self._run(f"SET GLOBAL server_id = {self.server.server_id}")
+            self._set_id(self.server.server_id + 10)
         else:
             self.kill()
             (self.server.data_dir / "auto.cnf").unlink()
             self.server.start()
+
+    def _set_id(self, server_id: int) -> None:
+        """Other connections that are open keep the old one."""
+        self.server.server_id = server_id
+        self._run(f"SET GLOBAL server_id = {server_id}", f"SET SESSION server_id = {server_id}")
 
     def _configure(self, *, is_writable: bool, semi_sync: bool) -> None:
         self.is_writable = is_writable

@@ -42,10 +42,10 @@ class Estate:
         self.cluster = KingbusCluster(directory, settings=_SETTINGS)
         self.endpoint = Proxy(self.source.server.host, self.source.server.port)
         self.record = Record()
-        self.writer = Writer(self.source, self.record, count=0)
+        self.writer: Writer
         self.stale_writers: dict[Database, Writer] = {}
         """Those of applications that still write to a former source."""
-        self._writers = [self.writer]
+        self._writers: list[Writer] = []
         self._diary = directory / "drill.log"
 
     def build(self) -> None:
@@ -70,7 +70,7 @@ class Estate:
             semi_sync=self.drill.semi_sync,
         )
         self.cluster.start_listeners()
-        self.writer.write()
+        self.writer = self.add_writer(self.source)
         wait_for(lambda: self.receiver().get("executed_gtid_set"), what="the first transaction")
         self.attach(self.replica, "relay")
         self.attach(self.reference, "source")

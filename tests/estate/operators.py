@@ -135,17 +135,18 @@ class Operator:
             yield _Way(name, "", _for_each(refused, estate.rebuild))
         if "replica sql" in text and not estate.source.was_put_back:
             yield _Way("replica sql", estate.source.name, self._let_source_catch_up)
+        leaves = estate.source.was_put_back and self.keeps_the_relays and "source failover" in text
         for name in (*_HARMLESS, *_COSTLY):
             if name == "source forget" and estate.drill.naming == "list":
                 continue
             for words in commands:
                 is_premature = name == "replica forget" and (refused or not of_refused)
                 if " ".join(words[:2]) == name and "SET" not in words and not is_premature:
-                    yield from self._by_command(name, words)
+                    yield from self._by_command(name, words, leaves=leaves)
 
-    def _by_command(self, name: str, words: tuple[str, ...]) -> Iterator[_Way]:
+    def _by_command(self, name: str, words: tuple[str, ...], *, leaves: bool) -> Iterator[_Way]:
         estate = self._estate
-        if estate.source.was_put_back and self.keeps_the_relays:
+        if leaves:
             if name == "source failover":
                 yield _Way(name, "", functools.partial(self._leave_source, words))
             if name in (*_COSTLY, "source failover"):
@@ -181,7 +182,7 @@ class Operator:
         """Fail over from a source that was put back, and rebuild it."""
 
         def is_broken(standby: Database) -> bool:
-            return standby.is_errant or standby.is_stopped or _has_error(standby, _REFUSED)
+            return standby.is_errant or _has_error(standby, _REFUSED)
 
         estate, old = self._estate, self._estate.source
         standbys = [each for each in estate.standbys if each.is_up and each.follows]

@@ -29,11 +29,11 @@ class Record:
 class Writer:
     """One client of one server. It connects again whenever that fails."""
 
-    def __init__(self, database: Database, record: Record, *, count: float = math.inf) -> None:
+    def __init__(self, database: Database, record: Record) -> None:
         self.confirmed = 0
         self._database = database
         self._record = record
-        self._goal = count
+        self._goal = math.inf
         self._is_writing = False
         self._ended = threading.Event()
         threading.Thread(target=self._run, daemon=True).start()
