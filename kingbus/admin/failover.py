@@ -31,7 +31,13 @@ from kingbus.secrets import Secret
 from kingbus.source.candidates import Compared, seconds_to_wait
 from kingbus.source.connection import HEARTBEAT_SECONDS
 from kingbus.source.decision import UNCOMPARED, Decision, Former, Occasion, suspects_of
-from kingbus.source.facts import POSITION, SourceFacts
+from kingbus.source.facts import (
+    POSITION,
+    SourceBusyError,
+    SourceFacts,
+    SourceUnreachableError,
+    replica_word,
+)
 from kingbus.source.following import better_members, fixed_role
 from kingbus.source.group import OUTSIDE, candidates_of
 from kingbus.source.history import never_received
@@ -183,7 +189,10 @@ class SourceFailover:
             try:
                 facts = await receiver.inquiry.facts(login)
             except KingbusError as error:
-                refusal = str(error) if "(error " in str(error) else ""
+                is_alive = isinstance(error, SourceBusyError) or not isinstance(
+                    error, SourceUnreachableError
+                )
+                refusal = str(error) if is_alive else ""
             else:
                 if receiver.records.choice(login.config).server_uuid in {
                     "",
@@ -331,10 +340,8 @@ def _choice(examined: Examined, wanted: schema.Accepting) -> SourceChoice:
     """The choice of a server that an operator has named, also if it was the source before."""
     named = Decision(action="change", code=FAILOVER)
     choice = choice_after(examined.known, examined.report, named)
-    choice.accepted, choice.accepted_unproven = (
-        encoded(examined.known.accepted),
-        wanted.accept_unproven,
-    )
+    choice.accepted = encoded(examined.known.accepted)
+    choice.unproven_at = examined.known.executed.count() * wanted.accept_unproven
     return choice
 
 
@@ -370,8 +377,9 @@ def _promotion(address: str, facts: SourceFacts) -> list[str]:
         return [f"{address}: {OUTSIDE}. The relay follows it alone from now on"]
     if not facts.read_only or (facts.group is not None and facts.group.members):
         return []
+    word = replica_word(facts)
     note = (
-        f"{address} is read-only. Promote it, unless that is in progress: STOP REPLICA; RESET "
-        "REPLICA ALL; SET GLOBAL super_read_only = OFF; SET GLOBAL read_only = OFF"
+        f"{address} is read-only. Promote it, unless that is in progress: STOP {word}; RESET "
+        f"{word} ALL; SET GLOBAL read_only = OFF"
     )
     return [note]

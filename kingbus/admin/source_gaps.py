@@ -16,13 +16,12 @@ from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceCon
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.secrets import Secret
 from kingbus.source.candidates import ASK_SECONDS_MAX, SourceCheckError
-from kingbus.source.decision import Occasion, can_give_up
+from kingbus.source.decision import Occasion, can_give_up, missing_at
 from kingbus.source.facts import POSITION, SourceFacts
 from kingbus.source.history import (
     HistoryDiffersError,
     gap_behind,
     is_stray,
-    lacking,
     lost_in,
     purged_gap,
 )
@@ -254,6 +253,4 @@ def _missing(examined: Examined) -> GtidSet:
     known, facts, decision = examined.known, examined.report.facts, examined.decision
     if decision.differs is not None:
         return lost_in(decision.differs) if is_stray(decision.differs) else GtidSet()
-    return (
-        GtidSet() if facts is None else lacking(facts, known.needed, known.source, known.position)
-    )
+    return GtidSet() if facts is None else missing_at(known, facts)

@@ -609,7 +609,7 @@ class SourceChoice(_message.Message):
     RETIRED_FIELD_NUMBER: _builtins.int
     GIVEN_UP_FIELD_NUMBER: _builtins.int
     ACCEPTED_FIELD_NUMBER: _builtins.int
-    ACCEPTED_UNPROVEN_FIELD_NUMBER: _builtins.int
+    UNPROVEN_AT_FIELD_NUMBER: _builtins.int
     SEMI_SYNC_FIELD_NUMBER: _builtins.int
     IS_NEW_FIELD_NUMBER: _builtins.int
     GIVING_UP_FIELD_NUMBER: _builtins.int
@@ -627,8 +627,8 @@ class SourceChoice(_message.Message):
     """encoded set: transactions that are held, and that no source needs to have"""
     accepted: _builtins.bytes
     """encoded set: transactions that are errant or empty at a source, as an operator knows"""
-    accepted_unproven: _builtins.bool
-    """an operator has accepted this server without a comparison"""
+    unproven_at: _builtins.int
+    """an operator has accepted this server without a comparison while the relay has so many transactions"""
     is_new: _builtins.bool
     """there has been no session with it yet"""
     giving_up: _builtins.bytes
@@ -653,14 +653,14 @@ class SourceChoice(_message.Message):
         retired: _abc.Iterable[Global___RetiredServer] | None = ...,
         given_up: _builtins.bytes = ...,
         accepted: _builtins.bytes = ...,
-        accepted_unproven: _builtins.bool = ...,
+        unproven_at: _builtins.int = ...,
         semi_sync: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         is_new: _builtins.bool = ...,
         giving_up: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "accepted_unproven", b"accepted_unproven", "address", b"address", "channel", b"channel", "given_up", b"given_up", "giving_up", b"giving_up", "is_new", b"is_new", "is_replica", b"is_replica", "number", b"number", "reason", b"reason", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "address", b"address", "channel", b"channel", "given_up", b"given_up", "giving_up", b"giving_up", "is_new", b"is_new", "is_replica", b"is_replica", "number", b"number", "reason", b"reason", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "unproven_at", b"unproven_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

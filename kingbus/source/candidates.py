@@ -19,9 +19,9 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.secrets import Secret
-from kingbus.source.decision import UNCOMPARED, Occasion, wrong_settings
+from kingbus.source.decision import UNCOMPARED, Occasion, missing_at, wrong_settings
 from kingbus.source.facts import ANSWER_SECONDS, SourceFacts, unanswered, warnings_of
-from kingbus.source.history import lacking, never_received
+from kingbus.source.history import never_received
 from kingbus.source.inquiry import Examined, Inquiry, Login, until_ready
 from kingbus.source.records import SourceRecords
 from kingbus.source.witnesses import find_stored
@@ -117,7 +117,7 @@ def compared(examined: Examined) -> Compared:
         version=facts.version,
         server_uuid=facts.server_uuid,
         is_replica=report.is_attached,
-        missing=lacking(facts, known.needed, known.source, known.position),
+        missing=missing_at(known, facts),
         extra=never_received(facts, known.executed.union(known.before_start)),
     )
     if decision.pulls:

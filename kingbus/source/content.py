@@ -225,10 +225,10 @@ def is_another(stored: Witness, found: Witness, *, is_origin: bool) -> bool:
     for number, (ours, theirs) in enumerate(zip(stored.changes, found.changes, strict=False)):
         if _UNREADABLE in {ours.kind, theirs.kind}:
             return False
-        if number == 0 and ours.time != theirs.time:
-            return True
         if (ours.kind == _STATEMENT) != (theirs.kind == _STATEMENT):
             return False  # a replica may log a statement as rows, and then nothing else is alike
+        if number == 0 and ours.time != theirs.time:
+            return True
         if (ours.kind, ours.table) != (theirs.kind, theirs.table):
             return True
         if ours.form == theirs.form and _differ(ours.data, theirs.data, is_whole=is_whole):

@@ -8,12 +8,12 @@ the two together.
 """
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, split_key
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.source.facts import (
@@ -22,6 +22,7 @@ from kingbus.source.facts import (
     SourceFacts,
     SourceUnreachableError,
     is_present,
+    read_only_statement,
     start_set,
     starts_now,
 )
@@ -77,6 +78,8 @@ class Known:
     before_start: GtidSet = field(default_factory=GtidSet)
     """What MariaDB had before the newest file, also of servers that wrote before the relay
     began."""
+    live_domains: frozenset[int] = frozenset()
+    """The MariaDB domains that the last source has not deleted."""
     is_empty: bool = True
     differing: Mapping[str, HistoryDiffers] = field(default_factory=dict)
     own_id: int = 0
@@ -249,6 +252,22 @@ def is_on_purpose(known: Known) -> bool:
     return choice.is_replica or not choice.server_uuid
 
 
+def missing_at(known: Known, facts: SourceFacts) -> GtidSet:
+    """What a server must have to be the source, and lacks.
+
+    MariaDB itself ignores a domain that it has never heard of. For a new source that means that
+    it has missed all of another server's writes, if each server has a domain of its own.
+    """
+    found = lacking(facts, known.needed, known.source, known.position)
+    if facts.flavor != MARIADB or is_present(facts, known.source):
+        return found
+    unknown = (
+        known.live_domains - Position.of(facts.gtid_executed).last.keys() - facts.applied_domains
+    )
+    keys = {key for key in known.needed.uuids() if is_key(key) and split_key(key)[0] in unknown}
+    return found.union(known.needed.only(keys))
+
+
 def suspects_of(known: Known, facts: SourceFacts) -> GtidSet:
     """Transactions of a new source that may be errant: the relay lacks them, and they do not come
     from the servers whose transactions it has been receiving.
@@ -297,7 +316,7 @@ class _Case:
 
     @cached_property
     def lacks(self) -> GtidSet:
-        return lacking(self.facts, self.needed, self.known.source, self.known.position)
+        return missing_at(replace(self.known, needed=self.needed), self.facts)
 
     @cached_property
     def lost(self) -> GtidSet:
@@ -317,7 +336,7 @@ class _Case:
     def is_promoted(self) -> bool:
         if not takes_writes(self.facts, is_attached=self.report.is_attached):
             return False
-        return self.facts.replication != "stopped" or bool(self.written)
+        return self.facts.replication in {"none", "unseen"} or bool(self.written)
 
     @cached_property
     def is_member(self) -> bool:
@@ -377,7 +396,8 @@ class _Case:
             return True
         if self.choice.reason != FAILOVER and self.occasion.standing == "demoted":
             return True  # its successor is a replica again
-        has_followed = written_by_others(self.uuid, self.known.executed) > self.retired.of_others
+        shared = self.known.executed.intersect(self.facts.gtid_executed)
+        has_followed = written_by_others(self.uuid, shared) > self.retired.of_others
         return has_followed and not self.lacks
 
     @cached_property
@@ -390,7 +410,7 @@ class _Case:
             return GtidSet() if is_on_purpose(self.known) else self.written
         may_get_them = self.choice.is_replica or former.facts.replication == "running"
         is_unfed = former.facts.replication in {"stopped", "none"} or (
-            former.facts.replication == "unseen" and self.occasion.is_stalled
+            former.facts.replication != "running" and self.occasion.is_stalled
         )
         if may_get_them and not (former.is_attached or is_unfed):
             return GtidSet()  # the source replicates from it
@@ -461,11 +481,7 @@ def _second_writer(case: _Case) -> Finding | None:
     is_writer = not case.facts.read_only if case.retired is not None else case.is_promoted
     if not is_writer or not case.stranded:
         return None
-    stop = (
-        "SET GLOBAL read_only = ON"
-        if case.facts.flavor == MARIADB
-        else "SET GLOBAL super_read_only = ON"
-    )
+    stop = read_only_statement(case.facts)
     if case.retired is not None:
         return Finding(
             f"{case.address} is a second writer: it was replaced as the source, and has committed "
@@ -603,7 +619,7 @@ def _uncompared(case: _Case) -> Finding | None:
     if not case.has_sets or case.report.proof is not None:
         return None
     is_trusted = case.occasion.accepts_unproven or (
-        case.is_chosen and case.choice.accepted_unproven
+        case.is_chosen and case.choice.unproven_at == case.known.executed.count() > 0
     )
     is_shown = case.occasion.resumes and is_present(case.facts, case.known.source)
     if not case.lost and (is_trusted or is_shown):

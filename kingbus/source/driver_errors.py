@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
 import pymysql
+from pymysql.constants import ER
 
 from kingbus.binlog.errors import PASSING_CODES
 from kingbus.mysql.errors import ProtocolError
 from kingbus.source.driver import CR_COMPRESSION_WRONGLY_CONFIGURED
-from kingbus.source.facts import SourceRefusedError, SourceUnreachableError
+from kingbus.source.facts import SourceBusyError, SourceRefusedError, SourceUnreachableError
 
 _CLIENT_REFUSALS: Final = frozenset((2026, 2059, 2061, CR_COMPRESSION_WRONGLY_CONFIGURED))
 """Client errors (2000 to 2999) for which a retry does not help: no TLS, an unknown login plugin,
@@ -77,7 +78,8 @@ def error_of(address: str, error: pymysql.err.MySQLError) -> Exception:
         )
     is_trouble = code in PASSING_CODES or 2000 <= code < 3000 or code == 0
     if is_trouble and code not in _CLIENT_REFUSALS:
-        return SourceUnreachableError(f"{address}: {text}")
+        is_busy = code in PASSING_CODES and code != ER.SERVER_SHUTDOWN
+        return (SourceBusyError if is_busy else SourceUnreachableError)(f"{address}: {text}")
     return SourceRefusedError(f"{address}: {text} (error {code})")
 
 

@@ -38,9 +38,10 @@ EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
 """The variables that determine when a server purges its binary log. The seconds have precedence
 over the days. Since 8.0.29, neither applies while the last one is OFF."""
 
-Replication: TypeAlias = Literal["running", "stopped", "none", "unseen"]
-"""Whether a server replicates from another. `stopped`: it is set up to. `unseen`: it shows no sign
-of it, but the user may not see its status."""
+Replication: TypeAlias = Literal["running", "stopped", "configured", "none", "unseen"]
+"""Whether a server replicates from another. `stopped`: it is set up to. `configured`: it has named
+channels, which may be running. `unseen`: it shows no sign of it, but the user may not see its
+status."""
 
 _FILE_NAME: Final = re.compile(r"[^\0/\\:]{1,500}\.\d{6,20}")
 GALERA_MARK: Final = "-galera-"
@@ -50,6 +51,10 @@ _NOW: Final = "now"
 
 class SourceUnreachableError(KingbusError):
     """No connection, or it was lost: retry soon, or try another candidate."""
+
+
+class SourceBusyError(SourceUnreachableError):
+    """The server runs, but has answered with an error that will pass."""
 
 
 class SourceRefusedError(KingbusError):
@@ -123,6 +128,8 @@ class SourceFacts:
     place: str = ""
     """Host name, port and data directory, which tell a server from its clone."""
     replication: Replication = "unseen"
+    applied_domains: frozenset[int] = frozenset()
+    """MariaDB domains that it has replicated, perhaps before its binary log began."""
 
     @property
     def instance(self) -> tuple[str, str]:
@@ -163,6 +170,21 @@ def unanswered(address: str) -> SourceFacts:
 def flavor_of(version: str) -> str:
     """`mysql` or `mariadb`, by a server's version."""
     return MARIADB if "mariadb" in version.lower() else MYSQL
+
+
+def _is_mysql_from(facts: SourceFacts, *release: int) -> bool:
+    numbers = tuple(map(int, re.findall(r"\d{1,9}", facts.version)[:3]))
+    return facts.flavor == MYSQL and numbers >= release
+
+
+def replica_word(facts: SourceFacts) -> str:
+    """What this server calls a replica in its statements."""
+    return "REPLICA" if _is_mysql_from(facts, 8, 0, 22) else "SLAVE"
+
+
+def read_only_statement(facts: SourceFacts) -> str:
+    """The statement that stops this server's writes as far as possible."""
+    return f"SET GLOBAL {'super_' * _is_mysql_from(facts, 5, 7, 8)}read_only = ON"
 
 
 def kept_seconds(variables: Mapping[str, str]) -> int:

@@ -205,7 +205,7 @@ def _passed(facts: SourceFacts, executed: GtidSet, position: Position) -> GtidSe
     It became the source without having received everything, and has written other transactions
     since.
     """
-    now, found = Position.of(facts.gtid_executed), GtidSet()
+    now, found = position_at(facts), GtidSet()
     for domain, (server, last) in position.last.items():
         key = key_of(domain, server)
         if now.end_of(key) < last or facts.gtid_executed.contains_gtid(key, "", last):
@@ -262,10 +262,23 @@ def executed_keys(gtids: GtidSet) -> set[bytes]:
 def has_in_files(gtid: tuple[bytes, str, int], facts: SourceFacts) -> bool:
     """Whether a server has a transaction with this GTID and has not purged it."""
     if facts.flavor == MARIADB:
-        is_there = facts.gtid_executed.contains_gtid(*gtid)
-        return is_there and gtid[2] > Position.of(facts.gtid_purged).end_of(gtid[0])
-    is_there = facts.gtid_executed.contains_gtid(*gtid) or facts.gtid_owned.contains_gtid(*gtid)
+        key, _, number = gtid
+        purged_end = Position.of(facts.gtid_purged).end_of(key)
+        # Where numbers have fallen, those of the server that wrote last came after the others.
+        domain, server = split_key(key)
+        last_server, last = position_at(facts).last.get(domain, (None, 0))
+        is_kept = number > purged_end or (server == last_server and last < purged_end)
+        is_there = is_kept and facts.gtid_executed.contains_gtid(*gtid)
+    else:
+        # What it is committing is in the binary log for certain only while it waits for semi-sync.
+        waits = facts.has_semi_sync and facts.semi_sync and facts.gtid_owned.contains_gtid(*gtid)
+        is_there = waits or facts.gtid_executed.contains_gtid(*gtid)
     return is_there and not facts.gtid_purged.contains_gtid(*gtid)
+
+
+def position_at(facts: SourceFacts) -> Position:
+    """Where a MariaDB server's binary log ends in each domain."""
+    return facts.position if facts.position.last else Position.of(facts.gtid_executed)
 
 
 def gap_behind(facts: SourceFacts, executed: GtidSet) -> GtidSet:

@@ -184,11 +184,19 @@ class Inquiry:
             position=position,
             accepted=decoded(choice.accepted).union(login.accepted or GtidSet()),
             before_start=state.before_start,
+            live_domains=self._live_domains(),
             is_empty=state.is_empty,
             differing=self._records.differing(),
             own_id=self._identity.server_id_of(config),
             own_uuid=self._identity.server_uuid_of(config),
         )
+
+    def _live_domains(self) -> frozenset[int]:
+        state = self._relay.state
+        if state.flavor != MARIADB or not state.files:
+            return frozenset()
+        newest = state.executed.subtract(decoded(state.previous_gtids(state.files[-1])))
+        return frozenset(Position.of(newest.union(state.before_start)).last)
 
     def _password(self, config: SourceConfig) -> Secret:
         """The stored password, as it is now. Raises SourceUnreachableError, SourceUnfitError."""

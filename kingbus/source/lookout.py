@@ -235,7 +235,10 @@ class Lookout:
             # While the receiver connects, it sees for itself, and the user may have one connection.
             return self._link().is_running
         is_member = address in members_of(config, self._relay.state.source)
-        return not is_working or (self._source is not None and not is_member)
+        if is_working and is_member:
+            self._seen.pop(address, None)  # what it said while the source failed is out of date
+            return False
+        return not is_working or self._source is not None
 
     async def _look(self, config: SourceConfig, choice: SourceChoice, address: str) -> Decision:
         seen = await self._inquiry.examine(

@@ -70,7 +70,10 @@ class Prover:
                 break
             stored = await find_stored(self._relay, *gtid)
             if stored is not None and self._counts(stored[0]) and gtid != found.compared:
-                found = await self._judged(stored, await self._shown(stored[0]))
+                shown = await self._shown(stored[0])
+                # A former source that was rebuilt counts its old GTIDs, but has none of them.
+                if shown.witness is not None or found.compared is None:
+                    found = await self._judged(stored, shown)
         self.proof = replace(found, is_back=differs is not None)
 
     def _searching(self) -> contextlib.ExitStack:
@@ -127,9 +130,8 @@ class Prover:
         witness = stored[0]
         if shown.witness is None:
             return Proof(refusal=f"{witness} could not be compared: {shown.refusal}")
-        if shown.witness.is_empty and witness.is_housekeeping:
-            return Proof(compared=witness.gtid)
-        if not self._differs(stored, shown.witness):
+        is_harmless = shown.witness.is_empty and witness.is_housekeeping
+        if is_harmless or not self._differs(stored, shown.witness):
             return Proof(compared=witness.gtid)
         uuid, tag, last = witness.gtid
         self._note(uuid, tag, last, last, is_emptied=shown.witness.is_empty)
@@ -192,8 +194,10 @@ class Prover:
 
     def _differs(self, stored: Stored, theirs: Witness) -> bool:
         (witness, file), state, facts = stored, self._relay.state, self._facts
-        if theirs.is_empty or witness.is_empty:
-            return not witness.is_empty
+        if witness.is_empty:
+            return False
+        if theirs.is_empty:  # a replica logs no rows for a statement that has changed none
+            return not witness.committed or witness.committed != theirs.committed
         one = GtidSet()
         one.add(*witness.gtid, witness.gtid[2])
         is_writer = bool(written_by(facts.server_uuid, one)) and not facts.is_galera

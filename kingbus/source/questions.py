@@ -62,6 +62,7 @@ _WITHOUT_TRANSACTION: Final = frozenset(
 )
 _NO_SUCH_FILE: Final = 1220
 _NO_PRIVILEGE: Final = 1227
+_SEVERAL_CHANNELS: Final = 3079
 
 _WRITABLE: Final = frozenset(("0", "OFF"))
 """The values of `read_only` with which a server takes writes. Besides ON, MariaDB 12 has NO_LOCK
@@ -172,7 +173,7 @@ class Questions:
         """Whether the server replicates. `files` are of the servers that it may replicate from."""
         channels = self._replica_status()
         if channels is None:
-            return "running" if self._seems_to_apply(files) else "unseen"
+            return self._signs_of_replication(files)
         threads = (
             value
             for channel in channels
@@ -195,14 +196,15 @@ class Questions:
                     raise
         return None
 
-    def _seems_to_apply(self, files: Sequence[str]) -> bool:
-        """Whether an applier runs, as far as a user without REPLICATION CLIENT can tell.
+    def _signs_of_replication(self, files: Sequence[str]) -> Replication:
+        """What a user without REPLICATION CLIENT can tell.
 
         MariaDB counts its running channels. MySQL's SOURCE_POS_WAIT needs no privilege; it is NULL
         unless the applier runs and its source's files have the given base name.
         """
         if self._flavor == MARIADB:
-            return self._named("STATUS LIKE 'Slaves_running'").get("slaves_running", "0") != "0"
+            count = self._named("STATUS LIKE 'Slaves_running'").get("slaves_running", "0")
+            return "unseen" if count == "0" else "running"
         own = self._named("VARIABLES LIKE 'log_bin_basename'").get("log_bin_basename", "")
         for base in {*(each.rpartition(".")[0] for each in files), own.rpartition("/")[2]} - {""}:
             first = self._connection.escape(f"{base}.000001")
@@ -210,12 +212,14 @@ class Questions:
             for call in (f"SOURCE_POS_WAIT({first}, 4, 0.05)", f"MASTER_POS_WAIT({first}, 4, 1)"):
                 try:
                     if self._query(f"SELECT {call}")[0][0] is not None:
-                        return True
+                        return "running"
                     break
                 except pymysql.err.MySQLError as error:
                     if _is_lost(error):
                         raise
-        return False
+                    if error.args[:1] == (_SEVERAL_CHANNELS,):
+                        return "configured"
+        return "unseen"
 
     def introduce(self, replica_uuid: str) -> None:
         """Tell the source which replica this connection belongs to."""
@@ -309,7 +313,7 @@ class Questions:
         binlog_size = self._value("SELECT @@GLOBAL.MAX_BINLOG_SIZE", unknown="0")
         read_only = self._value("SELECT @@GLOBAL.READ_ONLY", unknown="0")
         galera = self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}
-        place = self._place()
+        place, applied = self._place(), self._value("SELECT @@GLOBAL.GTID_SLAVE_POS", unknown="")
         executed, purged, position = GtidSet(), GtidSet(), Position({})
         if has_binlog:
             executed, purged, position = self._mariadb_sets()
@@ -327,6 +331,7 @@ class Questions:
             gtid_executed=executed,
             gtid_purged=purged,
             position=position,
+            applied_domains=frozenset(Position.parse(applied).last),
             checksum=checksum.upper(),
             clock=clock,
             max_binlog_size=int(binlog_size) if binlog_size.isdigit() else 0,

@@ -34,6 +34,7 @@ from kingbus.source.commands import by_position, by_set
 from kingbus.source.connection import SourceConnection
 from kingbus.source.content import CONTENT_BYTES_MAX, GTID_EVENTS, Witness, WitnessReader
 from kingbus.source.facts import SourceFacts, SourceRefusedError, SourceUnreachableError
+from kingbus.source.history import position_at
 
 READ_BYTES: Final = 256 << 10
 ROWS_AT_ONCE: Final = 512
@@ -176,7 +177,7 @@ def ask_for(
 def _before(uuid: bytes, number: int, facts: SourceFacts, executed: GtidSet) -> Position:
     """The position of a replica that lacks only one domain's transactions, from a GTID on."""
     domain, _ = split_key(uuid)
-    last = dict(Position.of(facts.gtid_executed).last)
+    last = dict(position_at(facts).last)
     last.pop(domain, None)
     # Of equal numbers, another server's may come after it in the log.
     found = [(*Position.of(facts.gtid_purged).last.get(domain, (0, 0)), True)]

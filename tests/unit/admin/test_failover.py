@@ -3,6 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
+import pymysql
 import pytest
 import trio.testing
 
@@ -11,6 +12,7 @@ from kingbus.admin.failover import SourceFailover
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
+from kingbus.source.driver_errors import error_of
 from kingbus.source.history import differing, never_received
 from kingbus.state.differing import DifferingSources
 from kingbus.transport.errors import PeerUnreachableError
@@ -147,6 +149,21 @@ async def test_an_old_source_that_is_being_written_to_is_not_left(
     )
     status, message = await browser.refused("PUT", FAILOVER, {"to": SECOND})
     assert (status, "still being written to" in message) == (502, True)
+
+
+async def test_an_old_source_with_too_many_connections_is_not_lost(pair: Pair) -> None:
+    def busy() -> None:
+        raise error_of(FIRST, pymysql.err.OperationalError(1040, "Too many connections"))
+
+    browser = await started(pair)
+    estate(pair)
+    pair.n1.receiver.servers[FIRST] = busy
+    status, message = await refusal(browser)
+    assert (status, "Too many connections" in message, "--accept-loss" in message) == (
+        502,
+        True,
+        True,
+    )
 
 
 async def test_a_candidate_with_more_of_a_lost_source_is_named(pair: Pair) -> None:

@@ -50,6 +50,7 @@ def asked(
     choice: dict[str, Any] | None = None,
     config: dict[str, Any] | None = None,
     differing: str = "",
+    domains: frozenset[int] = frozenset(),
     is_attached: bool = False,
     proof: Proof | None = SAME,
     **occasion: Any,
@@ -69,6 +70,7 @@ def asked(
         executed=GtidSet.parse(has),
         needed=GtidSet.parse(has),
         is_empty=False,
+        live_domains=domains,
         differing={differing: HistoryDiffers(source_uuid=differing, reason="x")},
     )
     report = Report(address=told.address, facts=told, is_attached=is_attached, proof=proof)
@@ -145,6 +147,7 @@ def test_each_row_of_the_manual_has_a_case(code: str, action: str) -> None:
         (server(B, f"{A}:1-5,{B}:1"), "working", False),
         (server(B, replication="running"), "lost", False),
         (server(B, replication="stopped"), "lost", False),
+        (server(B, replication="configured"), "lost", False),
         (server(B, f"{A}:1-5,{B}:1", replication="stopped"), "lost", True),
         (server(B, read_only=True, replication="none"), "lost", False),
     ],
@@ -171,6 +174,25 @@ def test_a_replica_stands_in_only_for_a_replica_and_without_semi_sync() -> None:
     assert not asked(reader, choice=on_purpose).pulls
     assert not asked(reader, choice=on_purpose, config={"semi_sync": True}, standing="lost").pulls
     assert not asked(reader, choice=on_purpose, standing="lost", is_attached=True).pulls
+
+
+def test_a_server_is_trusted_without_a_comparison_only_until_it_has_sent_something() -> None:
+    trusted = {"choice": {"unproven_at": 5}, "proof": None}
+    assert asked(server(A), **trusted).pulls
+    assert asked(server(A, f"{A}:1-6"), has=f"{A}:1-6", **trusted).code == "uncompared"
+
+
+def test_a_mariadb_server_that_has_missed_a_whole_domain_is_not_taken() -> None:
+    """Unless it was seeded with it, or the domain was deleted."""
+    one, two = "mariadb-server-1", "mariadb-server-2"
+    old = server(one, "1-1-100", version="10.11.18-MariaDB")
+    relay = {"source": two, "has": "1-1-100,2-2-500", "config": {"flavor": "mariadb"}}
+    retired = {"reason": "failover", "retired": [{"server_uuid": one}]}
+    assert asked(old, **relay, choice=retired, standing="lost").code == "retired"
+    assert asked(old, **relay, **NAMED).pulls
+    assert asked(old, **relay, **NAMED, domains=frozenset({1, 2})).code == "stray"
+    seeded = replace(old, applied_domains=frozenset({2}))
+    assert asked(seeded, **relay, **NAMED, domains=frozenset({1, 2})).pulls
 
 
 # A model of an estate ---------------------------------------------------------------------------

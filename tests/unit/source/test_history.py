@@ -172,7 +172,7 @@ def test_one_transaction_shows_whether_the_history_is_another(
 
 def test_only_what_a_source_has_in_its_files_is_asked_for() -> None:
     """Not what it purged or lacks, but what it is committing."""
-    now = facts(gtid_owned=gtids(f"{SOURCE}:10"))
+    now = facts(gtid_owned=gtids(f"{SOURCE}:10"), has_semi_sync=True)
     assert [number for number in range(1, 13) if has_in_files((OWN, "", number), now)] == [
         *range(3, 11)
     ]
