@@ -40,10 +40,11 @@ class Relay:
     def verdict(self, *, with_old_source: bool) -> Verdict:
         """It may take a second longer `with_old_source`, which the change asks in any case."""
         found = self._request.compare(self._member.api, ignores_old_source=not with_old_source)
-        # A writable server that does not replicate is attached like any other, unless it is in use.
-        is_late = found.get("code") == "stray" and not found["extra_transactions"]
+        # Somebody writes there already, so what it lacks may conflict with that.
+        is_in_use = found.get("code") == "stray" and found["extra_transactions"]
+        is_unfit = is_in_use and not self._request.accept_errant
         return Verdict(
-            verdict="behind" if is_late else found["verdict"],
+            verdict="unfit" if is_unfit else found["verdict"],
             reason=found["reason"],
             hint=found["hint"],
             missing=found["missing_transactions"],

@@ -84,6 +84,40 @@ def test_a_candidate_that_lags_is_waited_for(
     assert comparison.later == []
 
 
+def test_an_old_source_that_is_not_drained_is_waited_for(api: RunningApi, capfd: Captured) -> None:
+    """The candidate lacks nothing of the relay, so attaching it would not help."""
+    undrained = replace(READY, verdict="behind", code="undrained", reason="h:1 has more")
+    api.pair.n1.receiver.comparison.known = [undrained]
+    commands = ["--attach", "echo attached", "--hook", "echo promoted"]
+    assert invoke(["source", "failover", "--wait", "10ms", *commands]) == 3
+    told = capfd.readouterr().err
+    assert "waiting: h:1 has more" in told
+    assert "attached" not in told
+    assert "promoted" not in told
+    assert first(api) == "h:1"
+
+
+def test_what_is_accepted_is_stored_with_the_choice(api: RunningApi) -> None:
+    api.pair.n1.receiver.comparison.known = [READY]
+    accepted = ["--accept-errant", f"{A}:7", "--accept-loss", "--accept-unproven"]
+    assert invoke(["source", "failover", "--wait", "1m", *accepted]) == 0
+    choice = api.pair.shared.state.choice
+    assert choice is not None
+    assert choice.accepted_unproven
+    assert invoke(["source", "failover", "--to", "h:1", "--accept-errant", "nonsense"]) == 1
+
+
+def test_a_candidate_that_cannot_be_asked_is_shown_with_the_reason(
+    api: RunningApi, capsys: Captured
+) -> None:
+    denied = Compared(address="h:2", verdict="unfit", reason="h:2: Access denied")
+    api.pair.n1.receiver.comparison.known = [denied]
+    assert invoke(["source", "candidates"]) == 0
+    shown = capsys.readouterr().out.splitlines()
+    assert shown[1].split() == ["h:2", "unfit", "-", "-", "-", "-"]
+    assert shown[2] == "h:2: Access denied"
+
+
 def test_when_the_time_is_over_nothing_has_changed(api: RunningApi, capsys: Captured) -> None:
     """An exit code of its own: a script may go on waiting, or take another candidate."""
     api.pair.n1.receiver.comparison.known = [behind(60)]
