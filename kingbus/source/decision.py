@@ -607,7 +607,20 @@ def _lagging(case: _Case) -> Finding | None:
             hint += (
                 f" Or see what they changed, and do without: kingbus source give-up {case.lacks}"
             )
+    if case.facts.flavor == MARIADB and not case.facts.gtid_executed:
+        hint = f"{_restored(case)} {hint}".rstrip()
     return Finding(f"the relay has transactions that the source lacks: {case.lacks}", hint)
+
+
+def _restored(case: _Case) -> str:
+    """What MariaDB has is read from its binary log, which a backup does not bring along.
+
+    Two statements, because MariaDB 10.11 hangs if the one variable is set from the other.
+    """
+    return (
+        f"The binary log of {case.address} is empty. If it was restored from a backup, run there: "
+        "`SET @restored = @@GLOBAL.gtid_slave_pos; SET GLOBAL gtid_binlog_state = @restored`."
+    )
 
 
 def can_give_up(facts: SourceFacts, gtids: GtidSet) -> bool:

@@ -12,7 +12,19 @@ from tests.estate.drills import perform
 from tests.estate.sequences import Drill, Step
 from tests.estate.steps import Fate
 
-SEEDS = (15,)
+SEEDS = (5, 26, 30)
+RESTORED_STANDBY = Drill(
+    flavor="mariadb",
+    semi_sync=True,
+    standbys="relay",
+    naming="list",
+    steps=(
+        Step(kind="errant", standby=0),
+        Step(kind="errant", standby=1),
+        Step(kind="snapshot", way="keep the relay's"),
+    ),
+)
+"""No standby is fit, so one is restored from a dump, and taken before it has logged anything."""
 
 
 @pytest.fixture(scope="module")
@@ -28,6 +40,15 @@ def test_replicas_end_equal_to_the_source(pool: Pool, tmp_path: Path) -> None:
     for seed in SEEDS:
         drill = Drill.of(seed)
         assert not perform(drill, pool, tmp_path / str(seed)).violation, f"seed {seed}: {drill}"
+
+
+@pytest.mark.mysql
+@pytest.mark.thorough
+def test_a_standby_with_an_empty_binary_log_takes_over(pool: Pool, tmp_path: Path) -> None:
+    outcome = perform(RESTORED_STANDBY, pool, tmp_path / "drill")
+
+    assert not outcome.violation
+    assert "gtid_binlog_state" in outcome.advice
 
 
 @pytest.mark.mysql
