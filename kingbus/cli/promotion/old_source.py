@@ -7,7 +7,7 @@ from concurrent.futures import Future, wait
 from dataclasses import replace
 from typing import Final, TypeVar
 
-from kingbus.cli.promotion import statements
+from kingbus.cli.promotion import rights, statements
 from kingbus.cli.promotion.facts import Old, Reach, ServerFacts, ServerLostError, ServerRefusedError
 from kingbus.cli.promotion.server import Row, Server
 from kingbus.errors import KingbusError
@@ -155,7 +155,8 @@ class OldSource:
         # the others would be confirmed although no replica has them.
         rows = sessions()
         waiting = [row for row in rows if _awaits_replica(row)]
-        if any(_may_be_committing(row) for row in rows if row not in waiting):
+        is_hidden = not rights.sees_all_sessions(facts)
+        if is_hidden or any(_may_be_committing(row) for row in rows if row not in waiting):
             return  # the user may not end that session
         if self._end(other, waiting) < len(waiting) or facts.semi_sync is None:
             return

@@ -42,6 +42,11 @@ def check_old_source(server: ServerFacts) -> None:
     _check(server, [_parts_of_super(server)[0], *locking])
 
 
+def sees_all_sessions(server: ServerFacts) -> bool:
+    """Whether the user's process list is complete."""
+    return not server.privileges.isdisjoint((_ALL, "PROCESS"))
+
+
 def _parts_of_super(server: ServerFacts) -> tuple[str, ...]:
     """The first is that for `read_only`."""
     if server.dialect.is_mariadb:

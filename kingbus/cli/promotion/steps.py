@@ -105,6 +105,24 @@ def _check(scene: Scene) -> None:
             f"the old source is alive, but cannot be made read-only from here: {old.why}",
             hint="make the login work there, or shut it down; --accept-loss leaves it as it is",
         )
+    if (link := _to_other_primary(scene)) is not None and not scene.accepts_loss:
+        raise PromotionError(
+            f"{new.address} replicates from {link.address}, which is alive and would go on taking "
+            "writes, but is not the relay's source",
+            hint=f"pull from it first, and repeat: kingbus source failover --to {link.address}",
+        )
+
+
+def _to_other_primary(scene: Scene) -> Link | None:
+    """The channel to a server that the candidate would replace, and that would not be stopped."""
+    relay, relayed = scene.relay, _to_relay(scene)
+    if _is_in_use(scene):
+        return None
+    former = frozenset((relay.former, relay.former_uuid)) - {""}
+    # Beside a channel to the relay or its sources, others lead to other data.
+    links = _direct(scene) or (() if relayed or relay.is_changed else scene.new.links)
+    live = (link for link in links if link.receives == "Yes" and not _leads_to(link, former))
+    return next(live, None)
 
 
 def _before_change(scene: Scene) -> Step:
@@ -135,6 +153,8 @@ def _after_change(scene: Scene) -> Step:
     new, relay = scene.new, scene.relay
     direct = _direct(scene)
     if step := _stopping_old_source(scene) or _applying_own_log(scene) or _supplying(scene):
+        return step
+    if not _is_in_use(scene) and (step := _draining_after_change(scene)):
         return step
     if receiving := tuple(link for link in direct if link.receives != "No"):
         return Step(Kind.CUT, links=receiving)
@@ -210,6 +230,22 @@ def _draining(scene: Scene) -> Step | None:
     if scene.relay.status != "running":
         why += f"; the receiver: {scene.relay.error or scene.relay.status}"
     return Step(Kind.WAIT, f"{why} (--accept-loss goes on without them)")
+
+
+def _draining_after_change(scene: Scene) -> Step | None:
+    """The relay has left the old source, so only the candidate's own channel can get the rest."""
+    waiting = _draining(scene)
+    if waiting is None:
+        return None
+    for link in _direct(scene):
+        is_on = link.applies and link.receives != "No"
+        return waiting if is_on else _once(scene, Kind.START, link)
+    raise PromotionError(
+        f"{scene.old.address} has transactions that {scene.new.address} and the relay lack: "
+        + short(_undrained(scene)),
+        hint="add --accept-loss to go on without them, or get them first: "
+        f"kingbus source failover --to {scene.old.address}",
+    )
 
 
 # -- the candidate's channels ---------------------------------------------------------------

@@ -54,6 +54,7 @@ RELAY = RelayFacts(
     asks_for_semi_sync=True,
     is_semi_sync_active=True,
     former="old:3306",
+    former_uuid=A,
     former_semi_sync=ON.settings,
     own=frozenset({"relay:3390"}),
     upstream=frozenset({"old:3306", A}),
@@ -102,6 +103,19 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locke
         (Kind.RELEASE, scene(verdict=LAGS, new=new(RELAYED, semi_sync=replace(ON, waiting=1)))),
         (Kind.APPLY, scene(new=new(replace(DIRECT, received=upto(10), **STOPPED)))),
         (Kind.CUT, scene(new=new(DIRECT))),
+        # The relay has changed to a direct replica before, which has yet to get the rest.
+        (
+            Kind.WAIT,
+            scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12)), new=new(DIRECT)),
+        ),
+        (
+            Kind.START,
+            scene(
+                relay=CHANGED,
+                old=old(guards=READ_ONLY, executed=upto(12)),
+                new=new(replace(DIRECT, **STOPPED)),
+            ),
+        ),
         (Kind.WAIT, scene(new=new(replace(DIRECT, received=upto(10), receives="No")))),
         (Kind.SEMI_SYNC, scene()),
         (Kind.CHANGE, scene(relay=replace(RELAY, asks_for_semi_sync=False))),
@@ -183,7 +197,10 @@ _LINKS = st.builds(
     )
 )
 def test_nothing_is_given_up_too_early(now: Scene) -> None:
-    step = next_step(now)
+    try:
+        step = next_step(now)
+    except PromotionError:
+        return  # a refusal gives nothing up
     ours = [link for link in now.new.links if link.name != ELSEWHERE.name]
     assert all(link in ours for link in step.links)
     if step.kind not in {Kind.CHANGE, Kind.DETACH, Kind.OPEN, Kind.DONE}:
@@ -194,9 +211,9 @@ def test_nothing_is_given_up_too_early(now: Scene) -> None:
     for link in ours:
         assert link.name != DIRECT.name or (link.receives, link.received) == ("No", upto(9))
     assert now.relay.is_changed == (step.kind is not Kind.CHANGE)
-    if step.kind is Kind.CHANGE:
+    if step.kind is not Kind.DONE and (ours or now.new.guards):
         assert now.old.facts is None or now.old.facts.executed == upto(9)
-    elif step.kind is not Kind.DETACH:
+    if step.kind in {Kind.OPEN, Kind.DONE}:
         assert (ours, now.relay.status, now.relay.is_semi_sync_active) == ([], "running", True)
 
 
@@ -235,3 +252,17 @@ def test_the_old_source_is_known_before_and_after_the_change(
     status |= {"mysql_addr": "old:1", "mysql_addrs": ["old:1", "new:1"]}
     found = facts_in(status | more, [], to="new:1")
     assert (found.is_changed, found.former) == (is_changed, "old:1")
+
+
+@pytest.mark.parametrize(
+    ("given_", "words"),
+    [
+        (scene(relay=replace(CHANGED, former="", former_uuid=""), new=new(DIRECT)), "is alive"),
+        (scene(new=new(ELSEWHERE)), "other:3306, which is alive"),
+        (scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12))), f"lack: {A}:10-12"),
+    ],
+)
+def test_no_second_writer_and_no_commit_is_left_behind(given_: Scene, words: str) -> None:
+    with pytest.raises(PromotionError, match=words):
+        next_step(given_)
+    assert next_step(replace(given_, accepts_loss=True))

@@ -49,6 +49,7 @@ def asked(
     has: str = f"{A}:1-5",
     choice: dict[str, Any] | None = None,
     config: dict[str, Any] | None = None,
+    had: str = "",
     differing: str = "",
     domains: frozenset[int] = frozenset(),
     is_attached: bool = False,
@@ -68,7 +69,7 @@ def asked(
         ),
         source=ReceiverSession(source_uuid=source),
         executed=GtidSet.parse(has),
-        needed=GtidSet.parse(has),
+        needed=GtidSet.parse(had or has),
         is_empty=False,
         live_domains=domains,
         differing={differing: HistoryDiffers(source_uuid=differing, reason="x")},
@@ -162,6 +163,8 @@ def test_a_retired_server_returns_only_after_it_has_followed_its_successor() -> 
     later = f"{A}:1-5,{B}:1"
     assert asked(server(A, later), **REPLACED, has=later, standing="lost").code == "promoted"
     assert asked(server(A), **REPLACED, has=later, standing="lost").code == "retired"
+    # The successor's first transaction arrives while the retired server is being asked.
+    assert not asked(server(A), **REPLACED, has=later, had=f"{A}:1-5", standing="lost").pulls
     assert asked(server(A, f"{A}:1-6"), **REPLACED, standing="demoted").code == "second-writer"
     by_itself = {"reason": "promoted", "retired": [{"server_uuid": A}]}
     assert asked(server(A, f"{A}:1-6"), source=B, choice=by_itself, standing="demoted").pulls

@@ -7,11 +7,12 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql.packet import encode_payload
 from kingbus.replicas.dump_request import DumpRefusedError
-from kingbus.source.candidates import SourceCheckError
+from kingbus.source import inquiry
+from kingbus.source.decision import Occasion
 from kingbus.source.facts import SourceRefusedError, SourceUnreachableError
 from kingbus.source.witnesses import Shown, read_shown
 from tests.unit.source.test_history import witness
-from tests.unit.source.test_receiver import PASSWORD, SOURCE_UUID, ScriptedSource, pulling
+from tests.unit.source.test_receiver import SOURCE_UUID, ScriptedSource, pulling
 from tests.unit.source.test_source_put_back import ALL, OTHER, file_of, now_has, source_with
 
 KILLED = DumpRefusedError(1317, "70100", "Query execution was interrupted")
@@ -127,7 +128,9 @@ async def test_a_source_that_always_refuses_the_comparison_is_pulled_from_only_w
         await pull.until(lambda: pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-20"))
 
 
-async def test_another_server_at_the_address_does_not_answer_for_the_source() -> None:
+async def test_another_server_at_the_address_does_not_answer_for_the_source(monkeypatch) -> None:
+    monkeypatch.setattr(inquiry, "REACH_TRIES", 2)
+
     def instead() -> bool:
         source.facts.server_uuid = OTHER
         return True
@@ -137,5 +140,6 @@ async def test_another_server_at_the_address_does_not_answer_for_the_source() ->
     async with pulling(source, lowest_version=4) as pull:
         await pull.until_whole(file)
         source.instead = instead
-        with pytest.raises(SourceCheckError, match="became another server"):
-            await pull.receiver.candidates.check_source(pull.config(source.address), PASSWORD)
+        login = inquiry.Login(config=pull.config(source.address), address=source.address)
+        examined = await pull.receiver.inquiry.examine(login, Occasion)
+        assert "became another server" in examined.decision.text
