@@ -317,7 +317,9 @@ class Purger:
             index = sources.get((need.replica, need.channel))
             seconds = REFUSED_SOURCE_SECONDS if need.refusal else 2 * IDLE_ASK_SECONDS
             if index is not None and need.seen_seconds_ago > seconds:
-                self._needs.forget_replica(need.replica, index, need.channel)
+                # Not as of now: this node may lag, and another may have seen it return since.
+                ago = need.seen_seconds_ago - 2 * ASK_SECONDS
+                self._needs.forget_replica(need.replica, index, need.channel, seconds_ago=ago)
 
     async def _keep_asking(self) -> None:
         while True:

@@ -82,12 +82,15 @@ class ReplicaNeeds:
                 sight = _Sight(need.index, seen_at, need.host, need.is_forgotten, need.refusal)
                 self._note(key, sight)
 
-    def forget_replica(self, replica: str, index: int, channel: int = 0) -> None:
+    def forget_replica(
+        self, replica: str, index: int, channel: int = 0, *, seconds_ago: float = 0.0
+    ) -> None:
         """Note on all nodes that a replica needs nothing, until it is seen again.
 
         Nodes of earlier versions take it for one that reads the file at `index`.
         """
-        self._note((replica, channel), _Sight(index, self._clock(), is_forgotten=True))
+        sight = _Sight(index, self._clock() - seconds_ago, is_forgotten=True)
+        self._note((replica, channel), sight)
 
     def _note(self, key: tuple[str, int], sight: _Sight) -> None:
         self._sights[key] = sight

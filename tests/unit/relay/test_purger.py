@@ -276,6 +276,19 @@ async def test_a_replica_that_became_the_source_is_not_waited_for(autojump_clock
         assert rig.files == rig.all[2:]
 
 
+async def test_forgetting_a_promoted_replica_hides_no_later_refusal(autojump_clock) -> None:
+    rig = Rig(others=(SECOND,))
+    source = rig.node.state.source.source_uuid
+    rig.members.says(SECOND, replicas=[[source, rig.index_of(2), 60.0]])
+    async with running(rig):
+        await look(2.0)
+        rig.members.says(SECOND)
+        await look()
+        (told,) = (each for each in rig.members.told[-1]["replicas"] if each[0] == source)
+        assert told[5] == 1, "it is forgotten"
+        assert told[2] > 50, "as of the time when it was last seen"
+
+
 async def test_the_replicas_of_a_removed_channel_are_forgotten(autojump_clock) -> None:
     rig = Rig(others=(SECOND,))
     index = rig.index_of(2)
