@@ -299,7 +299,7 @@ class _Case:
         self.is_named = occasion.is_failover or (
             self.is_chosen and self.choice.is_new and self.choice.reason in {NAMED, FAILOVER}
         )
-        self.needs_title = not (self.is_chosen or occasion.is_failover)
+        self.needs_claim = not (self.is_chosen or occasion.is_failover)
         """It would become the source without anybody having said so."""
         self.retired = next(
             (each for each in self.choice.retired if each.server_uuid == self.uuid), None
@@ -367,7 +367,7 @@ class _Case:
         return is_on_purpose(self.known) and is_fed
 
     @cached_property
-    def title(self) -> str:
+    def claim(self) -> str:
         """Why it may replace the source although no operator has named it; "" if it may not."""
         standing, is_working = self.occasion.standing, self.occasion.standing == "working"
         if self.is_at_address:
@@ -404,7 +404,7 @@ class _Case:
     def stranded(self) -> GtidSet:
         """Its own transactions that are not on their way to the relay."""
         former = self.occasion.former
-        if self.is_twin or not self.needs_title or self.title:
+        if self.is_twin or not self.needs_claim or self.claim:
             return GtidSet()
         if former is None or former.facts is None:
             return GtidSet() if is_on_purpose(self.known) else self.written
@@ -508,7 +508,7 @@ def _stranded(case: _Case) -> Finding | None:
 
 def _ahead(case: _Case) -> Finding | None:
     former = case.occasion.former
-    if not case.needs_title or case.title or not case.occasion.is_stalled or former is None:
+    if not case.needs_claim or case.claim or not case.occasion.is_stalled or former is None:
         return None
     if former.facts is None or not former.facts.read_only or case.is_twin:
         return None
@@ -523,13 +523,13 @@ def _ahead(case: _Case) -> Finding | None:
 
 
 def _retired(case: _Case) -> Finding | None:
-    if case.needs_title and not case.title and case.retired is not None and not case.is_at_address:
+    if case.needs_claim and not case.claim and case.retired is not None and not case.is_at_address:
         return Finding(f"{case.address} was replaced as the source", f"To go back: {case.failover}")
     return None
 
 
 def _standby(case: _Case) -> Finding | None:
-    if not case.needs_title or case.title:
+    if not case.needs_claim or case.claim:
         return None
     if case.report.is_attached:
         return _attached(case)
@@ -691,7 +691,7 @@ def _undrained(case: _Case) -> Finding | None:
     former = case.occasion.former
     if former is None or case.is_chosen or case.is_twin or not case.has_sets:
         return None
-    if case.needs_title and case.title != PROMOTED:
+    if case.needs_claim and case.claim != PROMOTED:
         return None
     lose = f"To go on without them: {case.failover} --accept-loss"
     if former.doubt:
@@ -731,7 +731,7 @@ def _elsewhere(case: _Case) -> Finding | None:
 
 
 def _because(reason: str) -> Callable[[_Case], Finding | None]:
-    return lambda case: Finding() if case.needs_title and case.title == reason else None
+    return lambda case: Finding() if case.needs_claim and case.claim == reason else None
 
 
 RULES: Final = (
