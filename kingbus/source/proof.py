@@ -22,7 +22,15 @@ from kingbus.source.connection import SourceConnection
 from kingbus.source.content import Witness, is_another
 from kingbus.source.decision import Known, Proof, suspects_of
 from kingbus.source.facts import SourceFacts, is_present
-from kingbus.source.history import ends_of, has_in_files, lost_by, lost_in, never_received, own_ends
+from kingbus.source.history import (
+    ENDS_MAX,
+    ends_of,
+    has_in_files,
+    lost_by,
+    lost_in,
+    never_received,
+    own_ends,
+)
 from kingbus.source.witnesses import Shown, Stored, ask_for, find_stored, last_stored, read_shown
 from kingbus.state.choice import written_by
 
@@ -65,7 +73,10 @@ class Prover:
             self.proof = Proof()
             return
         found = await self._compare_last()
-        for gtid in own_ends(facts, known.needed):
+        # A replica of a source that was put back may have the first of its new transactions, and
+        # the later ones from the relay.
+        rewritten = [gtid for each in known.differing.values() for gtid in ends_of(lost_in(each))]
+        for gtid in (*own_ends(facts, known.needed), *rewritten[:ENDS_MAX]):
             if found.has_fault:
                 break
             stored = await find_stored(self._relay, *gtid)

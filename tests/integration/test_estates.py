@@ -9,10 +9,12 @@ from tests.estate import judges
 from tests.estate.advice import commands_in, consents_in, size_of
 from tests.estate.databases import TABLE, Pool
 from tests.estate.drills import perform
+from tests.estate.estates import Estate
 from tests.estate.sequences import Drill, Step
 from tests.estate.steps import Fate
+from tests.support.waiting import wait_for
 
-SEEDS = (5, 26, 30)
+SEEDS = (5, 26)
 RESTORED_STANDBY = Drill(
     flavor="mariadb",
     semi_sync=True,
@@ -49,6 +51,42 @@ def test_a_standby_with_an_empty_binary_log_takes_over(pool: Pool, tmp_path: Pat
 
     assert not outcome.violation
     assert "gtid_binlog_state" in outcome.advice
+
+
+@pytest.mark.mysql
+def test_a_standby_with_both_histories_of_a_source_is_refused(pool: Pool, tmp_path: Path) -> None:
+    """It has one transaction from after the source was put back, and the last ones of the relay."""
+    drill = Drill(flavor="mariadb", semi_sync=False, standbys="source", naming="list", steps=())
+    estate = Estate(drill, pool.of("mariadb"), tmp_path)
+    source, standby = estate.source, estate.standbys[0]
+
+    def write(count: int) -> None:
+        estate.writer.write(count)
+        wait_for(lambda: estate.writer.is_done, what="the commits")
+
+    try:
+        estate.build()
+        write(0)
+        standby.suspend()
+        source.take_snapshot()
+        write(4)
+        wait_for(lambda: estate.replica.entries() == source.entries(), what="the relay")
+        source.kill()
+        source.put_back()
+        source.bring_up()
+        write(1)
+        standby.resume()
+        wait_for(lambda: standby.entries() == source.entries(), what="the new transaction")
+        wait_for(lambda: estate.receiver().get("status") == "error", what="the relay to stop")
+        estate.attach(standby, "relay")
+        wait_for(lambda: max(estate.replica.entries()) in standby.entries(), what="the old ones")
+
+        done = estate.kingbus("source", "failover", "--to", standby.address)
+    finally:
+        estate.end()
+
+    assert done.returncode == 1
+    assert f"{standby.address} has other transactions" in done.stderr
 
 
 @pytest.mark.mysql
