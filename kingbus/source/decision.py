@@ -383,6 +383,8 @@ class _Case:
             return PEER if is_due else ""
         if is_working or not self.is_promoted or not self._may_return():
             return ""
+        if standing == "demoted" and self.lacks:
+            return PROMOTED  # its writes may arrive through the source, which has more than it
         # A writable standby whose replication is stopped looks the same until somebody writes.
         return (
             PROMOTED
@@ -398,6 +400,8 @@ class _Case:
             return True  # its successor is a replica again
         shared = self.known.executed.intersect(self.facts.gtid_executed)
         has_followed = written_by_others(self.uuid, shared) > self.retired.of_others
+        if has_followed and self.occasion.standing == "demoted":
+            return True  # whatever it lacks has to be named
         return has_followed and not self.lacks
 
     @cached_property
@@ -592,8 +596,8 @@ def _stray(case: _Case) -> Finding | None:
     return Finding(
         f"the relay has transactions that the source lacks: {case.lacks}",
         f"{case.address} does not replicate, so it will not get them. Let it replicate them from "
-        f"the relay (kingbus replica sql), and detach it again.{rebuild} Or see what they "
-        f"changed, and leave that on the replicas: kingbus source give-up {case.lacks}",
+        f"the relay (kingbus replica sql), and detach it again.{_unhindered(case)}{rebuild} Or see "
+        f"what they changed, and leave that on the replicas: kingbus source give-up {case.lacks}",
     )
 
 
@@ -603,6 +607,7 @@ def _lagging(case: _Case) -> Finding | None:
     hint = ""
     if not (case.report.is_attached or case.is_member):
         hint = "Unless it only lags, let it replicate them from the relay (kingbus replica sql)."
+        hint += _unhindered(case)
         if case.has_sets and can_give_up(case.facts, case.lacks):
             hint += (
                 f" Or see what they changed, and do without: kingbus source give-up {case.lacks}"
@@ -610,6 +615,12 @@ def _lagging(case: _Case) -> Finding | None:
     if case.facts.flavor == MARIADB and not case.facts.gtid_executed:
         hint = f"{_restored(case)} {hint}".rstrip()
     return Finding(f"the relay has transactions that the source lacks: {case.lacks}", hint)
+
+
+def _unhindered(case: _Case) -> str:
+    """The applier of a promoted server would wait for the relay, and the relay for it."""
+    is_hindered = case.known.config.semi_sync and not case.facts.read_only
+    return " Switch semi-sync off there until it has them." * is_hindered
 
 
 def _restored(case: _Case) -> str:

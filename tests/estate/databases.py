@@ -111,7 +111,7 @@ class Database:
 
     def promote(self, *, semi_sync: bool) -> None:
         self.detach()
-        self._run(f"SET GLOBAL {self._semi_sync}_enabled = {semi_sync}")
+        self.set_semi_sync(semi_sync)
         self.set_read_only(False)
         self.note_promotion(semi_sync=semi_sync)
 
@@ -121,11 +121,14 @@ class Database:
 
     def demote(self) -> None:
         # In this order: read_only waits for commits, and those may wait for an acknowledgement.
-        self._run(f"SET GLOBAL {self._semi_sync}_enabled = OFF")
+        self.set_semi_sync(False)
         self.set_read_only(True)
         if not self.is_mariadb:
             self._run("RESET PERSIST", "SET GLOBAL super_read_only = OFF")
         self._configure(is_writable=False, semi_sync=False)
+
+    def set_semi_sync(self, is_on: bool) -> None:
+        self._run(f"SET GLOBAL {self._semi_sync}_enabled = {is_on}")
 
     def set_read_only(self, is_on: bool) -> None:
         self._run(f"SET GLOBAL read_only = {is_on}")
@@ -137,6 +140,11 @@ class Database:
                 self._run(f"RESET SLAVE '{name}' ALL")
         else:
             self._run("STOP REPLICA", "RESET REPLICA ALL")
+
+    def forget_source_lists(self) -> None:
+        """They outlast RESET REPLICA ALL, and `kingbus replica sql` would add the same again."""
+        if not self.is_mariadb:
+            self._run("SELECT asynchronous_connection_failover_reset()")
 
     def attach(self, port: int, *, user: str, password: str) -> None:
         self.detach()
@@ -235,7 +243,7 @@ class Database:
         if self.is_mariadb:
             self._run("RESET MASTER", f"SET GLOBAL gtid_slave_pos = '{gtids}'")
         else:
-            self._run("SELECT asynchronous_connection_failover_reset()")
+            self.forget_source_lists()
             self._run("RESET BINARY LOGS AND GTIDS", f"SET GLOBAL gtid_purged = '{gtids}'")
         self._run("SET sql_log_bin = 1")
 

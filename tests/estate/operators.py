@@ -138,7 +138,11 @@ class Operator:
             name = "rebuild a " + ("replica" if estate.replica in refused else "standby")
             yield _Way(name, "", _for_each(refused, estate.rebuild))
         if "replica sql" in text and not estate.source.was_put_back:
-            yield _Way("replica sql", estate.source.name, self._let_source_catch_up)
+            yield _Way(
+                "replica sql",
+                estate.source.name,
+                functools.partial(self._let_source_catch_up, text),
+            )
         leaves = estate.source.was_put_back and self.keeps_the_relays and "source failover" in text
         for name in (*_HARMLESS, *_COSTLY):
             if name == "source forget" and estate.drill.naming == "list":
@@ -206,18 +210,22 @@ class Operator:
             if each.is_up and each.follows == "relay":
                 each.relax()
 
-    def _let_source_catch_up(self) -> None:
+    def _let_source_catch_up(self, text: str) -> None:
         """Give the source what only the relay has, and detach it again."""
         estate = self._estate
+        if "Switch semi-sync off there" in text:
+            estate.source.set_semi_sync(False)
         self._attach_to_relay(estate.source)
         linger(lambda: estate.replica.entries() <= estate.source.entries(), 3)
         estate.note(f"{estate.source.name} has the errors {estate.source.server.replica_errors()}")
         estate.source.detach()
         estate.source.follows = ""
+        estate.source.set_semi_sync(estate.drill.semi_sync)
 
     def _attach_to_relay(self, database: Database) -> None:
         statements = self._estate.kingbus("replica", "sql", "--user", LISTENER_USER).stdout
         database.detach()
+        database.forget_source_lists()
         for statement in statements.splitlines():
             database.server.execute(statement)
         database.follows, database.is_stopped = "relay", False

@@ -36,7 +36,8 @@ class Fate:
     def finish(self) -> None:
         """Start what was stopped on purpose, and judge."""
         for each in self._estate.standbys:
-            if each.is_stopped and each.is_up:
+            would_mix = each.follows == "source" and self._estate.source.was_put_back
+            if each.is_stopped and each.is_up and not would_mix:
                 each.resume()
         self._judge.settle()
 

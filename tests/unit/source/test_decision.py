@@ -389,3 +389,14 @@ def test_the_relay_has_what_the_primary_has_or_says_that_it_does_not(
         and all(each.action != "stop" for each in decisions)
     )
     assert not is_green or estate.history == estate.primary.history
+
+
+def test_a_former_source_that_took_over_again_too_early_is_named() -> None:
+    """Its successor is its replica now, and has one more transaction, which the relay has too."""
+    again = server(A, f"{A}:1-6,{B}:1-2")
+    has = f"{A}:1-6,{B}:1-3"
+
+    decision = asked(again, **REPLACED, has=has, standing="demoted", config={"semi_sync": True})
+
+    assert decision.code == "stray"
+    assert "Switch semi-sync off there" in decision.hint
