@@ -107,10 +107,13 @@ def committing(facts: SourceFacts, known: ReceiverSession | None) -> GtidSet:
 
     With AFTER_SYNC a source does not count a transaction as executed before a replica has
     acknowledged it. Only for that source and for a member of a group, which has agreed on it, is it
-    certain all the same.
+    certain all the same. So is what another semi-sync primary has written itself: the relay can
+    only have that from its binary log, through one of its replicas.
     """
     is_member = facts.group is not None and bool(facts.group.role)
-    return facts.gtid_owned if is_present(facts, known) or is_member else GtidSet()
+    may_wait = facts.has_semi_sync and not facts.read_only
+    own = own_of(facts, facts.gtid_owned) if may_wait else GtidSet()
+    return facts.gtid_owned if is_present(facts, known) or is_member else own
 
 
 def lacking(

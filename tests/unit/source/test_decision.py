@@ -400,3 +400,10 @@ def test_a_former_source_that_took_over_again_too_early_is_named() -> None:
 
     assert decision.code == "stray"
     assert "Switch semi-sync off there" in decision.hint
+
+
+def test_a_primary_does_not_lack_its_own_commit_that_waits_for_the_relay() -> None:
+    """The relay has it through the old source, which is a replica now and acknowledges nothing."""
+    waiting = server(B, f"{A}:1-5", gtid_owned=GtidSet.parse(f"{B}:1"), has_semi_sync=True)
+
+    assert asked(waiting, **NAMED, has=f"{A}:1-5,{B}:1").code == "failover"
