@@ -14,7 +14,7 @@ from tests.estate.sequences import Drill, Step
 from tests.estate.steps import Fate
 from tests.support.waiting import wait_for
 
-SEEDS = (5, 26)
+SEEDS = (5, 26, 4)
 RESTORED_STANDBY = Drill(
     flavor="mariadb",
     semi_sync=True,
