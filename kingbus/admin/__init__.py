@@ -13,6 +13,7 @@ command line.
 | `cluster_settings` | channels, backups and other settings of the cluster |
 | `cluster_key`, `certificate`, `rotation`, `issuing` | the cluster's keys and certificates |
 | `source`, `source_change`, `failover` | the source of a channel |
+| `source_gaps`, `source_report` | gaps and stray transactions, and what the source has now |
 | `channel`, `listener` | a channel, and its listener on this node |
 | `users`, `accounts`, `sql` | users, and administration by SQL |
 | `access`, `callers`, `logins`, `roles`, `rules` | who may use the API |

@@ -12,6 +12,7 @@
 | `given_password`, `password_memory`, `reloading` | the same for passwords in files |
 | `replica_memory` | the replicas that were seen, over a restart |
 | `attributes`, `new_voter` | what this member publishes, and whether it is a new voter |
+| `identity` | the random number behind a new cluster's server ids and uuids |
 | `endpoints` | the admin API and the metrics over HTTP |
 | `certificates`, `listener_tls`, `admin_tls` | certificates for clients |
 | `peer_tls`, `peer_trust` | certificates between members, and whether they are required |

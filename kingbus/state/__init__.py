@@ -6,6 +6,7 @@
 | `command`, `changes` | the command of an entry, and what applying it changed |
 | `batches`, `batch_checks`, `batch_rows` | event batches, which move the visible end |
 | `sessions`, `differing` | sessions of the receiver, accepted gaps, sources that lost history |
+| `choice` | who the source is, and which servers it has replaced |
 | `gaps` | where accepted gaps lie among the files |
 | `by_position` | what a relay received before it changed to GTIDs |
 | `configuration`, `accounts` | members, listeners, users, channels and keys |
