@@ -280,6 +280,7 @@ def test_source(
     assert config is not None
     assert list(config.addresses) == ["10.0.0.9:3306", "10.0.0.8:3306"]
     assert not config.started
+    api.pair.n1.receiver.checked.clear()  # `set` has asked for the size of its files
     assert invoke(["source", "start"]) == 0
     assert api.pair.n1.receiver.checked == [("10.0.0.9:3306", "hunter2")]
     assert "started (stop it first: kingbus source stop)" in failed(set_source, 1, capsys)
@@ -303,7 +304,8 @@ def test_source(
     assert "hunter" not in text
     api.pair.n1.receiver.refusal = "Access denied for user 'repl'@'x'"
     assert "Access denied for user 'repl'@'x'" in failed(["source", "start"], 1, capsys)
-    assert api.pair.n1.receiver.checked[-1] == ("10.0.0.9:3306", "hunter3")
+    tried = api.pair.n1.receiver.checked[-2:]
+    assert tried == [("10.0.0.9:3306", "hunter3"), ("10.0.0.8:3306", "hunter3")]
 
 
 def test_server_and_files(

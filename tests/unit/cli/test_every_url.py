@@ -25,7 +25,9 @@ GIVEN = {
     "--to": "{directory}/new",
     "--config": "{directory}/node.yaml",
 }
-"""For options that are required; others, and arguments, are just `x`."""
+"""For options that are required; others are just `x`."""
+ARGUMENTS = {"source give-up": "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"}
+"""Those that a command checks before it asks; others are just `x`."""
 ALSO = {
     "backup note": ["--gtids", "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5"],
     "binlog find": ["--table", "shop.orders"],
@@ -103,7 +105,7 @@ def test_each_verifies_the_node(
         elif each.required and name:
             asked += [name, (GIVEN.get(name) or "x").format(directory=tmp_path)]
         elif each.required:
-            asked.append("x")
+            asked.append(ARGUMENTS.get(words, "x"))
     other, right = tmp_path / "other", tmp_path / "right"
     for directory in (other, right):
         directory.mkdir()

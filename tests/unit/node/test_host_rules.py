@@ -624,11 +624,10 @@ async def test_rule_12_only_a_leader_pulls(nursery):
     node.configure(SourceConfig(started=True, addresses=["127.0.0.1:1"], user="u", mode="gtid"))
     nursery.start_soon(receiver.run)
     await wait_all_tasks_blocked()
-    assert (receiver.status().status, receiver.status().address) == ("stopped", "")
+    assert receiver.status().status == "stopped"
 
     node.lead()
-    await eventually(lambda: receiver.status().address)
-    assert receiver.status().status == "connecting"
+    await eventually(lambda: receiver.status().status == "connecting")
     node.step_down()
     await eventually(lambda: receiver.status().status == "stopped")
 

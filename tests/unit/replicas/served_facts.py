@@ -124,6 +124,9 @@ class MemorySource:
     def gtid_binlog_state(self) -> str:
         return self.executed
 
+    def primary_ids(self) -> list[int]:
+        return []
+
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
         return self.purged if position == 4 else None
 
