@@ -51,7 +51,7 @@ COPIES = (
     "recovery.md",
     "disaster.md",
 )
-SOURCES = ("scaling.md", "admin-api.md", "source-failover.md")
+SOURCES = ("scaling.md", "admin-api.md", "source-failover.md", "gaps.md", "promotion.md")
 MARIADB = "mariadb.md"
 ELSEWHERE = {
     "install.md": "test_installation.py and test_deployment.py, without Docker and Kubernetes",
@@ -310,7 +310,7 @@ def follow_disaster(reader: Reader, machines: Machines, source: MySQLServer) -> 
 
 @pytest.mark.thorough
 def test_sources(world: World, modern: Installation) -> None:
-    """A second tier of relays, a replica that becomes the source, and lost transactions."""
+    """A second tier of relays, replicas that become the source, lost and stray transactions."""
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     candidate = world.server(modern, "candidate", server_id=2)
@@ -354,23 +354,59 @@ def test_sources(world: World, modern: Installation) -> None:
         assert address(source) in reader.typed("source-failover.md", back)
         run(source, ["STOP REPLICA", "RESET REPLICA ALL"])
         assert source.checksums() == candidate.checksums()
-        lose_transactions(reader, machines, source)
+        lose_transactions(reader, machines, source, candidate)
+        switch_over(reader, machines, source, candidate)
+        leave_stray_transaction(reader, machines, candidate, source)
         run(source, semi_sync)
         reader.assert_whole()
 
 
-def lose_transactions(reader: Reader, machines: Machines, source: MySQLServer) -> None:
-    """The source purges what the relay lacks."""
+def lose_transactions(
+    reader: Reader, machines: Machines, source: MySQLServer, direct: MySQLServer
+) -> None:
+    """The source purges what the relay lacks, and only a direct replica has received."""
     machines.typed(f"kingbus source stop; kingbus source set --addr {address(source)}")
     before = source.gtid_executed()
     workload.small_transactions(source, 3)
     gap = source.value("SELECT GTID_SUBTRACT(@@global.gtid_executed, %s)", before)
+    direct.change_source(host=source.host, port=source.port)
+    direct.start_replica()
+    direct.wait_for_gtids(source.gtid_executed())
     source.execute("FLUSH BINARY LOGS")
     source.purge_closed_files()
     workload.small_transactions(source, 3)
     machines.typed("kingbus source start", codes=(1,))
-    reader.typed("source-failover.md", {"3e11fa47-…:1001-1200": gap})
+    reader.typed("gaps.md", {"3e11fa47-…:1001-1200": gap})
     wait_for_gtids(machines, source)
+
+
+def switch_over(reader: Reader, machines: Machines, old: MySQLServer, new: MySQLServer) -> None:
+    """One command promotes a replica, and the old source returns as a replica of the relay."""
+    new.execute("SET GLOBAL super_read_only = ON")
+    words = {"...": ADMIN_PASSWORD, "10.0.0.12:3306": address(new), "ana": ADMIN_USER}
+    told = reader.typed("promotion.md", words)
+    assert f"{address(old)} is read-only" in told
+    assert f"{address(new)} is writable" in told
+    attach(old, machines)
+    follows(old, new)
+
+
+def leave_stray_transaction(
+    reader: Reader, machines: Machines, old: MySQLServer, new: MySQLServer
+) -> None:
+    """The source is lost with a last transaction that only the relay has received."""
+    run(new, ["STOP REPLICA", "RESET REPLICA ALL"])
+    old.execute("FLUSH PRIVILEGES")
+    stray = old.value("SELECT GTID_SUBTRACT(@@global.gtid_executed, %s)", new.gtid_executed())
+    wait_for_gtids(machines, old)
+    old.kill9()
+    new.execute("SET GLOBAL read_only = OFF")
+    workload.small_transactions(new, 3)
+    failover = f"kingbus source failover --to {address(new)}"
+    assert f"give-up {stray}" in machines.typed(f"{failover} 2>&1", codes=(1,))
+    assert "FLUSH PRIVILEGES" in reader.typed("gaps.md", {"3e11fa47-…:1201": stray})
+    machines.typed(f"{failover} --wait 120s")
+    wait_for_gtids(machines, new)
 
 
 def wait_for_gtids(machines: Machines, source: MySQLServer) -> None:
