@@ -173,6 +173,9 @@ class Operator:
         estate = self._estate
         strays = estate.replica.entries() - estate.source.entries() - self.excused
         done = estate.kingbus(*words)
+        if done.returncode and "first: kingbus source stop" in done.stderr:
+            estate.kingbus("source", "stop")
+            done = estate.kingbus(*words)
         self._answer = done.stdout + done.stderr
         if done.returncode:
             return False
