@@ -79,6 +79,12 @@ class SourceGaps:
         if gtids and done.union(decoded(choice.accepted)).contains(gtids):
             await self._retry(stored)
             return
+        if gtids.overlaps(self._relay.state.accepted_gap):
+            # Replicas would then pass the gap without an error, and never get these rows.
+            raise ConflictError(
+                f"the relay never had {gtids}: it was accepted as a gap of the next source",
+                hint="change to that server: kingbus source failover --to HOST:PORT",
+            )
         examined, facts = await self._lacker(stored, password, gtids)
         choice = amended(records.choice(stored))
         if facts.gtid_executed.contains(gtids):  # as empty transactions

@@ -421,6 +421,8 @@ async def test_exactly_the_gap_is_accepted(pair: Pair) -> None:
     assert stored(pair) is not config, "applied anew: a receiver that waits for an operator goes on"
     status, message = await browser.refused("PUT", ACCEPT_GAP, {"gtid_set": f"{A}:6-9"})
     assert (status, "purged nothing" in message) == (409, True)
+    status, message = await browser.refused("PUT", GIVE_UP, {"gtid_set": f"{A}:6-9"})
+    assert (status, "accepted as a gap" in message) == (409, True), "replicas would pass it"
 
 
 async def test_the_gap_at_a_mariadb_is_up_to_the_ends_of_its_domains(pair: Pair) -> None:
