@@ -17,6 +17,7 @@ _BLIND_SECONDS = 20.0
 _PATIENCE_SECONDS = 5.0
 """How long the operator leaves trouble alone, unless the relay says that it needs one."""
 _ADVICE_SECONDS = 60.0
+"""Counted from the last kind of advice that was new in this drill."""
 
 
 class Judge:
@@ -31,7 +32,7 @@ class Judge:
         """Return once all is equal and OK. Raises ViolationError."""
         estate = self._estate
         self._operator.begin()
-        begun = doubted = time.monotonic()
+        begun = doubted = advanced = time.monotonic()
         while True:
             estate.writer.write(3)
             linger(lambda: not self._fault(), 1.5)
@@ -45,10 +46,13 @@ class Judge:
                     raise ViolationError(f"OK, but {fault}")
                 continue
             doubted = now
-            if now - begun > _ADVICE_SECONDS:
+            if now - advanced > _ADVICE_SECONDS:
                 raise ViolationError(f"the advice does not help: {fault or 'all is equal'}; {told}")
             if is_urgent or now - begun > _PATIENCE_SECONDS:
+                before = set(self._operator.followed)
                 self._operator.follow_advice(told)
+                if set(self._operator.followed) != before:
+                    advanced = time.monotonic()
         if lost := estate.record.promised - estate.source.entries():
             raise ViolationError(f"OK, but promised commits are lost: {_some(lost)}")
         self._repair_direct_replicas()
