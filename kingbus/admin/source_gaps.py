@@ -237,21 +237,43 @@ class SourceGaps:
             await self._propose(Command(source_config=stored))
 
     async def _purger(self, stored: SourceConfig, password: str, gtids: GtidSet) -> SourceFacts:
-        """The server whose gap this is; the source if it is nobody's."""
-        candidates, executed = self._receiver.candidates, self._relay.state.executed
-        refused = candidates.refused
-        if refused is not None and refused.password is not None:
-            with trio.move_on_after(ASK_SECONDS_MAX / 2), contextlib.suppress(SourceCheckError):
-                facts = await candidates.ask_facts(
-                    refused.config, refused.password.reveal(), refused.address
-                )
-                before = self._relay.state.before_start
-                if purged_gap(facts, executed, before) == gtids.subtract(executed):
-                    return facts
+        """The server whose gap this is; the source if it is nobody's.
+
+        A candidate that no operator has named counts only if the source cannot be asked.
+        """
+        candidates = self._receiver.candidates
+        named = [] if candidates.refused is None else [candidates.refused]
+        if (facts := await self._with_gap(named, gtids)) is not None:
+            return facts
         try:
             return await candidates.ask_facts(stored, password)
         except SourceCheckError as error:
+            source = self._receiver.records.choice(stored).address
+            others = [each for each in self._logins(stored, password) if each.address != source]
+            if (facts := await self._with_gap(others, gtids)) is not None:
+                return facts
             raise SourceRefusedError(str(error), hint=error.hint) from error
+
+    async def _with_gap(self, logins: list[Login], gtids: GtidSet) -> SourceFacts | None:
+        """One of these servers that has purged exactly this set."""
+        state, found = self._relay.state, list[SourceFacts]()
+
+        async def look(login: Login, password: Secret) -> None:
+            with contextlib.suppress(SourceCheckError):
+                facts = await self._receiver.candidates.ask_facts(
+                    login.config, password.reveal(), login.address
+                )
+                gap = purged_gap(facts, state.executed, state.before_start)
+                if gap == gtids.subtract(state.executed):
+                    found.append(facts)
+                    nursery.cancel_scope.cancel()
+
+        with trio.move_on_after(ASK_SECONDS_MAX / 2):
+            async with trio.open_nursery() as nursery:
+                for login in logins:
+                    if login.password is not None:
+                        nursery.start_soon(look, login, login.password)
+        return found[0] if found else None
 
 
 def _missing(examined: Examined) -> GtidSet:

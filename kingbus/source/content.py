@@ -138,10 +138,7 @@ class WitnessReader:
         return Witness(event=self._event, changes=tuple(self._changes), is_whole=self._is_whole)
 
     def take(self, event: bytes) -> bool:
-        """Add the next event, or its beginning. Returns whether more are wanted.
-
-        Raises MalformedEventError.
-        """
+        """Add the next event, or its beginning. Returns whether more are wanted."""
         type_, time = event[4], int.from_bytes(event[:4], "little")
         try:
             if type_ == EventType.QUERY:
@@ -155,8 +152,10 @@ class WitnessReader:
                 return False
             elif type_ in {EventType.XID, EventType.XA_PREPARE}:
                 self._is_whole = True
-        except (IndexError, KeyError):
-            raise MalformedEventError("a transaction's events do not fit together") from None
+        except (IndexError, KeyError, MalformedEventError):
+            # Events are relayed as they are, so one that cannot be read must not stop the relay.
+            self._changes.append(Change(kind=_UNREADABLE, time=0))
+            return False
         self._room -= min(len(event), CONTENT_BYTES_MAX // 8)
         return not self._is_whole and self._room > 0
 

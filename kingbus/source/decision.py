@@ -38,6 +38,7 @@ from kingbus.source.history import (
     own_of,
     purged_gap,
     record_of_loss,
+    skipped,
 )
 from kingbus.state.choice import (
     FAILOVER,
@@ -154,6 +155,8 @@ class Occasion:
     """The server should have the role in the source's group that is followed."""
     is_stalled: bool = False
     """The relay has received nothing since this server last had more."""
+    has_committed: GtidSet = field(default_factory=GtidSet)
+    """Its own transactions since it has been watched, but for those of the last seconds."""
     former: Former | None = None
     others: tuple[SourceFacts, ...] = ()
     """The remaining candidates of a failover."""
@@ -261,9 +264,9 @@ def missing_at(known: Known, facts: SourceFacts) -> GtidSet:
     found = lacking(facts, known.needed, known.source, known.position)
     if facts.flavor != MARIADB or is_present(facts, known.source):
         return found
-    unknown = (
-        known.live_domains - Position.of(facts.gtid_executed).last.keys() - facts.applied_domains
-    )
+    if not facts.is_galera:
+        found.update(skipped(facts, known.needed))
+    unknown = known.live_domains - {*Position.of(facts.gtid_executed).last, *facts.applied.last}
     keys = {key for key in known.needed.uuids() if is_key(key) and split_key(key)[0] in unknown}
     return found.union(known.needed.only(keys))
 
@@ -319,6 +322,14 @@ class _Case:
         return missing_at(replace(self.known, needed=self.needed), self.facts)
 
     @cached_property
+    def is_past(self) -> bool:
+        """Whether a MariaDB server is at the relay's position, and lacks only earlier ones."""
+        known, facts = self.known, self.facts
+        if facts.flavor != MARIADB or lacking(facts, self.needed, known.source, known.position):
+            return False
+        return skipped(facts, self.needed).contains(self.lacks)
+
+    @cached_property
     def lost(self) -> GtidSet:
         if not self.has_sets:
             return GtidSet()
@@ -336,7 +347,9 @@ class _Case:
     def is_promoted(self) -> bool:
         if not takes_writes(self.facts, is_attached=self.report.is_attached):
             return False
-        return self.facts.replication in {"none", "unseen"} or bool(self.written)
+        return (
+            self.facts.replication in {"none", "unseen"} or bool(self.written) or self.feeds_source
+        )
 
     @cached_property
     def is_member(self) -> bool:
@@ -364,7 +377,7 @@ class _Case:
         if self.is_twin:
             return True
         is_fed = self.facts.replication != "stopped" and not self.report.is_attached
-        return is_on_purpose(self.known) and is_fed
+        return is_on_purpose(self.known) and is_fed and not self.facts.unlogged
 
     @cached_property
     def claim(self) -> str:
@@ -386,11 +399,17 @@ class _Case:
         if standing == "demoted" and self.lacks:
             return PROMOTED  # its writes may arrive through the source, which has more than it
         # A writable standby whose replication is stopped looks the same until somebody writes.
-        return (
-            PROMOTED
-            if self.written or (standing == "lost" and not awaits_promotion(self.choice))
-            else ""
-        )
+        is_lost = standing == "lost" and not awaits_promotion(self.choice)
+        return PROMOTED if self.written or self.feeds_source or is_lost else ""
+
+    @cached_property
+    def feeds_source(self) -> bool:
+        """Whether its commits reach the relay through a source that has become its replica."""
+        former = self.occasion.former
+        if former is None or former.facts is None or not former.facts.read_only:
+            return False
+        has_arrived = bool(self.occasion.has_committed.intersect(self.known.executed))
+        return self.occasion.standing == "demoted" and has_arrived
 
     def _may_return(self) -> bool:
         """Whether it was never retired, or has demonstrably been promoted again."""
@@ -482,8 +501,11 @@ def _attached(case: _Case) -> Finding:
 
 
 def _second_writer(case: _Case) -> Finding | None:
-    is_writer = not case.facts.read_only if case.retired is not None else case.is_promoted
-    if not is_writer or not case.stranded:
+    if case.facts.read_only or not case.stranded:
+        return None
+    # One of two primaries that replicate from each other shows itself only by going on writing.
+    goes_on = bool(case.stranded.intersect(case.occasion.has_committed))
+    if not (case.retired is not None or case.is_promoted or goes_on):
         return None
     stop = read_only_statement(case.facts)
     if case.retired is not None:
@@ -496,7 +518,8 @@ def _second_writer(case: _Case) -> Finding | None:
         f"{case.address} is a second writer: it takes writes beside the source, and has committed "
         f"transactions that no replica gets: {case.stranded}",
         f"If it is the primary now, make the source read-only ({stop}), and: {case.failover}. "
-        f"Otherwise stop its writes with the same statement at {case.address}",
+        f"Otherwise stop its writes with the same statement at {case.address}, or start the "
+        "source's replication from it",
     )
 
 
@@ -587,17 +610,23 @@ def _gap(case: _Case) -> Finding | None:
 
 
 def _stray(case: _Case) -> Finding | None:
-    if case.lost or not case.lacks or not case.is_promoted or case.is_member:
+    if case.lost or not case.lacks or not (case.is_promoted or case.is_past) or case.is_member:
         return None
     if not (case.has_sets and can_give_up(case.facts, case.lacks)):
         return None
-    rebuild = " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
-    rebuild *= case.facts.flavor != MARIADB
+    if case.is_past:
+        way = "has all that came later, so it will not get them. Choose another server."
+    else:
+        way = (
+            "does not replicate, so it will not get them. Let it replicate them from the relay "
+            f"(kingbus replica sql), and detach it again.{_unhindered(case)}"
+        )
+    if case.facts.flavor != MARIADB:
+        way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
     return Finding(
         f"the relay has transactions that the source lacks: {case.lacks}",
-        f"{case.address} does not replicate, so it will not get them. Let it replicate them from "
-        f"the relay (kingbus replica sql), and detach it again.{_unhindered(case)}{rebuild} Or see "
-        f"what they changed, and leave that on the replicas: kingbus source give-up {case.lacks}",
+        f"{case.address} {way} Or see what they changed, and leave that on the replicas: "
+        f"kingbus source give-up {case.lacks}",
     )
 
 
@@ -612,8 +641,6 @@ def _lagging(case: _Case) -> Finding | None:
             hint += (
                 f" Or see what they changed, and do without: kingbus source give-up {case.lacks}"
             )
-    if case.facts.flavor == MARIADB and not case.facts.gtid_executed:
-        hint = f"{_restored(case)} {hint}".rstrip()
     return Finding(f"the relay has transactions that the source lacks: {case.lacks}", hint)
 
 
@@ -621,17 +648,6 @@ def _unhindered(case: _Case) -> str:
     """The applier of a promoted server would wait for the relay, and the relay for it."""
     is_hindered = case.known.config.semi_sync and not case.facts.read_only
     return " Switch semi-sync off there until it has them." * is_hindered
-
-
-def _restored(case: _Case) -> str:
-    """What MariaDB has is read from its binary log, which a backup does not bring along.
-
-    Two statements, because MariaDB 10.11 hangs if the one variable is set from the other.
-    """
-    return (
-        f"The binary log of {case.address} is empty. If it was restored from a backup, run there: "
-        "`SET @restored = @@GLOBAL.gtid_slave_pos; SET GLOBAL gtid_binlog_state = @restored`."
-    )
 
 
 def can_give_up(facts: SourceFacts, gtids: GtidSet) -> bool:
@@ -710,7 +726,8 @@ def _undrained(case: _Case) -> Finding | None:
     if former.facts is None or case.known.differs_of(former.facts.server_uuid) is not None:
         return None
     left = case.left_at(former.facts)
-    is_fed = case.facts.replication == "running" and not case.report.is_attached
+    is_replica = case.facts.replication == "running" and not case.report.is_attached
+    is_fed = is_replica and not case.facts.unlogged
     if left:
         text = f"{former.address} has transactions that the relay has yet to receive: {left}"
     elif former.is_written_to and not is_fed:

@@ -128,8 +128,8 @@ class SourceFacts:
     place: str = ""
     """Host name, port and data directory, which tell a server from its clone."""
     replication: Replication = "unseen"
-    applied_domains: frozenset[int] = frozenset()
-    """MariaDB domains that it has replicated, perhaps before its binary log began."""
+    applied: Position = field(default_factory=lambda: Position({}))
+    """How far MariaDB has replicated, perhaps without logging it or before its binary log began."""
 
     @property
     def instance(self) -> tuple[str, str]:

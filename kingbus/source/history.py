@@ -4,6 +4,7 @@ whose history differs.
 Arithmetic only, for both flavors; `decision` draws the conclusions.
 """
 
+from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
@@ -80,6 +81,33 @@ def differing(facts: SourceFacts, reason: str, lost: GtidSet) -> HistoryDiffers:
 # What only one of them has ----------------------------------------------------------------------
 
 
+def with_applied(
+    facts: SourceFacts, executed: GtidSet, known: ReceiverSession | None
+) -> SourceFacts:
+    """The facts with what MariaDB has replicated and not logged as executed and purged, like MySQL.
+
+    That is so after a restore, and with log_slave_updates=OFF. Such a server serves a replica that
+    is exactly at its gtid_slave_pos. Only the relay's domains count, since others may be deleted.
+    """
+    is_source = is_present(facts, known)
+    is_reset = is_source and not facts.gtid_executed and bool(own_of(facts, executed))
+    if facts.is_galera or is_reset:
+        return facts
+    domains, found = Position.of(executed).last, GtidSet()
+    for domain, (server, last) in facts.applied.last.items():
+        gtid = key_of(domain, server), "", last
+        is_relayed = executed.contains_gtid(*gtid) if is_source else domain in domains
+        if is_relayed and not facts.gtid_executed.contains_gtid(*gtid):
+            found.add(gtid[0], "", 1, last)
+    if not found:
+        return facts
+    return replace(
+        facts,
+        gtid_executed=facts.gtid_executed.union(found),
+        gtid_purged=facts.gtid_purged.union(found),
+    )
+
+
 def purged_gap(
     facts: SourceFacts, executed: GtidSet, before_start: GtidSet | None = None
 ) -> GtidSet:
@@ -141,6 +169,33 @@ def lacking(
     }
     left = executed.subtract(source)
     return left.only({key for key in left.uuids() if split_key(key)[0] in behind})
+
+
+def skipped(facts: SourceFacts, executed: GtidSet) -> GtidSet:
+    """What a MariaDB server lacks although it may have all that came later, such as a write at a
+    replica from which the relay pulled.
+
+    A server that was restored does not list those that wrote before, so of an unlisted one only
+    numbers count that another server has used too: the two wrote side by side.
+    """
+    listed, purged, found = facts.gtid_executed.uuids(), Position.of(facts.gtid_purged), GtidSet()
+    domains, keys = Position.of(facts.gtid_executed).last, executed_keys(executed)
+    for key in keys:
+        domain = split_key(key)[0]
+        left = executed.only({key}).subtract(facts.gtid_executed)
+        if domain not in domains or not left:
+            continue
+        if key not in listed:
+            others = GtidSet()
+            for each in keys - {key}:
+                if split_key(each)[0] == domain:
+                    for _, _, first, last in executed.only({each}).runs():
+                        if last > purged.end_of(key):
+                            others.add(key, "", max(first, purged.end_of(key) + 1), last)
+            if not left.intersect(others):
+                continue
+        found.update(left)
+    return found
 
 
 def never_received(facts: SourceFacts, executed: GtidSet) -> GtidSet:

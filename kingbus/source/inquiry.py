@@ -36,7 +36,7 @@ from kingbus.source.facts import (
     unfit_config,
     unfit_flavor,
 )
-from kingbus.source.history import has_written
+from kingbus.source.history import has_written, with_applied
 from kingbus.source.mode_change import check_change
 from kingbus.source.proof import Prover
 from kingbus.source.records import SourceRecords
@@ -241,7 +241,10 @@ class Inquiry:
         if facts.is_galera and login.config.mode == POSITION:
             # Such a relay cannot begin a new epoch, as it would if the node's host were renamed.
             facts = replace(facts, server_uuid=mariadb_uuid(facts.server_id))
-        return connection, facts
+        return connection, self._with_applied(facts)
+
+    def _with_applied(self, facts: SourceFacts) -> SourceFacts:
+        return with_applied(facts, self._relay.state.executed, self._relay.state.source)
 
     async def reach(self, login: Login, facts: SourceFacts) -> tuple[SourceConnection, SourceFacts]:
         """As `open`, but with the server of these facts. Raises SourceUnreachableError
@@ -328,6 +331,7 @@ class Inquiry:
                 await trio.sleep(LAG_PAUSE_SECONDS)
                 executed, purged, owned = await connection.gtid_sets()
                 facts = replace(facts, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
+                facts = self._with_applied(facts)
                 found = decided(await self._report(facts))
             if found.decision.pulls or found.decision.code == UNCOMPARED:
                 await self._check_login(login, facts, connection, registers=registers)

@@ -7,12 +7,13 @@ how the source stands, and how often to ask.
 
 import contextlib
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
 
 from kingbus import log
+from kingbus.binlog.gtid import GtidSet
 from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
@@ -26,6 +27,7 @@ from kingbus.source.decision import (
     is_on_purpose,
     takes_writes,
 )
+from kingbus.source.facts import SourceFacts
 from kingbus.source.faults import Problem, Severity
 from kingbus.source.group import candidates_of, members_of
 from kingbus.source.history import never_received, own_of
@@ -73,6 +75,21 @@ class Link:
     read_only: bool = False
 
 
+@dataclass(slots=True, kw_only=True)
+class Commits:
+    """A server's own transactions, as the looks at it have shown them."""
+
+    first: GtidSet
+    latest: GtidSet
+    seen_at: float
+    settled: GtidSet = field(default_factory=GtidSet)
+    """Those after the first look that have had time to reach the relay."""
+
+    def note(self, own: GtidSet, *, now: float, delay: float) -> None:
+        if now - self.seen_at >= delay:
+            self.settled, self.latest, self.seen_at = self.latest.subtract(self.first), own, now
+
+
 class Lookout:
     """For one channel; `run` it while the receiver is started on the leader."""
 
@@ -105,6 +122,8 @@ class Lookout:
         """The last look at each address that did not lead to the chosen server."""
         self._ahead_since: dict[str, tuple[float, int]] = {}
         """Since when a server has had more than the relay, and how much the relay had then."""
+        self._commits: dict[str, tuple[str, Commits]] = {}
+        """By address, with the uuid of the server there."""
 
     def wake(self) -> None:
         """Something has happened to the source: look at once."""
@@ -115,6 +134,7 @@ class Lookout:
         self._source = None
         self._seen.clear()
         self._ahead_since.clear()
+        self._commits.clear()
         self.wake()
 
     # -- what was seen ------------------------------------------------------------------------
@@ -176,6 +196,14 @@ class Lookout:
                 "candidates, and: kingbus source failover --to HOST:PORT. Otherwise make the "
                 "source writable again: SET GLOBAL read_only = OFF",
             )
+        elif link.read_only and facts is not None and facts.replication == "stopped":
+            yield Problem(
+                code="not-replicating",
+                severity="warning",
+                subject=choice.address,
+                text=f"the source {choice.address} is a replica whose replication is stopped",
+                action="Start it there, or find another source: kingbus source candidates",
+            )
 
     def reasons(self) -> Iterator[str]:
         """Why the other servers that answer are not taken."""
@@ -225,6 +253,7 @@ class Lookout:
                 is_awaited = address != choice.address or self._source is None
                 await self._pause(pace.others if is_awaited else pace.source)
         watched.discard(address)
+        self._commits.pop(address, None)
         self._seen.pop(address, None)
 
     def _is_due(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
@@ -271,6 +300,8 @@ class Lookout:
         if decision.action == "stop" and (before is None or before.decision.code != decision.code):
             _log.warning(decision.text, code=decision.code)
         self._seen[address] = seen
+        if facts is not None:
+            self._note_commits(address, facts)
         more = None
         if facts is not None and self._link().is_quiet:
             known = seen.known
@@ -287,6 +318,14 @@ class Lookout:
         elif address not in self._ahead_since or self._ahead_since[address][1] != has:
             self._ahead_since[address] = trio.current_time(), has
 
+    def _note_commits(self, address: str, facts: SourceFacts) -> None:
+        own, now = own_of(facts, facts.gtid_executed), trio.current_time()
+        uuid, commits = self._commits.get(address, ("", None))
+        if commits is None or uuid != facts.server_uuid:
+            self._commits[address] = facts.server_uuid, Commits(first=own, latest=own, seen_at=now)
+        else:
+            commits.note(own, now=now, delay=self._pace.doubt)
+
     def _occasion(self, config: SourceConfig, address: str) -> Occasion:
         standing, former = self.standing(config), None
         if self._source is not None and standing != "lost":
@@ -295,10 +334,12 @@ class Lookout:
             former = Former(address=report.address, facts=facts, is_attached=report.is_attached)
         since, had = self._ahead_since.get(address, (0.0, -1))
         is_long = trio.current_time() - since >= self._pace.doubt
+        is_known = address in self._commits
         return Occasion(
             standing=standing,
             resumes=self._link().is_running,  # its own session shows the source's history
             is_stalled=is_long and had == self._relay.state.executed.count(),
+            has_committed=self._commits[address][1].settled if is_known else GtidSet(),
             former=former,
         )
 

@@ -331,7 +331,7 @@ class Questions:
             gtid_executed=executed,
             gtid_purged=purged,
             position=position,
-            applied_domains=frozenset(Position.parse(applied).last),
+            applied=Position.parse(applied),
             checksum=checksum.upper(),
             clock=clock,
             max_binlog_size=int(binlog_size) if binlog_size.isdigit() else 0,

@@ -292,6 +292,8 @@ class Receiver:
         pump, pulses, address = self._sessions.pump, self._sessions.pulses, self._sessions.address
         if self._status != "running" or pump is None or pump.acknowledger is None:
             return False, None
+        if self._sessions.read_only:
+            return None, None  # whichever server confirms commits now, it is not this one
         if not pulses:
             return (None if pump.acknowledger.is_used else False), None
         # The dump of the last leader counts as a replica for a moment.

@@ -32,7 +32,7 @@ from kingbus.source.facts import (
 )
 from kingbus.source.following import OtherMemberError, role_choice
 from kingbus.source.group import MEMBERS, Group, reason_to_leave, with_group
-from kingbus.source.history import lost_by
+from kingbus.source.history import lost_by, with_applied
 from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 
@@ -221,7 +221,8 @@ class SourceWatch:
         self._checks_at = now + had.interval_count / INTERVALS_PER_SECOND
         executed, purged, owned = await connection.gtid_sets()
         facts = replace(self._facts, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
-        if had and (not executed or lost_by(facts, had, state.source, position)):
+        facts = with_applied(facts, state.executed, state.source)
+        if had and (not facts.gtid_executed or lost_by(facts, had, state.source, position)):
             raise LogResetError(f"{facts.address}: its binary log was reset, or its end was lost")
 
     async def _check_end(self, connection: SourceConnection) -> None:

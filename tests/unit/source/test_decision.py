@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position, key_of
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.source.decision import (
     RULES,
@@ -26,6 +27,7 @@ from kingbus.source.decision import (
 )
 from kingbus.source.facts import SourceFacts, SourceRefusedError, SourceUnreachableError
 from kingbus.source.group import Group
+from kingbus.source.history import with_applied
 from kingbus.source.records import choice_after
 from tests.unit.source.test_source_facts import facts
 
@@ -46,7 +48,7 @@ def asked(
     told: SourceFacts,
     *,
     source: str = A,
-    has: str = f"{A}:1-5",
+    has: str | GtidSet = f"{A}:1-5",
     choice: dict[str, Any] | None = None,
     config: dict[str, Any] | None = None,
     had: str = "",
@@ -57,6 +59,7 @@ def asked(
     **occasion: Any,
 ) -> Decision:
     """The relay has `has`, and pulls from `source`."""
+    executed = GtidSet.parse(has) if isinstance(has, str) else has
     known = Known(
         config=SourceConfig(addresses=["a:1", "b:1", "c:1"], **config or {}),
         choice=SourceChoice(
@@ -68,8 +71,8 @@ def asked(
             }
         ),
         source=ReceiverSession(source_uuid=source),
-        executed=GtidSet.parse(has),
-        needed=GtidSet.parse(had or has),
+        executed=executed,
+        needed=GtidSet.parse(had) if had else executed,
         is_empty=False,
         live_domains=domains,
         differing={differing: HistoryDiffers(source_uuid=differing, reason="x")},
@@ -194,8 +197,63 @@ def test_a_mariadb_server_that_has_missed_a_whole_domain_is_not_taken() -> None:
     assert asked(old, **relay, choice=retired, standing="lost").code == "retired"
     assert asked(old, **relay, **NAMED).pulls
     assert asked(old, **relay, **NAMED, domains=frozenset({1, 2})).code == "stray"
-    seeded = replace(old, applied_domains=frozenset({2}))
+    seeded = replace(old, applied=Position.parse("2-2-500"))
     assert asked(seeded, **relay, **NAMED, domains=frozenset({1, 2})).pulls
+
+
+def mariadb(number: int, has: str, **more: Any) -> SourceFacts:
+    return server(
+        f"mariadb-server-{number}", has, version="10.11.18-MariaDB", server_id=number, **more
+    )
+
+
+def from_mariadb(told: SourceFacts, *runs: tuple[int, int, int]) -> Decision:
+    """An operator names a server. The relay has these numbers of these servers, from server 1."""
+    has = GtidSet()
+    for number, first, last in runs:
+        has.add(key_of(0, number), "", first, last)
+    told = with_applied(told, has, ReceiverSession(source_uuid="mariadb-server-1"))
+    return asked(told, source="mariadb-server-1", has=has, config={"flavor": "mariadb"}, **NAMED)
+
+
+@pytest.mark.parametrize("state", ["0-1-5,0-2-19", "0-2-19"])
+@pytest.mark.parametrize("replication", ["none", "running"])
+def test_a_write_at_a_mariadb_replica_is_missed_even_if_more_came_after_it(
+    state: str, replication: Any
+) -> None:
+    before = (1, 1, 5) if "0-1-5" in state else (2, 1, 5)
+    told = mariadb(2, state, replication=replication)
+    decision = from_mariadb(told, before, (1, 9, 9), (2, 6, 19))
+    assert decision.code == "stray"
+    assert decision.hint.endswith("give-up 0-1-9..9")
+    assert "replica sql" not in decision.hint
+    assert from_mariadb(told, (1, 1, 5), (2, 6, 19)).pulls, "it may be from a later backup"
+
+
+@pytest.mark.parametrize(
+    ("applied", "state", "code"),
+    [(5, "", "failover"), (5, "0-2-7", "failover"), (8, "0-2-9", "gap"), (4, "", "stray")],
+)
+def test_what_mariadb_has_replicated_and_not_logged_counts_as_purged(
+    applied: int, state: str, code: str
+) -> None:
+    told = mariadb(2, state, applied=Position.parse(f"0-1-{applied}"))
+    assert from_mariadb(told, (1, 1, 5)).code == code
+
+
+def test_the_relay_leaves_a_demoted_source_that_keeps_up_with_its_successor() -> None:
+    both = f"{A}:1-5,{B}:1-2"
+    former = Former(address="a:1", facts=server(A, both, read_only=True, replication="running"))
+    now = {"has": both, "standing": "demoted", "former": former}
+    assert asked(server(B, both), **now).code == "standby"
+    assert asked(server(B, both), **now, has_committed=GtidSet.parse(f"{B}:2")).code == "promoted"
+
+
+def test_a_replicating_server_is_a_second_writer_if_it_goes_on_writing() -> None:
+    told = server(B, f"{A}:1-5,{B}:1-2", replication="running")
+    now = {"former": Former(address="a:1", facts=server(A, replication="stopped"))}
+    assert asked(told, **now).code == "standby"
+    assert asked(told, **now, has_committed=GtidSet.parse(f"{B}:2")).code == "second-writer"
 
 
 # A model of an estate ---------------------------------------------------------------------------
