@@ -71,6 +71,7 @@ class Link:
     receive_error: str = ""
     apply_error: str = ""
     delay: int = 0
+    seconds_behind: int = 0
     has_filters: bool = False
 
     @property
@@ -103,6 +104,8 @@ class ServerFacts:
     has_one_channel: bool = False
     """MySQL 5.7 that keeps its replication state in files."""
     is_in_group: bool = False
+    unlogged: str = ""
+    """The setting that is off, if the server does not log what it applies."""
     privileges: frozenset[str] = frozenset()
 
 
@@ -117,7 +120,7 @@ class Reach(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Old:
-    """The source that is replaced. On MariaDB this run holds a lock, for which writers wait."""
+    """A source that is replaced. On MariaDB this run holds a lock, for which writers wait."""
 
     reach: Reach
     address: str = ""

@@ -1,8 +1,9 @@
 """Performs a promotion: looks at the three parties, asks `steps` what is next, and does that."""
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NoReturn
 
 from kingbus.addresses import Address
@@ -19,6 +20,7 @@ from kingbus.cli.promotion.facts import (
     RelayFacts,
     ServerFacts,
     ServerLostError,
+    ServerRefusedError,
     Verdict,
 )
 from kingbus.cli.promotion.old_source import OldSource
@@ -73,7 +75,10 @@ class Promotion:
         self._to = wanted.request.to
         self._relay = Relay(member, wanted.request)
         self._new = self._server(self._to, ANSWER_SECONDS_MAX, ANSWER_SECONDS_MAX)
-        self._old: OldSource | None = None
+        self._olds: dict[str, OldSource] = {}
+        """By address: the relay's former source, and the candidate's upstreams."""
+        self._former = ""
+        self._upstreams: list[str] = []
         self._scene: Scene | None = None
         self._done: set[tuple[Kind, str]] = set()
         self._undo: list[str] = []
@@ -104,8 +109,8 @@ class Promotion:
             raise
         finally:
             self._new.close()
-            if self._old is not None:
-                self._old.close()
+            for each in self._olds.values():
+                each.close()
 
     def _advance(self) -> bool:
         """Take one step; True at the end."""
@@ -156,11 +161,13 @@ class Promotion:
         relay, new = self._relay.facts(), self._new.facts()
         if self._scene is None:
             self._origin = self._new.read_only_origin(new.dialect)
+            self._upstreams = [link.address for link in steps.upstream_links(relay, new)]
         if relay.is_changed:
             self._note_change()
         self._begin_look_at_old(relay)
         verdict = self._verdict(relay, new)
-        old = self._look_at_old(new)
+        old = self._look_at_old(self._former, new)
+        upstreams = [self._look_at_old(e, new) for e in self._upstreams if e != self._former]
         now = time.monotonic()
         progress = (new.executed, [(link.read_until, link.applied_until) for link in new.links])
         if progress != self._progress or not verdict.missing:
@@ -170,6 +177,7 @@ class Promotion:
             verdict=verdict,
             old=old,
             new=new,
+            upstreams=tuple(upstreams),
             accepts_loss=self._wanted.request.accept_loss,
             done=frozenset(self._done),
             is_starved=now - self._progress_at > STARVED_SECONDS * 2**self._attachments,
@@ -186,28 +194,28 @@ class Promotion:
         return Verdict(verdict="ready")
 
     def _begin_look_at_old(self, relay: RelayFacts) -> None:
-        if self._old is None:
-            if not relay.former:
-                return
-            self._old = OldSource(
-                self._server(relay.former, old_source.LOGIN_SECONDS, old_source.ANSWER_SECONDS),
-                uuid=relay.former_uuid,
-                is_heard=lambda: self._relay.hears(relay.former),
-                report=self._report,
-            )
-        if not relay.is_changed and relay.former != self._old.address:
-            self._old.close()
-            self._old = None
+        if self._former and not relay.is_changed and relay.former != self._former:
+            self._former = ""
             raise PromotionError(
                 f"the relay has changed to {relay.former} meanwhile", hint="kingbus source status"
             )
-        self._old.begin_look()
+        self._former = self._former or relay.former
+        for address in filter(None, (self._former, *self._upstreams)):
+            if address not in self._olds:
+                self._olds[address] = OldSource(
+                    self._server(address, old_source.LOGIN_SECONDS, old_source.ANSWER_SECONDS),
+                    uuid=relay.former_uuid if address == relay.former else "",
+                    is_heard=partial(self._relay.hears, address),
+                    report=self._report,
+                )
+            self._olds[address].begin_look()
 
-    def _look_at_old(self, new: ServerFacts) -> Old:
-        if self._old is None:
+    def _look_at_old(self, address: str, new: ServerFacts) -> Old:
+        if not address:
             return Old(reach=Reach.GONE)
-        old = self._old.look(candidate=new.uuid)
-        if old.why and (self._scene is None or self._scene.old.reach is not old.reach):
+        old = self._olds[address].look(candidate=new.uuid)
+        before = () if self._scene is None else (self._scene.old, *self._scene.upstreams)
+        if old.why and (address, old.reach) not in {(e.address, e.reach) for e in before}:
             self._report(f"the old source cannot be asked: {old.why}")
         return old
 
@@ -220,7 +228,8 @@ class Promotion:
 
     def _take(self, step: Step, scene: Scene) -> str:
         """Returns what to wait for if the step has failed."""
-        marks = {(step.kind, link.name) for link in step.links} or {(step.kind, "")}
+        names = [link.name for link in step.links] or [step.old.address if step.old else ""]
+        marks = {(step.kind, name) for name in names}
         if marks <= self._done:
             # So that steps which do not have their effect end with the time, too.
             self._wait(f"the step {step.kind.name.lower()} has to be repeated")
@@ -235,14 +244,12 @@ class Promotion:
         new, to = scene.new, self._to
         match step.kind:
             case Kind.FENCE | Kind.EXPEL:
-                return self._stop_old_source(step, scene.old)
+                return self._stop_old_source(step)
             case Kind.CHANGE:
                 return self._change()
             case Kind.INSTALL:
                 self._install(new)
             case Kind.APPLY:
-                if statements.discards_relay_log(new, step.links[0]):
-                    self._undo += statements.resuming(new, step.links[0])
                 self._run(statements.applying(new, step.links[0]), f"{to} applies its relay log")
             case Kind.START:
                 self._run(statements.starting(new, step.links[0]), f"started replication at {to}")
@@ -252,7 +259,6 @@ class Promotion:
                 told = f"switched semi-sync off at {to}, whose applier waited for it"
                 self._run(statements.switching_off(new), told)
             case Kind.CUT:
-                self._undo += [statements.start(new.dialect, link.name) for link in step.links]
                 told = f"{to} receives nothing more from the old source"
                 self._run(statements.cutting(new.dialect, step.links), told)
             case Kind.SEMI_SYNC:
@@ -264,19 +270,28 @@ class Promotion:
                 self.notes += _after_restart(new, self._origin)
         return ""
 
-    def _run(self, each: Sequence[str], told: str) -> None:
+    def _run(self, each: Iterable[str] | statements.Undoable, told: str) -> None:
         # STOP REPLICA waits for the transaction that is being applied.
         seconds = max(ANSWER_SECONDS_MAX, self._give_up_at - time.monotonic())
-        self._new.perform(each, seconds=seconds)
+        for statement in each:
+            # Noted first, because a statement without an answer may have had its effect.
+            undo = each[statement] if isinstance(each, dict) else []
+            self._undo[:0] = undo
+            try:
+                self._new.ask(statement, seconds=seconds)
+            except ServerRefusedError:
+                del self._undo[: len(undo)]
+                raise
         self._report(told)
 
-    def _stop_old_source(self, step: Step, old: Old) -> str:
-        assert self._old is not None, "it has answered"
+    def _stop_old_source(self, step: Step) -> str:
+        old = step.old
+        assert old is not None, "the step names it"
         assert old.facts is not None, "it has answered"
         if step.kind is Kind.EXPEL:
-            self._old.expel()
+            self._olds[old.address].expel()
             self._report(f"ended the sessions that still wrote at {old.address}")
-        elif self._old.fence(old.facts):
+        elif self._olds[old.address].fence(old.facts):
             self._report(f"{old.address} is read-only")
         else:
             return f"statements at {old.address} hold up read_only; see SHOW PROCESSLIST there"
@@ -309,15 +324,15 @@ class Promotion:
                 f"{self._to} lacks transactions of the relay, and its only channel leads elsewhere",
                 hint="attach it with `kingbus replica sql`, and repeat the command",
             )
+        if not (nodes := [node for node in nodes if statements.can_attach(new, node)]):
+            why = "".join(f": {link.receive_error}" for link in links if link.receive_error)
+            raise PromotionError(
+                f"{self._to} lacks transactions, and its channel to the relay gets none{why}",
+                hint="repair that channel with `kingbus replica sql`, and repeat the command",
+            )
         user, node = f"{USER_PREFIX}{new.server_id}", nodes[turn % len(nodes)]
         password, self._created = self._relay.create_user(user), user
         self._attachments += 1
-        self._undo[:0] = statements.detaching(new.dialect, [name])
-        self._undo += [
-            statements.start(new.dialect, link.name)
-            for link in links
-            if link.name != name and not link.is_stopped
-        ]
         self._needs_tls |= any(_TLS_REQUIRED in link.receive_error for link in links)
         self._run(
             statements.attaching(
@@ -385,7 +400,8 @@ class Promotion:
             f"{self._to} still replicates from {link.address}, which is not a source of the relay"
             for link in steps.other_links(scene)
         ]
-        self.notes += _of_old_source(scene)
+        for old in (scene.old, *scene.upstreams):
+            self.notes += _of_old_source(scene, old)
 
     def _switch_off(self) -> None:
         """After a failure: with semi-sync on, the candidate would not go on as a replica."""
@@ -402,22 +418,29 @@ class Promotion:
 
     def _state(self) -> list[str]:
         """After a failure: the state of the servers, and the way back."""
-        if self._may_be_changed:
+        # A source of the relay that still follows its own primary can go back to that.
+        can_return = self._scene is not None and any(
+            link.address in self._upstreams for link in self._scene.new.links
+        )
+        if self._may_be_changed and not can_return:
             changed = f"the relay {'has' if self._has_changed else 'may have'} changed"
             return [f"{changed} to {self._to}: keep the old source read-only, and repeat this"]
         if self._scene is None:
             return []
-        old, notes = self._scene.old, []
-        facts = old.facts if self._old is not None else None
-        if self._old is not None and facts is not None:
-            facts = self._old.look(candidate=self._scene.new.uuid).facts or facts
-        if facts is not None and facts.guards:
-            notes.append(
-                f"{old.address} is still the source, but read-only; to undo that, run there: "
-                + "; ".join(statements.opening(facts))
-            )
-        elif facts is not None:
-            notes.append(f"{old.address} is still the source, and is writable")
+        notes = []
+        replaced = [self._scene.old] if self._former and not self._may_be_changed else []
+        for old in (*replaced, *self._scene.upstreams):
+            if old.facts is None:
+                continue
+            facts = self._olds[old.address].look(candidate=self._scene.new.uuid).facts or old.facts
+            what = "is still the source" if old in replaced else f"is the source of {self._to}"
+            if facts.guards:
+                undo = "; ".join(statements.opening(facts))
+                notes.append(
+                    f"{old.address} {what}, but read-only; to undo that, run there: {undo}"
+                )
+            else:
+                notes.append(f"{old.address} {what}, and is writable")
         if self._undo:
             undo = "; ".join(dict.fromkeys(self._undo))
             notes.append(f"to undo the changes at {self._to}, run there: {undo}")
@@ -437,12 +460,14 @@ def _after_restart(new: ServerFacts, origin: str | None) -> list[str]:
     return [f"a restart makes {new.address} read-only again: remove read_only from {origin}"]
 
 
-def _of_old_source(scene: Scene) -> list[str]:
-    old, facts = scene.old, scene.old.facts
+def _of_old_source(scene: Scene, old: Old) -> list[str]:
+    facts = old.facts
     if old.reach is Reach.GONE:
         return []
     if facts is None:
-        advice = "keep applications away from it, and repeat this command when it is back"
+        # A repeated command no longer knows the server that the candidate was detached from.
+        then = "repeat this command" if old is scene.old else "set read_only there"
+        advice = f"keep applications away from it, and {then} when it is back"
         return [f"{old.address} was not made read-only: {advice}"]
     notes = []
     had = scene.relay.executed.union(scene.new.executed)

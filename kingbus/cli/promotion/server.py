@@ -34,7 +34,9 @@ Row = dict[str, Any]
 _LOST: Final = frozenset((0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169))
 """Errors for a shutdown of the server or a lost connection."""
 _WORDS: Final = ("source", "master")
+_LOGS_APPLIED: Final = ("log_replica_updates", "log_slave_updates")
 _VARIABLES: Final = (
+    *_LOGS_APPLIED,
     *statements.GUARDS,
     *(statements.variable(word, name) for word in _WORDS for name in statements.SEMI_SYNC_NAMES),
     *("version", "server_id", "server_uuid", "master_info_repository", "relay_log_info_repository"),
@@ -149,6 +151,7 @@ class Server:
             in {values.get("master_info_repository"), values.get("relay_log_info_repository")},
             is_in_group=values.get("wsrep_on") == "ON"
             or (bool(values.get("group_replication_group_name")) and self._is_member()),
+            unlogged=next((name for name in _LOGS_APPLIED if values.get(name) == "OFF"), ""),
             privileges=self._privileges,
         )
 
@@ -250,6 +253,7 @@ def _link(row: Row) -> Link:
         receive_error=_error(named, "IO"),
         apply_error=_error(named, "SQL"),
         delay=int(named.get("SQL_Delay") or 0),
+        seconds_behind=int(named.get("Seconds_Behind_Source") or 0),
         has_filters=any(value for name, value in named.items() if name.startswith(_FILTERS)),
     )
 

@@ -1,7 +1,7 @@
 """The SQL of a promotion's steps, in the server's own syntax. None of it is logged with a GTID."""
 
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, TypeAlias
 
 from kingbus.addresses import Address
 from kingbus.cli.promotion.facts import Link, SemiSync, ServerFacts
@@ -20,6 +20,9 @@ SEMI_SYNC_NAMES: Final = {
 }
 """The admin API's names, and the ends of the variables' names."""
 _NEW_NAMES: Final = (8, 0, 26)
+
+Undoable: TypeAlias = dict[str, list[str]]
+"""Statements in their order, each with those that undo it."""
 
 
 def can_persist(dialect: Dialect) -> bool:
@@ -115,9 +118,9 @@ def start(dialect: Dialect, name: str) -> str:
     return _on(dialect, dialect.start, name)
 
 
-def _letting_apply(server: ServerFacts) -> list[str]:
+def _letting_apply(server: ServerFacts) -> Undoable:
     """`tx_read_only`, as it is left on a former MariaDB source, would stop the applier."""
-    return ["SET GLOBAL tx_read_only = OFF"] if "tx_read_only" in server.guards else []
+    return {"SET GLOBAL tx_read_only = OFF": []} if "tx_read_only" in server.guards else {}
 
 
 def starting(server: ServerFacts, link: Link) -> list[str]:
@@ -129,26 +132,31 @@ def discards_relay_log(server: ServerFacts, link: Link) -> bool:
     return server.dialect.is_mariadb and link.is_stopped and link.received is not None
 
 
-def applying(server: ServerFacts, link: Link) -> list[str]:
+def applying(server: ServerFacts, link: Link) -> Undoable:
     """Apply the relay log, and receive nothing."""
     dialect, statements = server.dialect, _letting_apply(server)
     if discards_relay_log(server, link):
         file, position = link.applied_until
         place = f"TO MASTER_USE_GTID=no, RELAY_LOG_FILE={quoted(file)}, RELAY_LOG_POS={position}"
-        statements.append(_on(dialect, "CHANGE MASTER", link.name, place))
-    return [*statements, _on(dialect, dialect.start, link.name, "SQL_THREAD")]
+        statements[_on(dialect, "CHANGE MASTER", link.name, place)] = [
+            _on(dialect, dialect.stop, link.name),
+            _on(dialect, "CHANGE MASTER", link.name, "TO MASTER_USE_GTID=slave_pos"),
+        ]
+    return statements | {_on(dialect, dialect.start, link.name, "SQL_THREAD"): []}
 
 
-def resuming(server: ServerFacts, link: Link) -> list[str]:
-    """Undo `applying`, for a channel that no longer uses GTIDs after it."""
-    dialect = server.dialect
-    by_gtid = _on(dialect, "CHANGE MASTER", link.name, "TO MASTER_USE_GTID=slave_pos")
-    return [_on(dialect, dialect.stop, link.name), by_gtid]
-
-
-def cutting(dialect: Dialect, links: Iterable[Link]) -> list[str]:
+def cutting(dialect: Dialect, links: Iterable[Link]) -> Undoable:
     """Receive nothing more, but go on applying."""
-    return [_on(dialect, dialect.stop, link.name, "IO_THREAD") for link in links]
+    return {
+        _on(dialect, dialect.stop, link.name, "IO_THREAD"): [start(dialect, link.name)]
+        for link in links
+    }
+
+
+def can_attach(server: ServerFacts, node: Address) -> bool:
+    """MariaDB refuses a second channel to one address, even if the first is stopped."""
+    taken = {link.address for link in server.links if link.name != channel_for(server)}
+    return not (server.dialect.is_mariadb and str(node) in taken)
 
 
 def channel_for(server: ServerFacts) -> str:
@@ -163,7 +171,7 @@ def attaching(
     user: str,
     password: str,
     tls: bool,
-) -> list[str]:
+) -> Undoable:
     """Replicate from a node of the relay instead of through `links`."""
     dialect, name = server.dialect, channel_for(server)
     attach = dialect.attach(node.host, node.port, user, password, tls=tls)
@@ -172,9 +180,13 @@ def attaching(
         attach = attach.replace("MASTER_USE_GTID=slave_pos", "MASTER_USE_GTID=current_pos")
     statements = _letting_apply(server)
     for link in links:
-        statements += [] if link.is_stopped else [_on(dialect, dialect.stop, link.name)]
-        statements += [_on(dialect, dialect.reset, name)] if link.name == name else []
-    return [*statements, dialect.for_channel(attach, name), start(dialect, name)]
+        if not link.is_stopped:
+            undo = [] if link.name == name else [start(dialect, link.name)]
+            statements[_on(dialect, dialect.stop, link.name)] = undo
+        if link.name == name:
+            statements[_on(dialect, dialect.reset, name)] = []
+    statements[dialect.for_channel(attach, name)] = detaching(dialect, [name])
+    return statements | {start(dialect, name): []}
 
 
 def detaching(dialect: Dialect, names: Iterable[str]) -> list[str]:

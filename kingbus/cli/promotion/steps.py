@@ -49,26 +49,29 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """`why` is what a WAIT waits for; `links` are the channels that a step concerns."""
+    """`why` is what a WAIT waits for; `links` and `old` are what a step concerns."""
 
     kind: Kind
     why: str = ""
     links: tuple[Link, ...] = ()
+    old: Old | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scene:
     """Everything that decides.
 
-    `done` has the steps of this run, each with the name of its channel or "". `is_starved`: the
+    `done` has the steps of this run, each with its channel, its server or "". `is_starved`: the
     candidate has neither received nor applied anything for some time. `is_late`: half of the time
-    is over.
+    is over. `old` is the relay's source before the change, `upstreams` are the servers of
+    `upstream_links`, as they were when the run began.
     """
 
     relay: RelayFacts
     verdict: Verdict
     old: Old
     new: ServerFacts
+    upstreams: tuple[Old, ...] = ()
     accepts_loss: bool = False
     done: frozenset[tuple[Kind, str]] = frozenset()
     is_starved: bool = False
@@ -78,7 +81,8 @@ class Scene:
 def next_step(scene: Scene) -> Step:
     """Raises PromotionError if waiting would not help."""
     _check(scene)
-    if scene.verdict.verdict == "unreachable":
+    # After the change the receiver shows that, and may have the account's only connection.
+    if scene.verdict.verdict == "unreachable" and not _is_pulled_from(scene):
         return Step(Kind.WAIT, f"the relay cannot ask the candidate: {scene.verdict.reason}")
     if wanted_semi_sync(scene) is not None and scene.new.semi_sync is None:
         # A dump only uses semi-sync if the plugin was there when it began.
@@ -86,8 +90,13 @@ def next_step(scene: Scene) -> Step:
     return _after_change(scene) if scene.relay.is_changed else _before_change(scene)
 
 
+def _is_pulled_from(scene: Scene) -> bool:
+    return scene.relay.is_changed and scene.relay.status == "running"
+
+
 def _check(scene: Scene) -> None:
     new, old = scene.new, scene.old
+    _check_logging(scene)
     if scene.verdict.verdict == "unfit":
         raise PromotionError(scene.verdict.reason, hint=scene.verdict.hint)
     if new.is_in_group or not new.dialect.has_channels:
@@ -98,31 +107,77 @@ def _check(scene: Scene) -> None:
         )
     installs = new.semi_sync is None and wanted_semi_sync(scene) is not None
     rights.check_candidate(new, installs=installs)
-    if old.facts is not None and not _is_fenced(scene):
-        rights.check_old_source(old.facts)
+    for each in (old, *scene.upstreams):
+        if each.facts is not None and not _is_fenced(scene, each):
+            rights.check_old_source(each.facts)
     if old.reach is Reach.HIDDEN and not (scene.relay.is_changed or scene.accepts_loss):
         raise PromotionError(
             f"the old source is alive, but cannot be made read-only from here: {old.why}",
             hint="make the login work there, or shut it down; --accept-loss leaves it as it is",
         )
-    if (link := _to_other_primary(scene)) is not None and not scene.accepts_loss:
+    if not scene.accepts_loss:
+        _check_upstreams(scene)
+
+
+def _check_logging(scene: Scene) -> None:
+    """The relay gets only what the candidate logs, and knows of MariaDB only what it has logged."""
+    new = scene.new
+    is_unknown = new.dialect.is_mariadb and (scene.verdict.missing or not scene.relay.is_changed)
+    if new.unlogged and (is_unknown or scene.upstreams) and not _is_in_use(scene):
         raise PromotionError(
-            f"{new.address} replicates from {link.address}, which is alive and would go on taking "
-            "writes, but is not the relay's source",
-            hint=f"pull from it first, and repeat: kingbus source failover --to {link.address}",
+            f"{new.address} has {new.unlogged}=OFF, so its binary log lacks what it has applied",
+            hint=f"promote another server, or restart it with {new.unlogged}=ON and let it "
+            "replicate a new transaction",
         )
 
 
-def _to_other_primary(scene: Scene) -> Link | None:
-    """The channel to a server that the candidate would replace, and that would not be stopped."""
-    relay, relayed = scene.relay, _to_relay(scene)
-    if _is_in_use(scene):
-        return None
-    former = frozenset((relay.former, relay.former_uuid)) - {""}
-    # Beside a channel to the relay or its sources, others lead to other data.
-    links = _direct(scene) or (() if relayed or relay.is_changed else scene.new.links)
-    live = (link for link in links if link.receives == "Yes" and not _leads_to(link, former))
-    return next(live, None)
+def _check_upstreams(scene: Scene) -> None:
+    """Refuse if a primary from which the candidate gets its data would stay writable."""
+    new, relay = scene.new, scene.relay
+    for each in scene.upstreams:
+        is_heard = any(link.receives == "Yes" for link in _links_to(scene, each))
+        if each.reach is Reach.HIDDEN or (each.reach is Reach.LOST and is_heard):
+            raise PromotionError(
+                f"{new.address} replicates from {each.address}, which is alive, but cannot be "
+                f"made read-only from here: {each.why}",
+                hint="make the login work there, or shut it down; --accept-loss leaves it as it is",
+            )
+    known = {new.address, new.uuid, *relay.own, *_former(relay)}
+    known |= {each.address for each in scene.upstreams}
+    further = [(new.address, link) for link in _doubtful_links(scene)]
+    further += [(e.address, link) for e in scene.upstreams if e.facts for link in e.facts.links]
+    for address, link in further:
+        if link.receives == "Yes" and not _leads_to(link, frozenset(known)):
+            raise PromotionError(
+                f"{address} replicates from {link.address}, which is alive and would go on taking "
+                "writes, but is not the relay's source",
+                hint="if it has other data, --accept-loss leaves it as it is. Otherwise pull from "
+                f"it first, and repeat: kingbus source failover --to {link.address}",
+            )
+
+
+def upstream_links(relay: RelayFacts, new: ServerFacts) -> tuple[Link, ...]:
+    """The channels to servers that the candidate replaces beside the relay's source.
+
+    Beside a channel to the relay or its sources, others lead to other data. Those are also all
+    that an earlier run leaves, so at the relay's source only the default channel counts, and not
+    once it has replaced another and is writable.
+    """
+    links = [link for link in new.links if not _is_relayed(relay, link)]
+    if listed := [link for link in links if _leads_to(link, relay.upstream)]:
+        return tuple(link for link in listed if not _leads_to(link, _former(relay)))
+    if len(new.links) != 1 or not links:
+        return ()
+    may_be_left = relay.is_changed and (links[0].name or (relay.former and not new.guards))
+    return () if may_be_left else (links[0],)
+
+
+def _doubtful_links(scene: Scene) -> tuple[Link, ...]:
+    """The channels that may lead to the candidate's primary as well as to other data."""
+    if _ours(scene) or any(kind is Kind.DETACH for kind, _ in scene.done):
+        return ()
+    is_promoted = _is_in_use(scene) and bool(scene.relay.former)
+    return tuple(link for link in scene.new.links if not (is_promoted and link.name))
 
 
 def _before_change(scene: Scene) -> Step:
@@ -135,11 +190,11 @@ def _before_change(scene: Scene) -> Step:
             hint="add --accept-loss to go on without them, or: kingbus source start",
         )
     step = _applying_own_log(scene) or _supplying(scene) or _fencing(scene) or _draining(scene)
-    if step is not None:
+    if step := step or _draining_upstreams(scene):
         return step
     # An old source that wakes up could still have a commit acknowledged by the candidate.
     receiving = tuple(link for link in direct if link.receives != "No")
-    if receiving and not (scene.verdict.missing and scene.old.reach is Reach.ANSWERS):
+    if receiving and not (scene.verdict.missing and _is_supplied(scene)):
         return Step(Kind.CUT, links=receiving)
     if scene.verdict.missing or any(_has_unique(scene, link) for link in direct):
         return _lagging(scene)
@@ -153,6 +208,8 @@ def _after_change(scene: Scene) -> Step:
     new, relay = scene.new, scene.relay
     direct = _direct(scene)
     if step := _stopping_old_source(scene) or _applying_own_log(scene) or _supplying(scene):
+        return step
+    if step := _draining_upstreams(scene):
         return step
     if not _is_in_use(scene) and (step := _draining_after_change(scene)):
         return step
@@ -181,29 +238,72 @@ def _is_in_use(scene: Scene) -> bool:
 # -- the old source -------------------------------------------------------------------------
 
 
-def _is_fenced(scene: Scene) -> bool:
-    old = scene.old
+def _former(relay: RelayFacts) -> frozenset[str]:
+    return frozenset((relay.former, relay.former_uuid)) - {""}
+
+
+def _is_supplied(scene: Scene) -> bool:
+    """Whether a direct channel may bring the candidate more."""
+    return any(each.reach is Reach.ANSWERS for each in (scene.old, *scene.upstreams))
+
+
+def _is_fenced(scene: Scene, old: Old) -> bool:
     if old.facts is None:
         return False
     if not old.facts.dialect.is_mariadb:
         return "super_read_only" in old.facts.guards
-    # The lock would only hold up the applier of one that has become a replica since.
-    is_replica = scene.relay.is_changed and bool(old.facts.links)
+    # The lock would only hold up the applier of one that is a replica.
+    is_replica = (scene.relay.is_changed or old is not scene.old) and bool(old.facts.links)
     return "read_only" in old.facts.guards and (old.is_locked or is_replica)
 
 
-def _stopping_old_source(scene: Scene) -> Step | None:
-    if scene.old.facts is None:
+def _stopping(scene: Scene, old: Old) -> Step | None:
+    if old.facts is None:
         return None
-    if not _is_fenced(scene):
-        return Step(Kind.FENCE)
-    return Step(Kind.EXPEL) if scene.old.has_writers else None
+    if not _is_fenced(scene, old):
+        return Step(Kind.FENCE, old=old)
+    return Step(Kind.EXPEL, old=old) if old.has_writers else None
+
+
+def _stopping_old_source(scene: Scene) -> Step | None:
+    return _stopping(scene, scene.old)
+
+
+def _draining_upstreams(scene: Scene) -> Step | None:
+    """The relay does not pull from them, so the candidate's own channel must get all they have."""
+    had = scene.relay.executed.union(scene.new.executed)
+    for old in scene.upstreams:
+        if old.facts is None:
+            continue
+        stopping = _stopping(scene, old)
+        left = GtidSet() if scene.accepts_loss else beyond(old.facts, old.facts.executed, had)
+        if not left:
+            if stopping is not None:
+                return stopping
+            continue
+        why = f"{old.address} has transactions that {scene.new.address} lacks: {short(left)}"
+        link = next(iter(_links_to(scene, old)), None)
+        if link is None or (link.receives == "No" and (Kind.START, link.name) in scene.done):
+            raise PromotionError(
+                f"{why}; {(link and link.receive_error) or 'it does not receive them'}",
+                hint="let it replicate them and repeat; --accept-loss goes on without them",
+            )
+        if not link.applies or link.receives == "No":
+            return _once(scene, Kind.START, link)
+        is_close = link.seconds_behind <= CLOSE_SECONDS or (scene.is_late and not scene.is_starved)
+        if stopping is not None and link.receives == "Yes" and is_close:
+            return stopping
+        why += f"; {link.receive_error}" if link.receive_error else ""
+        return Step(Kind.WAIT, f"{why} (--accept-loss goes on without them)")
+    return None
 
 
 def _fencing(scene: Scene) -> Step | None:
     step = _stopping_old_source(scene)
     if step is None or step.kind is not Kind.FENCE:
         return step
+    if first := _draining_upstreams(scene):
+        return first  # the relay's source may be their replica, and the lock would hold it up
     verdict = scene.verdict
     if verdict.missing:
         flows = any(link.applies and link.receives == "Yes" for link in _ours(scene))
@@ -255,13 +355,21 @@ def _leads_to(link: Link, names: frozenset[str]) -> bool:
     return not names.isdisjoint((link.address, link.source_uuid, mariadb_name(link.source_id)))
 
 
+def _is_relayed(relay: RelayFacts, link: Link) -> bool:
+    return link.is_temporary or _leads_to(link, relay.own)
+
+
 def _to_relay(scene: Scene) -> tuple[Link, ...]:
-    own = scene.relay.own
-    return tuple(link for link in scene.new.links if link.is_temporary or _leads_to(link, own))
+    return tuple(link for link in scene.new.links if _is_relayed(scene.relay, link))
+
+
+def _links_to(scene: Scene, old: Old) -> tuple[Link, ...]:
+    return tuple(link for link in scene.new.links if link.address == old.address)
 
 
 def _direct(scene: Scene) -> tuple[Link, ...]:
-    relayed, upstream = _to_relay(scene), scene.relay.upstream
+    relayed = _to_relay(scene)
+    upstream = scene.relay.upstream | {each.address for each in scene.upstreams}
     return tuple(
         link for link in scene.new.links if link not in relayed and _leads_to(link, upstream)
     )
@@ -318,10 +426,10 @@ def _supplying(scene: Scene) -> Step | None:
     if any(link.applies and _has_backlog(scene, link) for link in _ours(scene)):
         return None
     usable = [link for link in _to_relay(scene) if link.is_temporary] or [*_to_relay(scene)]
-    if not usable and scene.old.reach is Reach.ANSWERS:
+    if not usable and _is_supplied(scene):
         usable = [*_direct(scene)]
     if not usable:
-        return Step(Kind.ATTACH, links=_ours(scene))
+        return _attaching(scene)
     link = usable[0]
     if not link.applies or (link.receives == "No" and (Kind.START, link.name) not in scene.done):
         return _once(scene, Kind.START, link)
@@ -331,8 +439,19 @@ def _supplying(scene: Scene) -> Step | None:
             hint="promote another server: kingbus source candidates",
         )
     if link.receives == "No" or scene.is_starved:
-        return Step(Kind.ATTACH, links=_ours(scene))
+        return _attaching(scene)
     return None
+
+
+def _attaching(scene: Scene) -> Step:
+    new = scene.new
+    has_all = not beyond(new, scene.relay.executed, new.executed)
+    if new.dialect.is_mariadb and has_all and scene.is_starved:
+        raise PromotionError(
+            f"{new.address} has applied all that the relay has, but its binary log lacks the end",
+            hint=scene.verdict.hint or "let it replicate a new transaction, or promote another",
+        )
+    return Step(Kind.ATTACH, links=_ours(scene))
 
 
 def _lagging(scene: Scene) -> Step:

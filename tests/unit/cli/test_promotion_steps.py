@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kingbus.addresses import Address
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.promotion import rights, statements
 from kingbus.cli.promotion.facts import (
@@ -20,7 +21,7 @@ from kingbus.cli.promotion.facts import (
     Verdict,
 )
 from kingbus.cli.promotion.relay import facts_in
-from kingbus.cli.promotion.steps import Kind, Scene, next_step
+from kingbus.cli.promotion.steps import Kind, Scene, next_step, upstream_links
 from kingbus.recovery.plan_statements import Dialect
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
@@ -29,6 +30,7 @@ READ_ONLY = frozenset(("read_only", "super_read_only"))
 ON = SemiSync(word="source", settings={"enabled": "ON", "timeout": "600000"}, is_active=True)
 OFF = SemiSync(word="source", settings={"enabled": "OFF", "timeout": "10000"})
 SWITCHED = frozenset({(Kind.SEMI_SYNC, "")})
+DETACHED = SWITCHED | {(Kind.DETACH, "")}
 
 
 def upto(last: int) -> GtidSet:
@@ -78,6 +80,8 @@ def scene(**changes: Any) -> Scene:
     )
 
 
+UNASKED = Verdict(verdict="unreachable")
+READY = new(RELAYED, semi_sync=ON)
 STOPPED = {"receives": "No", "applies": False}
 LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locked=True)
 
@@ -122,7 +126,11 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locke
         (Kind.CHANGE, scene(relay=replace(RELAY, former_semi_sync=OFF.settings))),
         (Kind.CHANGE, scene(new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
         (Kind.DETACH, scene(relay=CHANGED, new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
-        (Kind.OPEN, scene(relay=CHANGED, new=new(ELSEWHERE, semi_sync=ON), done=SWITCHED)),
+        (Kind.OPEN, scene(relay=CHANGED, new=new(ELSEWHERE, semi_sync=ON), done=DETACHED)),
+        # The receiver has the only connection that its account may open.
+        (Kind.DETACH, scene(relay=CHANGED, verdict=UNASKED, new=READY, done=SWITCHED)),
+        (Kind.WAIT, scene(relay=replace(CHANGED, status="error"), verdict=UNASKED, new=READY)),
+        (Kind.WAIT, scene(verdict=UNASKED, new=READY, done=SWITCHED)),
         (
             Kind.WAIT,
             scene(relay=CHANGED, new=new(semi_sync=replace(ON, is_active=False)), done=SWITCHED),
@@ -145,6 +153,20 @@ def test_the_next_step(kind: Kind, given_: Scene) -> None:
     [
         ("errant", scene(verdict=Verdict(verdict="unfit", reason="errant"), old=old())),
         ("is alive", scene(old=Old(reach=Reach.HIDDEN))),
+        ("log_slave_updates=OFF", scene(new=new(dialect=MARIADB, unlogged="log_slave_updates"))),
+        (
+            "binary log lacks the end",
+            scene(
+                relay=replace(RELAY, executed=GtidSet.parse("0-1-5")),
+                new=new(
+                    replace(RELAYED, received=None),
+                    dialect=MARIADB,
+                    executed=GtidSet.parse("0-1-5"),
+                ),
+                verdict=LAGS,
+                is_starved=True,
+            ),
+        ),
         ("own primary", scene(new=new(is_in_group=True))),
         ("RELOAD", scene(new=new(privileges=frozenset({"SUPER"})))),
         ("old:3306: SYSTEM_VARIABLES_ADMIN", scene(old=old(privileges=frozenset()))),
@@ -254,10 +276,79 @@ def test_the_old_source_is_known_before_and_after_the_change(
     assert (found.is_changed, found.former) == (is_changed, "old:1")
 
 
+FOLLOWING = Link(address="up:3306", received=upto(9))
+ALONE = replace(CHANGED, former="", former_uuid="", upstream=frozenset())
+"""The relay has always pulled from the candidate."""
+
+
+def following(link: Link = FOLLOWING, relay: RelayFacts = ALONE, **changes: Any) -> Scene:
+    """The candidate replicates from a server that the relay does not pull from."""
+    upstream = replace(old(address=link.address, **changes), address=link.address)
+    former = old(guards=READ_ONLY) if relay.former else Old(reach=Reach.GONE)
+    return scene(
+        relay=relay, old=former, new=new(link, semi_sync=ON), upstreams=(upstream,), done=SWITCHED
+    )
+
+
+@pytest.mark.parametrize(
+    ("relay", "links", "wanted"),
+    [
+        (ALONE, [FOLLOWING], [FOLLOWING]),
+        (RELAY, [FOLLOWING], [FOLLOWING]),
+        (CHANGED, [FOLLOWING], [FOLLOWING]),
+        (replace(ALONE, upstream=frozenset({A})), [DIRECT, ELSEWHERE], [DIRECT]),
+        (RELAY, [DIRECT, FOLLOWING], []),
+        (RELAY, [RELAYED, ELSEWHERE], []),
+        (RELAY, [RELAYED], []),
+        (ALONE, [ELSEWHERE], []),
+    ],
+)
+def test_the_upstream_is_told_from_servers_with_other_data(
+    relay: RelayFacts, links: list[Link], wanted: list[Link]
+) -> None:
+    assert list(upstream_links(relay, new(*links))) == wanted
+
+
+@pytest.mark.parametrize("relay", [ALONE, RELAY, CHANGED])
+@pytest.mark.parametrize(
+    ("kind", "link", "upstream"),
+    [
+        (Kind.FENCE, {}, {}),
+        (Kind.FENCE, STOPPED, {}),
+        (Kind.FENCE, {}, {"executed": upto(12)}),
+        (Kind.START, STOPPED, {"executed": upto(12)}),
+        (Kind.WAIT, {"receives": "Connecting"}, {"executed": upto(12)}),
+        (Kind.WAIT, {"seconds_behind": 60}, {"executed": upto(12)}),
+        (Kind.WAIT, {}, {"executed": upto(12), "guards": READ_ONLY}),
+        (Kind.CUT, {}, {"guards": READ_ONLY}),
+    ],
+)
+def test_the_upstream_is_stopped_and_drained_first(
+    relay: RelayFacts, kind: Kind, link: dict[str, Any], upstream: dict[str, Any]
+) -> None:
+    now = following(replace(FOLLOWING, **link), relay, **upstream)
+    step = next_step(now)
+    assert (step.kind, step.old) == (kind, now.upstreams[0] if kind is Kind.FENCE else None)
+
+
+def test_each_statement_of_an_attachment_has_its_own_undo() -> None:
+    server, node = new(RELAYED, dialect=MARIADB), Address.parse("relay:3391")
+    each = statements.attaching(server, [RELAYED], node, user="u", password="p", tls=False)
+    removal = statements.detaching(MARIADB, [statements.CHANNEL])
+    assert list(each.values()) == [["START SLAVE ''"], removal, []]
+    assert statements.can_attach(server, node)
+    assert not statements.can_attach(server, Address.parse(RELAYED.address))
+
+
 @pytest.mark.parametrize(
     ("given_", "words"),
     [
-        (scene(relay=replace(CHANGED, former="", former_uuid=""), new=new(DIRECT)), "is alive"),
+        *(
+            (replace(following(), upstreams=(Old(reach=reach, address="up:3306"),)), "is alive")
+            for reach in (Reach.HIDDEN, Reach.LOST)
+        ),
+        (following(links=(ELSEWHERE,)), "up:3306 replicates from other:3306, which is alive"),
+        (scene(relay=ALONE, new=new(ELSEWHERE)), "other:3306, which is alive"),
         (scene(new=new(ELSEWHERE)), "other:3306, which is alive"),
         (scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12))), f"lack: {A}:10-12"),
     ],
