@@ -368,6 +368,8 @@ def test_divergent_transactions_are_named_and_refused(world: World, modern: Inst
     )
     assert not old.has_executed(new.gtid_executed())
     back = node.command("source", "failover", "--to", address(old))
+    assert back.returncode == 1 and f"--accept-errant {alone}" in back.stderr, back.stderr
+    back = node.command("source", "failover", "--to", address(old), "--accept-errant", alone)
     assert back.returncode == 1 and new.server_uuid() in back.stderr, back.stderr
     wait_pulling(cluster, new)
     workload.small_transactions(new, 5)
