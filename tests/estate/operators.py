@@ -97,10 +97,6 @@ class Operator:
             elif done.returncode != _NOT_READY and consents:
                 options += consents[0]
                 self.followed.append(consents[0][0])
-            elif statements := re.search(r"`([^`]*gtid_binlog_state[^`]*)`", told):
-                for statement in statements[1].split(";"):
-                    new.server.execute(statement)
-                self.followed.append("gtid_binlog_state")
             elif new.is_errant:
                 return False
             elif re.search("START (REPLICA|SLAVE)", told) and new.is_stopped:

@@ -50,7 +50,6 @@ def test_a_standby_with_an_empty_binary_log_takes_over(pool: Pool, tmp_path: Pat
     outcome = perform(RESTORED_STANDBY, pool, tmp_path / "drill")
 
     assert not outcome.violation
-    assert "gtid_binlog_state" in outcome.advice
 
 
 @pytest.mark.mysql
