@@ -565,7 +565,12 @@ def test_divergent_transactions_of_a_mariadb_source_are_named_and_refused(
         explain=old.replica_status,
     )
     back = node.command("source", "failover", "--to", address(old))
-    assert back.returncode == 1 and new.gtid_executed() in back.stderr, back.stderr
+    last = int(alone.rpartition("-")[2])
+    errant = f"0-1-{last - 3}..{last}"
+    assert back.returncode == 1 and f"--accept-errant {errant}" in back.stderr, back.stderr
+    back = node.command("source", "failover", "--to", address(old), "--accept-errant", errant)
+    lacking = f"0-2-{last - 3}..{new.gtid_executed().rpartition('-')[2]}"
+    assert back.returncode == 1 and f"lacks: {lacking}" in back.stderr, back.stderr
     gap = node.command("source", "accept-gap", f"{new.server_id}-1-1")
     assert gap.returncode == 1 and "has purged nothing" in gap.stderr, gap.stderr
     wait_pulling(cluster, new)
