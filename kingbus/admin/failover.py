@@ -180,12 +180,12 @@ class SourceFailover:
         """What the source has. If it cannot be asked, its dump shows whether it is alive."""
         receiver, link = self._receiver, self._receiver.link()
         seconds = ALIVE_SECONDS
-        if link.silent_seconds >= ALIVE_SECONDS:
-            seconds = GONE_SECONDS
-        elif not (link.is_running or link.failures):
+        if not (link.is_running or link.failures):
             seconds = seconds_to_wait(login.config, CHECK_SECONDS_MAX) / 2  # nothing else is known
         refusal = ""
-        with trio.move_on_after(seconds):
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.deadline = trio.current_time() + seconds
+            nursery.start_soon(self._cancel_once_silent, nursery.cancel_scope)
             try:
                 facts = await receiver.inquiry.facts(login)
             except KingbusError as error:
@@ -199,11 +199,20 @@ class SourceFailover:
                     facts.server_uuid.lower(),
                 }:
                     return Former(address=login.address, facts=facts)
+            finally:
+                nursery.cancel_scope.cancel()
         link = receiver.link()
         if link.is_running and link.silent_seconds < ALIVE_SECONDS:
             doubt = "" if link.is_quiet else refusal or f"{login.address} is still sending some"
             return Former(address=login.address, doubt=doubt)
         return Former(address=login.address, doubt=refusal)
+
+    async def _cancel_once_silent(self, scope: trio.CancelScope) -> None:
+        """The silence before the request counts, so a frozen source is waited for only once."""
+        await trio.sleep(GONE_SECONDS)
+        while self._receiver.link().silent_seconds < ALIVE_SECONDS:  # noqa: ASYNC110 - no event
+            await trio.sleep(_POLL_SECONDS)
+        scope.cancel()
 
     async def _asked_again(self, login: Login, occasion: Occasion) -> Occasion:
         """With what the old source has by now, if it has answered before."""
