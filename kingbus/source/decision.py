@@ -614,6 +614,9 @@ def _stray(case: _Case) -> Finding | None:
         return None
     if not (case.has_sets and can_give_up(case.facts, case.lacks)):
         return None
+    is_open = case.facts.replication == "unseen" and not (case.written or case.is_past)
+    if is_open and case.occasion.is_failover:
+        return None  # its replication may only be stopped, and the operator may wait for it
     if case.is_past:
         way = "has all that came later, so it will not get them. Choose another server."
     else:

@@ -261,7 +261,6 @@ def begin_with_lag(
     attach(new, cluster.followers()[0])
     workload.small_transactions(old, 20)
     assert_equal([new], old)
-    new.execute("SET GLOBAL read_only = ON")  # or it would look promoted once it is stopped
     new.stop_replica()
     workload.small_transactions(old, 3)
     cluster.wait_for_gtids(old.gtid_executed(), old)
@@ -295,7 +294,6 @@ def test_a_failover_is_made_though_the_leader_dies_under_it(
         done = node.command(*words)
     assert done.returncode == 0, done.stderr
     promote(new)
-    new.execute("SET GLOBAL read_only = OFF")
     wait_pulling(cluster, new)
     workload.small_transactions(new, 20)
     cluster.wait_for_gtids(new.gtid_executed(), new)
@@ -326,7 +324,6 @@ def test_a_failover_that_dies_with_the_member_that_was_asked_leaves_a_receiver_t
     new.start_replica()
     assert_equal([new], old)
     promote(new)
-    new.execute("SET GLOBAL read_only = OFF")
     done = node.command(*words)
     assert done.returncode == 0, done.stderr
     wait_pulling(cluster, new)

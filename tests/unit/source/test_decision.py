@@ -113,7 +113,7 @@ EXAMPLES = {
     "undrained": lambda: asked(
         server(B), **NAMED, former=Former(address="a:1", facts=server(A, f"{A}:1-6"))
     ),
-    "stray": lambda: asked(server(B, f"{A}:1-4"), **NAMED),
+    "stray": lambda: asked(server(B, f"{A}:1-4", replication="none"), **NAMED),
     "lagging": lambda: asked(server(B, f"{A}:1-4"), **NAMED, is_attached=True),
     "uncompared": lambda: asked(server(B), **NAMED, proof=None, resumes=True),
     "lost": lambda: asked(server(A, f"{A}:1-4")),
@@ -196,7 +196,7 @@ def test_a_mariadb_server_that_has_missed_a_whole_domain_is_not_taken() -> None:
     retired = {"reason": "failover", "retired": [{"server_uuid": one}]}
     assert asked(old, **relay, choice=retired, standing="lost").code == "retired"
     assert asked(old, **relay, **NAMED).pulls
-    assert asked(old, **relay, **NAMED, domains=frozenset({1, 2})).code == "stray"
+    assert asked(old, **relay, **NAMED, domains=frozenset({1, 2})).code == "lagging"
     seeded = replace(old, applied=Position.parse("2-2-500"))
     assert asked(seeded, **relay, **NAMED, domains=frozenset({1, 2})).pulls
 
@@ -232,7 +232,7 @@ def test_a_write_at_a_mariadb_replica_is_missed_even_if_more_came_after_it(
 
 @pytest.mark.parametrize(
     ("applied", "state", "code"),
-    [(5, "", "failover"), (5, "0-2-7", "failover"), (8, "0-2-9", "gap"), (4, "", "stray")],
+    [(5, "", "failover"), (5, "0-2-7", "failover"), (8, "0-2-9", "gap"), (4, "", "lagging")],
 )
 def test_what_mariadb_has_replicated_and_not_logged_counts_as_purged(
     applied: int, state: str, code: str
