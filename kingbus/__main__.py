@@ -16,6 +16,8 @@ from contextlib import suppress
 
 _M_ARENA_MAX = -8
 """Of mallopt(3)."""
+_OBJECTS_PER_COLLECTION = 100_000
+"""For the other commands, whose start is mostly imports, and counts during a failover."""
 
 
 def _end(_number: int, _frame: object) -> None:
@@ -40,6 +42,8 @@ def main() -> None:
             signal.signal(number, _end)
         gc.disable()
         _share_heap()
+    else:
+        gc.set_threshold(_OBJECTS_PER_COLLECTION)
     from kingbus.cli.main import main as command
 
     command()

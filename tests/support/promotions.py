@@ -126,10 +126,16 @@ class Estate:
 
     def write(self, server: MySQLServer) -> bool:
         """Whether an application can commit there."""
-        number = next(self._numbers)
         try:
             with server.connect(**APPLICATION) as connection:
-                connection.cursor().execute(_INSERT, (number,))
+                return self._commit(connection)
+        except pymysql.err.OperationalError:
+            return False
+
+    def _commit(self, connection: "pymysql.Connection") -> bool:
+        number = next(self._numbers)
+        try:
+            connection.cursor().execute(_INSERT, (number,))
         except pymysql.err.OperationalError:
             return False
         self.confirmed.add(number)
@@ -142,14 +148,16 @@ class Estate:
         """
         old, new = self.source, self.replicas[0]
         self.check()
-        with self.writing(is_admin=is_admin), ThreadPoolExecutor(1) as pool:
+        # One connection, because a login for each attempt would take a processor from the others.
+        waiting = new.connect(**APPLICATION)
+        with waiting, self.writing(is_admin=is_admin), ThreadPoolExecutor(1) as pool:
             if kind == KILL:
                 old.kill9()
             elif kind == FREEZE:
                 os.kill(old.pid, signal.SIGSTOP)
             try:
                 begun, running = time.monotonic(), pool.submit(self.promote, new)
-                while not running.done() and not self.write(new):
+                while not running.done() and not self._commit(waiting):
                     time.sleep(0.02)
                 seconds, done = time.monotonic() - begun, running.result()
             finally:
