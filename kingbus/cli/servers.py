@@ -9,7 +9,7 @@ from kingbus.addresses import Address
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.secrets import Secret
 from kingbus.source.clear_login import PLUGINS
-from kingbus.source.driver import Parts, set_tls
+from kingbus.source.driver import Parts, bare_context, set_tls
 from kingbus.source.parsec import PLUGIN, ParsecLogin
 
 BY_WORKER: Final = "replication_applier_status_by_worker"
@@ -45,7 +45,8 @@ def connected(
         auth_plugin_map={PLUGIN: ParsecLogin, **PLUGINS},
         defer_connect=True,
     )
-    set_tls(cast("Parts", connection), TlsOptions(mode="preferred"))
+    tls = TlsOptions(mode="preferred")
+    set_tls(cast("Parts", connection), tls, bare_context(tls))
     connection.connect()
     return connection
 

@@ -130,7 +130,8 @@ class SourceConnection:
         self = cls(connection, address, user, seconds)
         if is_encrypted:
             # In a thread: loading the system's CA certificates takes a tenth of a second.
-            await trio.to_thread.run_sync(set_tls, self._parts, tls, contexts)
+            context = await trio.to_thread.run_sync((contexts or SourceContexts()).context, tls)
+            set_tls(self._parts, tls, context)
         opened = await _connect(target, min(seconds, CONNECT_SECONDS_MAX))
         opened.settimeout(seconds)
         try:

@@ -5,7 +5,7 @@ version.
 """
 
 import socket
-from ssl import SSLContext
+from ssl import CERT_NONE, CERT_REQUIRED, PROTOCOL_TLS_CLIENT, SSLContext
 from typing import Any, Final, Protocol, cast
 
 import pymysql
@@ -16,7 +16,6 @@ from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Algorithm, codec
 from kingbus.mysql.constants import Capability
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.source.compressed_socket import CompressedSocket
-from kingbus.source.tls import SourceContexts
 
 CR_COMPRESSION_WRONGLY_CONFIGURED: Final = 2066
 SSL_REQUEST_BYTES: Final = 32
@@ -88,13 +87,25 @@ class _File:
         """Nothing: the socket is closed separately."""
 
 
-def set_tls(parts: Parts, tls: TlsOptions, contexts: SourceContexts | None = None) -> None:
-    """Set what PyMySQL's own options cannot: `preferred` together with a certificate.
-
-    Blocks. Raises SourceUnfitError.
-    """
-    parts.ctx = (contexts or SourceContexts()).context(tls)
+def set_tls(parts: Parts, tls: TlsOptions, context: SSLContext) -> None:
+    """Set what PyMySQL's own options cannot: `preferred` together with a certificate."""
+    parts.ctx = context
     parts.ssl = True
     parts._ssl_required = (tls.mode or "preferred") != "preferred"  # noqa: SLF001
     if parts._ssl_required:  # noqa: SLF001
         parts.client_flag |= CLIENT.SSL
+
+
+def bare_context(tls: TlsOptions) -> SSLContext:
+    """The context, without certificate files."""
+    mode = tls.mode or "preferred"
+    # Not the default context: its strict checks reject the certificates that MySQL generates.
+    context = SSLContext(PROTOCOL_TLS_CLIENT)
+    # The same ciphers as a replica. Python's default has none in common with MySQL 8.0.12.
+    context.set_ciphers("DEFAULT")
+    context.check_hostname = mode == "verify-identity"
+    verifies = mode in {"verify-ca", "verify-identity"}
+    context.verify_mode = CERT_REQUIRED if verifies else CERT_NONE
+    if verifies and not tls.ca:
+        context.load_default_certs()
+    return context

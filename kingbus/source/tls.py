@@ -22,6 +22,7 @@ from kingbus.certificate_files import (
 from kingbus.kept_files import CertificateState, KeptFiles
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import TlsOptions
+from kingbus.source.driver import bare_context
 from kingbus.source.facts import SourceUnfitError
 
 _log = get_logger("source")
@@ -60,7 +61,7 @@ class SourceContexts:
     def context(self, tls: TlsOptions) -> ssl.SSLContext:
         """The context for a connection. Raises SourceUnfitError if its files were never usable."""
         if not (tls.ca or tls.cert):
-            return _context(tls)
+            return bare_context(tls)
         try:
             return self._files(tls).value.context
         except CertificateError as error:
@@ -115,7 +116,7 @@ def _key(tls: TlsOptions) -> bytes:
 
 
 def _read(tls: TlsOptions) -> _Files:
-    context = _context(tls)
+    context = bare_context(tls)
     authorities = pair = None
     if tls.ca:
         authorities = read_authorities(Path(tls.ca))
@@ -124,18 +125,3 @@ def _read(tls: TlsOptions) -> _Files:
         pair = read_pair(Path(tls.cert), Path(tls.key or tls.cert))
         pair.load_into(context)
     return _Files(context=context, pair=pair, authorities=authorities)
-
-
-def _context(tls: TlsOptions) -> ssl.SSLContext:
-    """The context, without certificate files."""
-    mode = tls.mode or "preferred"
-    # Not the default context: its strict checks reject the certificates that MySQL generates.
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    # The same ciphers as a replica. Python's default has none in common with MySQL 8.0.12.
-    context.set_ciphers("DEFAULT")
-    context.check_hostname = mode == "verify-identity"
-    verifies = mode in {"verify-ca", "verify-identity"}
-    context.verify_mode = ssl.CERT_REQUIRED if verifies else ssl.CERT_NONE
-    if verifies and not tls.ca:
-        context.load_default_certs()
-    return context
