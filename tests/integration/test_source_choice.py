@@ -244,3 +244,36 @@ def test_the_promise_of_semi_sync_is_checked(world: World, mariadb: Installation
         other.execute(statement)
     wait_verdict(node, "OK")
     assert "commits safe" in node.command("status").stdout
+
+
+@pytest.mark.parametrize("is_away", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_a_mariadb_standby_that_logs_nothing_of_its_source_takes_over(
+    world: World, mariadb: Installation, is_away: bool
+) -> None:
+    """That is MariaDB's default. What it has applied while the relay was away is a gap."""
+    old = primary(world, mariadb)
+    new = world.server(mariadb, "server3", server_id=3, extra=("log_slave_updates=OFF",))
+    new.change_source(host=old.host, port=old.port)
+    new.start_replica()
+    cluster, node = relay(world, old, new)
+    replica = world.server(mariadb, "replica", server_id=4)
+    attach(replica, node)
+    assert_equal([replica], old)
+    if is_away:
+        node.kill9()
+        workload.small_transactions(old, 3)
+    wait_for(lambda: new.checksums() == old.checksums(), what="the standby")
+    last = old.value("SELECT @@gtid_binlog_pos")
+    old.kill9()
+    promote(new)
+    workload.small_transactions(new, 1)
+    if is_away:
+        node.start()
+        wait_verdict(node, "DEGRADED", f"purged transactions up to {last}")
+        accepted = node.command("source", "accept-gap", last)
+        assert accepted.returncode == 0, accepted
+    wait_pulling(cluster, new)
+    if is_away:
+        wait_for(lambda: "1236" in str(replica.replica_errors()), what="the replica's refusal")
+    else:
+        wait_for(lambda: replica.checksums() == new.checksums(), what="the replica")
