@@ -99,11 +99,14 @@ def test_an_old_source_that_is_not_drained_is_waited_for(api: RunningApi, capfd:
 
 def test_what_is_accepted_is_stored_with_the_choice(api: RunningApi) -> None:
     api.pair.n1.receiver.comparison.known = [READY]
+    receiver, has = api.pair.n1.receiver, GtidSet.parse(f"{A}:1-5")
+    api.pair.shared.state.executed = has
+    receiver.facts = replace(receiver.facts, gtid_executed=has)
     accepted = ["--accept-errant", f"{A}:7", "--accept-loss", "--accept-unproven"]
     assert invoke(["source", "failover", "--wait", "1m", *accepted]) == 0
     choice = api.pair.shared.state.choice
     assert choice is not None
-    assert choice.accepted_unproven
+    assert choice.unproven_at == has.count()
     assert invoke(["source", "failover", "--to", "h:1", "--accept-errant", "nonsense"]) == 1
 
 
