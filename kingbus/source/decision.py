@@ -79,6 +79,8 @@ class Known:
     before_start: GtidSet = field(default_factory=GtidSet)
     """What MariaDB had before the newest file, also of servers that wrote before the relay
     began."""
+    purged: GtidSet = field(default_factory=GtidSet)
+    """What the relay has no files of, or will have none once it is past an accepted gap."""
     live_domains: frozenset[int] = frozenset()
     """The MariaDB domains that the last source has not deleted."""
     is_empty: bool = True
@@ -265,7 +267,7 @@ def missing_at(known: Known, facts: SourceFacts) -> GtidSet:
     if facts.flavor != MARIADB or is_present(facts, known.source):
         return found
     if not facts.is_galera:
-        found.update(skipped(facts, known.needed))
+        found.update(skipped(facts, known.needed).subtract(known.purged))
     unknown = known.live_domains - {*Position.of(facts.gtid_executed).last, *facts.applied.last}
     keys = {key for key in known.needed.uuids() if is_key(key) and split_key(key)[0] in unknown}
     return found.union(known.needed.only(keys))

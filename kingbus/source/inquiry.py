@@ -175,6 +175,7 @@ class Inquiry:
         needed, position = needs or self._needs()
         state, config = self._relay.state, login.config
         choice = self._records.choice(config)
+        drops_files = bool(state.accepted_gap) and not state.gap_keeps_files
         return Known(
             config=config,
             choice=choice,
@@ -184,6 +185,7 @@ class Inquiry:
             position=position,
             accepted=decoded(choice.accepted).union(login.accepted or GtidSet()),
             before_start=state.before_start,
+            purged=state.executed.copy() if drops_files else state.purged,
             live_domains=self._live_domains(),
             is_empty=state.is_empty,
             differing=self._records.differing(),

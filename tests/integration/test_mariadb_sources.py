@@ -258,8 +258,13 @@ def test_numbers_need_not_rise(world: World, mariadb: Installation) -> None:
     is_equal(source)
     source.stop()
     insert(primary, next(rows), 0)
-    answer = node.command("source", "failover", "--to", f"{primary.host}:{primary.port}")
-    assert answer.returncode == 0, answer.stderr
+    failover = "source", "failover", "--to", f"{primary.host}:{primary.port}"
+    refused = node.command(*failover)
+    assert refused.returncode == 1 and "give-up 0-2-" in refused.stderr, refused.stderr
+    local = refused.stderr.rpartition("give-up ")[2].strip().rstrip(")")
+    for words in (("source", "give-up", local), failover):
+        answer = node.command(*words)
+        assert answer.returncode == 0, answer.stderr
     for _ in range(10):
         insert(primary, last := next(rows), 0)
     wait_for(
