@@ -19,6 +19,7 @@ from kingbus.source.candidates import ASK_SECONDS_MAX, SourceCheckError
 from kingbus.source.decision import Occasion, can_give_up, missing_at
 from kingbus.source.facts import POSITION, SourceFacts
 from kingbus.source.history import (
+    ENDS_MAX,
     HistoryDiffersError,
     gap_behind,
     is_stray,
@@ -26,6 +27,7 @@ from kingbus.source.history import (
     purged_gap,
 )
 from kingbus.source.inquiry import Examined, Login
+from kingbus.source.proof import marks_of
 from kingbus.source.receiver import Receiver
 from kingbus.state.choice import amended, decoded, encoded
 from kingbus.state.command import KEPT_FILES_VERSION
@@ -183,7 +185,12 @@ class SourceGaps:
                 "lost transactions could not be distinguished from a rebuilt one",
                 hint="repeat this once the source has written more",
             )
+        marks, records = await marks_of(self._relay, lost), self._receiver.records
         await self._propose(Command(accept_gap=AcceptGap(gtids=gap.encode())))
+        if marks:
+            choice = amended(records.choice(stored))
+            choice.abandoned[:] = [*marks, *choice.abandoned][:ENDS_MAX]
+            await records.choose(choice)
         if self._relay.state.differing.against(differs.source_uuid) is not None:
             settled = HistoryDiffers(source_uuid=differs.source_uuid, settled=True)
             await self._propose(Command(history_differs=settled))

@@ -613,6 +613,7 @@ class SourceChoice(_message.Message):
     SEMI_SYNC_FIELD_NUMBER: _builtins.int
     IS_NEW_FIELD_NUMBER: _builtins.int
     GIVING_UP_FIELD_NUMBER: _builtins.int
+    ABANDONED_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     number: _builtins.int
     """1, then one more than that of the choice which it follows"""
@@ -641,6 +642,10 @@ class SourceChoice(_message.Message):
     def semi_sync(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """its last known settings, for the server that replaces it"""
 
+    @_builtins.property
+    def abandoned(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """GTID events of transactions that a source has lost, and whose GTIDs it has used again"""
+
     def __init__(
         self,
         *,
@@ -657,10 +662,11 @@ class SourceChoice(_message.Message):
         semi_sync: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         is_new: _builtins.bool = ...,
         giving_up: _builtins.bytes = ...,
+        abandoned: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "address", b"address", "channel", b"channel", "given_up", b"given_up", "giving_up", b"giving_up", "is_new", b"is_new", "is_replica", b"is_replica", "number", b"number", "reason", b"reason", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "unproven_at", b"unproven_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "channel", b"channel", "given_up", b"given_up", "giving_up", b"giving_up", "is_new", b"is_new", "is_replica", b"is_replica", "number", b"number", "reason", b"reason", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "unproven_at", b"unproven_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

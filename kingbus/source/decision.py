@@ -105,6 +105,8 @@ class Proof:
     """Those are empty."""
     errant: GtidSet = field(default_factory=GtidSet)
     """Transactions that the relay lacks, and that the server has before the relay's last one."""
+    abandoned: str = ""
+    """A transaction that it has as it was before a source lost it, and wrote another."""
     refusal: str = ""
     """Why the server did not show a transaction that it has."""
     is_back: bool = False
@@ -112,7 +114,7 @@ class Proof:
 
     @property
     def has_fault(self) -> bool:
-        return bool(self.replaced or self.errant or self.refusal)
+        return bool(self.replaced or self.errant or self.abandoned or self.refusal)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -267,7 +269,7 @@ def missing_at(known: Known, facts: SourceFacts) -> GtidSet:
     if facts.flavor != MARIADB or is_present(facts, known.source):
         return found
     if not facts.is_galera:
-        found.update(skipped(facts, known.needed).subtract(known.purged))
+        found.update(skipped(facts, known.needed.subtract(known.purged)))
     unknown = known.live_domains - {*Position.of(facts.gtid_executed).last, *facts.applied.last}
     keys = {key for key in known.needed.uuids() if is_key(key) and split_key(key)[0] in unknown}
     return found.union(known.needed.only(keys))
@@ -689,6 +691,16 @@ def _replaced(case: _Case) -> Finding | None:
     )
 
 
+def _abandoned(case: _Case) -> Finding | None:
+    if not case.proof.abandoned:
+        return None
+    return Finding(
+        f"{case.address} still has {case.proof.abandoned} as it was before the source lost it; the "
+        "replicas have another transaction under that GTID",
+        "Rebuild it from one of them, or choose another server (kingbus source candidates)",
+    )
+
+
 def _errant(case: _Case) -> Finding | None:
     errant = case.proof.errant
     if case.occasion.is_failover and not case.is_promoted and not case.is_twin:
@@ -787,6 +799,7 @@ RULES: Final = (
     Rule(UNCOMPARED, "wait", _uncompared),
     Rule("lost", "stop", _lost),
     Rule("differs", "stop", _replaced),
+    Rule("abandoned", "stop", _abandoned),
     Rule("unproven", "stop", _unproven),
     Rule(PEER, "change", _because(PEER)),
     Rule(MOVED, "change", _because(MOVED)),

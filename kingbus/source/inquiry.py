@@ -185,7 +185,7 @@ class Inquiry:
             position=position,
             accepted=decoded(choice.accepted).union(login.accepted or GtidSet()),
             before_start=state.before_start,
-            purged=state.executed.copy() if drops_files else state.purged,
+            purged=state.accepted_gap.union(state.executed if drops_files else state.purged),
             live_domains=self._live_domains(),
             is_empty=state.is_empty,
             differing=self._records.differing(),

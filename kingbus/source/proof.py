@@ -45,6 +45,12 @@ Reach: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceFacts]]]
 """Returns a new connection to the server that is being compared, and its facts by now."""
 
 
+async def marks_of(relay: ChannelLog, lost: GtidSet) -> list[bytes]:
+    """The GTID events by which a server with these transactions is known once they are dropped."""
+    found = [await find_stored(relay, *gtid) for gtid in ends_of(lost) if lost.contains_gtid(*gtid)]
+    return [each[0].event for each in found if each is not None and each[0].committed]
+
+
 class Prover:
     """One comparison of one server."""
 
@@ -85,7 +91,18 @@ class Prover:
                 # A former source that was rebuilt counts its old GTIDs, but has none of them.
                 if shown.witness is not None or found.compared is None:
                     found = await self._judged(stored, shown)
+        if not found.has_fault and not is_present(facts, known.source):
+            found = replace(found, abandoned=await self._abandoned())
         self.proof = replace(found, is_back=differs is not None)
+
+    async def _abandoned(self) -> str:
+        """A lost transaction that the server has. The relay's files no longer show those."""
+        for lost in (Witness(event=event) for event in self._known.choice.abandoned):
+            if has_in_files(lost.gtid, self._facts):
+                theirs = (await self._shown(lost)).witness
+                if theirs is not None and theirs.committed == lost.committed:
+                    return str(lost)
+        return ""
 
     def _searching(self) -> contextlib.ExitStack:
         """For naming more of a difference that is certain, which may fail or take too long."""

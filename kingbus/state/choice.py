@@ -92,6 +92,7 @@ def replaced(
         given_up=choice.given_up,
         giving_up=choice.giving_up,
         accepted=choice.accepted,
+        abandoned=choice.abandoned,
         is_new=True,
     )
 

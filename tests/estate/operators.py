@@ -97,6 +97,9 @@ class Operator:
             elif done.returncode != _NOT_READY and consents:
                 options += consents[0]
                 self.followed.append(consents[0][0])
+            elif "Rebuild it from one of them" in told:
+                estate.rebuild(new, estate.replica)
+                self.followed.append("rebuild a standby")
             elif new.is_errant:
                 return False
             elif re.search("START (REPLICA|SLAVE)", told) and new.is_stopped:

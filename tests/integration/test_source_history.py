@@ -302,3 +302,26 @@ def test_what_a_promoted_replica_never_received_is_given_up(world: World, flavor
         what="the replica with the lost rows to be refused",
         explain=story.replica.replica_status,
     )
+
+
+def test_a_standby_with_the_history_that_was_lost_is_refused(world: World) -> None:
+    """It has every GTID, and the relay no longer has the files that would show the difference."""
+    story = Story(world, "mysql")
+    stale = built_from(story.source, world, server_id=4)
+    story.put_copy_back()
+    story.source.start()
+    story.write(12)
+    lost = story.wait_told("accept-gap").rpartition("accept-gap ")[2].split()[0].rstrip(");")
+    assert story.node.command("source", "accept-gap", lost).returncode == 0
+    wait_pulling(story.cluster, story.source)
+    story.source.execute("SET GLOBAL read_only = ON")
+    # In place of the later transactions, which its rows might not fit.
+    had = stale.gtid_executed()
+    commit_empty(stale, story.source.value("SELECT GTID_SUBTRACT(@@gtid_executed, %s)", had))
+    stale.execute("SET GLOBAL read_only = ON")
+    good = built_from(story.source, world, server_id=5)
+
+    refused = story.node.command("source", "failover", "--to", address(stale))
+    assert refused.returncode == 1 and "before the source lost it" in refused.stderr, refused.stderr
+    done = story.node.command("source", "failover", "--to", address(good))
+    assert done.returncode == 0, done.stderr

@@ -23,6 +23,7 @@ from kingbus.source.decision import (
     Proof,
     Report,
     decide,
+    missing_at,
     suspects_of,
 )
 from kingbus.source.facts import SourceFacts, SourceRefusedError, SourceUnreachableError
@@ -118,6 +119,7 @@ EXAMPLES = {
     "uncompared": lambda: asked(server(B), **NAMED, proof=None, resumes=True),
     "lost": lambda: asked(server(A, f"{A}:1-4")),
     "differs": lambda: asked(server(A), proof=Proof(replaced=ONE)),
+    "abandoned": lambda: asked(server(B), **NAMED, proof=Proof(abandoned=str(ONE))),
     "unproven": lambda: asked(server(B), **NAMED, proof=Proof(refusal="no")),
     "peer": lambda: asked(
         server(B, read_only=True), choice={"is_replica": True}, standing="doubtful"
@@ -239,6 +241,18 @@ def test_what_mariadb_has_replicated_and_not_logged_counts_as_purged(
 ) -> None:
     told = mariadb(2, state, applied=Position.parse(f"0-1-{applied}"))
     assert from_mariadb(told, (1, 1, 5)).code == code
+
+
+def test_the_numbers_of_an_accepted_gap_are_no_sign_of_a_second_writer() -> None:
+    """A purged position stands for all numbers up to it, also those of other servers."""
+    has = GtidSet.parse("0-1-64,0-3-80")
+    known = Known(
+        config=SourceConfig(flavor="mariadb"),
+        choice=SourceChoice(),
+        needed=has,
+        purged=GtidSet.parse("0-3-77"),
+    )
+    assert not missing_at(known, mariadb(2, "0-3-80"))
 
 
 def test_the_relay_leaves_a_demoted_source_that_keeps_up_with_its_successor() -> None:
