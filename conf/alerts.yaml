@@ -625,6 +625,19 @@ groups:
         are not archived, or more than ten minutes late{{ end }}{{ else }}The archive of {{ $labels.job
         }} lacks the last {{ $value | humanizeDuration }}{{ end }}'
       description: That would be lost with all members. `kingbus archive status` has the error.
+  - alert: KingbusArchiveEncryption
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"archive-clear|archive-key"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 5m
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-clear" }}the log is encrypted but the
+        archive is not, or a member is too old to encrypt it{{ end }}{{ if eq $labels.code "archive-key"
+        }}a member lacks a key of the archive, so it can neither write nor serve it{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusArchiveIncomplete
     expr: |-
       max by (job, code, severity) (

@@ -169,6 +169,12 @@ log-level: info
 #   keep: 35d
 #   ## Delete the oldest files while the archive is larger than this.
 #   keep-size: 2TB
+#   ## Encrypt everything before it leaves the node. Set it on every member.
+#   encrypt:
+#     ## File with a key from `openssl rand -hex 32`, mode 0600; further lines are older keys.
+#     key-file: /etc/kingbus/archive.key
+#     ## `false` refuses objects that are not encrypted, and so not authenticated.
+#     read-clear: true
 
 ## Where the leader sends what `kingbus events` shows. Set it on every member.
 # events:

@@ -110,6 +110,7 @@ class BeginRecovery(TypedDict):
     after: NotRequired[str | None]
     until: NotRequired[str | None]
     without: NotRequired[list[str]]
+    only: NotRequired[list[str] | None]
 
 class BindUser(TypedDict):
     user: str
@@ -165,9 +166,14 @@ class ChangeUser(TypedDict):
     channel: NotRequired[str]
     name: str
     host: NotRequired[str | None]
+    tables: NotRequired[list[str] | None]
+    queries_as: NotRequired[str | None]
+    queries_password: NotRequired[str | None]
     role: NotRequired[str | None]
     password: NotRequired[str | None]
     new_password: NotRequired[bool]
+    all_tables: NotRequired[bool]
+    no_queries: NotRequired[bool]
 
 class ChangedTls(TypedDict):
     mode: NotRequired[str | None]
@@ -239,6 +245,9 @@ class CreateToken(TypedDict):
 
 class CreateUser(TypedDict):
     channel: NotRequired[str]
+    tables: NotRequired[list[str] | None]
+    queries_as: NotRequired[str | None]
+    queries_password: NotRequired[str | None]
     name: str
     host: NotRequired[str | None]
     role: str
@@ -283,6 +292,10 @@ class FileData(TypedDict):
     gaps: list[list[int]]
     missing_before: NotRequired[str | None]
     archived: bool | None
+
+class FilteredServerData(TypedDict):
+    only: list[str]
+    since: str
 
 class ForgetBackup(TypedDict):
     name: str
@@ -352,6 +365,8 @@ class LeftOut(TypedDict):
     channel: NotRequired[str]
     server_uuid: str
     gtid_set: str
+    only: NotRequired[list[str] | None]
+    since: NotRequired[str]
 
 class LogEndData(TypedDict):
     time: str | None
@@ -406,6 +421,10 @@ class NameMember(TypedDict):
 class NameRecovery(TypedDict):
     name: str
 
+class NameServer(TypedDict):
+    channel: NotRequired[str]
+    server_uuid: str
+
 class NameToken(TypedDict):
     id: str
 
@@ -422,6 +441,7 @@ class NewRecoveryData(TypedDict):
     addresses: list[str]
     expires: str | None
     without: list[str]
+    only: list[str]
     password: str
     certain: bool
     received_until: str | None
@@ -442,7 +462,17 @@ class NewUserData(TypedDict):
     role: str
     channel: str
     listener_of: NotRequired[list[str]]
+    tables: NotRequired[list[str]]
+    queries_as: NotRequired[str]
     password: str | None
+    warnings: NotRequired[list[str]]
+
+class NewestData(TypedDict):
+    file: str | None
+    position: int
+    end: int | None
+    gtid: str | None
+    is_current: bool
 
 class NodeStatusData(TypedDict):
     name: str
@@ -474,6 +504,12 @@ class NoteBackup(TypedDict):
 class OfChannel(TypedDict):
     channel: NotRequired[str]
 
+class OnlyData(TypedDict):
+    ignores_case: bool
+    unseen: list[str]
+    unfilterable: list[UnfilterableData]
+    definitions: dict[str, str]
+
 class PeerTlsData(TypedDict):
     required: bool
     without: list[str]
@@ -488,6 +524,7 @@ class PlanRecovery(TypedDict):
     until: NotRequired[str | None]
     without: NotRequired[list[str]]
     left_out: NotRequired[list[str]]
+    only: NotRequired[list[str] | None]
     search: NotRequired[bool]
     listed: NotRequired[int]
     tells_backup: NotRequired[bool]
@@ -524,6 +561,7 @@ class RecoveryData(TypedDict):
     addresses: list[str]
     expires: str | None
     without: list[str]
+    only: list[str]
 
 RecoveryPlanData = TypedDict(
     "RecoveryPlanData",
@@ -534,6 +572,8 @@ RecoveryPlanData = TypedDict(
         "left_out_earlier": NotRequired[str],
         "left_out_in_backup": NotRequired[str],
         "left_out_at": NotRequired[dict[str, str]],
+        "filtered_at": dict[str, FilteredServerData],
+        "only": OnlyData | None,
         "dependent_transactions": NotRequired[int],
         "dependent_gtid_set": NotRequired[str],
         "doubtful_gtid_set": NotRequired[str],
@@ -751,6 +791,11 @@ class TokenData(TypedDict):
 class TransferLeader(TypedDict):
     name: NotRequired[str]
 
+class UnfilterableData(TypedDict):
+    gtid: str
+    reason: str
+    is_lasting: bool
+
 class UpdateMember(TypedDict):
     name: str
     new_peer_url: str
@@ -761,6 +806,8 @@ class UserData(TypedDict):
     role: str
     channel: str
     listener_of: NotRequired[list[str]]
+    tables: NotRequired[list[str]]
+    queries_as: NotRequired[str]
 
 class VerifiedPartData(TypedDict):
     size: int

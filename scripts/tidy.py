@@ -23,8 +23,8 @@ BASE = (
 LAYERS = (  # lowest first
     BASE,
     "raft mysql binlog membership",
-    "net security",
-    "state storage",
+    "net security rows",
+    "state storage filtering",
     "config health",
     "transport",
     "node",
@@ -35,13 +35,13 @@ LAYERS = (  # lowest first
     "replicas",
     "archive",
     "recovery",
-    "admin",
+    "admin undo",
     "daemon",
     "offline",
     "cli",
     "__main__",
 )
-PURE = frozenset({"raft", "mysql", "binlog", "membership", "state"})
+PURE = frozenset({"raft", "mysql", "binlog", "membership", "state", "filtering"})
 IMPURE_MODULES = frozenset(
     {
         "trio",
@@ -70,8 +70,10 @@ SOLE_IMPORTERS = {
         "kingbus/cli/source/promotion/server.py",
         "kingbus/cli/recover/own_log.py",
         "kingbus/cli/recover/target.py",
+        "kingbus/cli/recover/undo/session.py",
         "kingbus/cli/doctor/replica_servers.py",
         "kingbus/cli/common/servers.py",
+        "kingbus/cli/server/probe.py",
         "kingbus/source/connection.py",
         "kingbus/source/driver.py",
         "kingbus/source/driver_errors.py",
@@ -87,7 +89,7 @@ BOUNDED = {  # docs/decisions/0053-evaluator-and-row-decoder.md
         2450,
         "sql/select*.py sql/expression*.py sql/evaluation.py sql/conditions.py sql/*functions.py",
     ),
-    "the row decoder": (850, "cli/binlog/rows/*.py"),
+    "the row decoder": (1900, "rows/*.py"),
 }
 
 

@@ -59,6 +59,8 @@ class Caller:
     by: str = ""
     """How an unnamed caller got access."""
     channel: str = ""
+    is_filtered: bool = False
+    """Whether the account may see only some tables."""
 
     @property
     def name(self) -> str:

@@ -112,6 +112,18 @@ PENALTY_SECONDS_MAX = 4.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SourceAccount:
+    """The account at the source that runs a user's statements.
+
+    It stays equal when its password is sealed with another cluster key.
+    """
+
+    user: str
+    sealed_password: command_pb2.Sealed = field(repr=False, compare=False)
+    id: bytes = b""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ServerUser:
     """A user that may log in."""
 
@@ -128,6 +140,10 @@ class ServerUser:
     """For fast logins with `caching_sha2_password`; None if a full login is needed first."""
     retained: "ServerUser | None" = field(default=None, repr=False)
     """The user with the second password, if there is one."""
+    tables: tuple[str, ...] = ()
+    """Patterns of the only tables that the user may see; empty for all."""
+    queries: SourceAccount | None = None
+    """If set, the user's statements go to the source."""
 
     @property
     def key(self) -> str:
@@ -206,7 +222,13 @@ def _stored_user(data: bytes) -> ServerUser:
         end=LogEnd.from_record(user.end) if user.HasField("end") else None,
         fast_digest=fast_digest_of(user),
         retained=stored_user(user.retained) if user.HasField("retained") else None,
+        tables=tuple(user.tables),
+        queries=_source_account(user.queries) if user.HasField("queries") else None,
     )
+
+
+def _source_account(stored: command_pb2.SourceAccount) -> SourceAccount:
+    return SourceAccount(user=stored.user, sealed_password=stored.password, id=stored.id)
 
 
 def fast_digest_of(user: command_pb2.User) -> bytes | None:

@@ -7,6 +7,7 @@ configuration files or Raft.
 |---|---|
 | `store`, `errors` | what a store is, and how it may fail |
 | `directory`, `s3`, `s3_connection` | the two kinds of store |
+| `encrypting_store`, `cipher`, `key_watch` | encryption around either, its format, and its keys |
 | `catalogue`, `archived_file`, `origin` | the archived files, and the entry of each |
 | `archiver`, `file_upload`, `chunks` | copying closed files |
 | `piece_writer`, `pieces` | copying the open file |
@@ -15,5 +16,6 @@ configuration files or Raft.
 | `cleanup`, `keep_policy` | deleting old files |
 | `backup_lists`, `backup_mirror` | the registered backups, copied to the archive |
 | `verify`, `checks` | checks of an archive |
+| `import_files`, `import_scan`, `import_sequence`, `import_writer` | an archive made from files |
 | `restore_plan`, `restored_log` | a new cluster's first log, made from an archive |
 """

@@ -16,7 +16,7 @@ import trio
 from kingbus import metrics
 from kingbus.archive.archived_file import ENTRY_BYTES_MAX, ArchivedFile, entry_key
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import ArchiveError, ConflictError, StoreError
+from kingbus.archive.errors import ArchiveError, ArchiveKeyError, ConflictError, StoreError
 from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.origin import Origin
 from kingbus.archive.piece_writer import PieceWriter
@@ -90,6 +90,8 @@ class Archiver:
         self._last_success: float | None = None
         self._failures: dict[str, str] = {}
         """The errors of tasks whose last attempt failed."""
+        self._lacking_key: set[str] = set()
+        """The tasks whose last failure was about the archive's key."""
         self._errors = 0
         self._reading = trio.Lock()
         self._readings_begun = self._readings_ended = 0
@@ -121,6 +123,12 @@ class Archiver:
     @property
     def catalogue(self) -> Catalogue:
         return self._catalogue
+
+    @property
+    def key_error(self) -> str:
+        """Why a task fails, if that is because of the archive's key."""
+        failures = self._failures.items()
+        return next((text for what, text in failures if what in self._lacking_key), "")
 
     def behind(self) -> list[FileRow]:
         """Closed files that are held and not archived, oldest first; none that was cut."""
@@ -294,6 +302,9 @@ class Archiver:
     def _note(self, what: str, error: Exception, delay: float) -> None:
         metrics.ARCHIVE_ERRORS.inc()
         self._errors += 1
+        self._lacking_key.discard(what)
+        if isinstance(error, ArchiveKeyError):
+            self._lacking_key.add(what)
         is_foreseen = isinstance(error, KingbusError)
         message = error.explain() if isinstance(error, KingbusError) else repr(error)
         if message != self._failures.get(what):

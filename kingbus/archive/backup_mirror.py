@@ -31,7 +31,10 @@ _log = get_logger("archive")
 
 
 class BackupMirror:
-    """`lowest_version` returns the log version that every member understands."""
+    """`lowest_version` returns the log version that every member understands.
+
+    `has_former_key` blocks, and returns whether a list would keep an old archive key needed.
+    """
 
     def __init__(
         self,
@@ -41,12 +44,14 @@ class BackupMirror:
         runner: Runner,
         leads: Callable[[], bool],
         lowest_version: Callable[[], int],
+        has_former_key: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._log = log
         self._store = store
         self._runner = runner
         self._leads = leads
         self._lowest_version = lowest_version
+        self._has_former_key = has_former_key
         self._lock = trio.Lock()
         self._written: BackupList | None = None
         """What the archive had after the last step."""
@@ -81,7 +86,8 @@ class BackupMirror:
             self._compare_at = -math.inf
             keys, found = await self._read()
             current = self._current()
-            if found != current and self._leads():
+            is_due = found != current or await self._runner(self._has_former_key, keys[-1])
+            if is_due and self._leads():
                 await self._runner(self._write, current, keys)
             self._written = current
             self._compare_at = trio.current_time() + REFRESH_SECONDS

@@ -6,7 +6,9 @@ using the one that serves the log. Must not know connections or statements.
 """
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
 
@@ -89,11 +91,11 @@ class ArchiveDumper:
     async def __call__(
         self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
     ) -> None:
+        if request.tables is not None:
+            request = replace(request, second_reader=partial(self._extended, request))
         if not await self._needs_archive(request):
-            try:
+            with self._as_refusals():
                 await self._dumper(request, sink=sink, progress=progress)
-            except DumpRefusedError as error:
-                raise self._error_to_send(error) from None
             return
         if not self._free:
             raise _retry_later("the limit of dumps from the archive is reached")
@@ -110,15 +112,25 @@ class ArchiveDumper:
             progress.is_outside_log = False
 
         progress.is_outside_log = True
-        log = ExtendedLog(
+        log = self._extended(request, passed)
+        with self._as_refusals():
+            await run_dump(log, request, sink=sink, identity=self._identity, progress=progress)
+
+    def _extended(
+        self, request: DumpRequest, passed: Callable[[], None] = lambda: None
+    ) -> ExtendedLog:
+        return ExtendedLog(
             self._log,
             self._catalogue,
             refresh=partial(self._with_retries, self._refresh, request),
             fetch=partial(self._fetch, request),
             passed=passed,
         )
+
+    @contextmanager
+    def _as_refusals(self) -> Iterator[None]:
         try:
-            await run_dump(log, request, sink=sink, identity=self._identity, progress=progress)
+            yield
         except StoreError as error:
             raise _retry_later(f"the archive cannot be reached: {error}") from error
         except DamagedError as error:

@@ -22,3 +22,7 @@ class ConflictError(ArchiveError):
 
 class DamagedError(ArchiveError):
     """An object that does not match its catalogue entry, or an invalid entry; it was read twice."""
+
+
+class ArchiveKeyError(StoreError):
+    """The key is wrong or missing. As with any StoreError, nothing counts as damaged or absent."""

@@ -19,7 +19,6 @@ from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.file_stream import (
-    INDEX_BASE,
     FileStream,
     first_index,
     ordinal_at,
@@ -32,6 +31,7 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
+    INDEX_BASE,
     PacketFile,
     PurgedWhileReadingError,
     Readable,
@@ -41,6 +41,7 @@ from kingbus.relay.served_rows import (
 from kingbus.state.by_position import has_only_gtids
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.gaps import missing_before
+from kingbus.state.rising_names import RisingNames
 
 ROWS_MIN: Final = 2
 """The minimum number of rows returned, if there are that many, because a dump reads its present row
@@ -107,6 +108,10 @@ class ExtendedState:
     def source_uuids(self) -> Sequence[str]:
         return self._live().source_uuids
 
+    @property
+    def rising_names(self) -> RisingNames:
+        return self._live().rising_names
+
     def file(self, ordinal: int) -> FileRow | None:
         row = self._live().file(ordinal)
         if row is not None:
@@ -119,8 +124,9 @@ class ExtendedState:
         row = self._live().file_named(served_name)
         if row is not None:
             return row
+        ordinal = self._live().rising_names.ordinal(served_name)
         for file in self.archived():
-            if file.row.served_name == served_name:
+            if file.row.served_name == served_name or file.row.ordinal == ordinal:
                 return served_row(file.row)
         return None
 

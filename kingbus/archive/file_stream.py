@@ -12,16 +12,15 @@ from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.errors import DamagedError
 from kingbus.binlog.artificial import fake_rotate, heartbeat_v2
 from kingbus.binlog.errors import SourceError
+from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_SIZE_AT, FILE_MAGIC, FIRST_POSITION, HEADER_BYTES
 from kingbus.binlog.ingest import IngestedBatch, IngestStream, ResumePoint
 from kingbus.binlog.mariadb_order import position_of
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import PACKET_PAYLOAD_MAX, ServedBatch
-from kingbus.relay.served_rows import Row
+from kingbus.relay.served_rows import INDEX_BASE, Row
 from kingbus.state.batch_rows import row_of
 
-INDEX_BASE: Final = 1 << 62
-"""Rows of archived files have indexes from here on; the log never gets that far."""
 ROW_BITS: Final = 24
 """Bits of an index for the number of a row in its file: sixteen million batches of a megabyte."""
 
@@ -49,6 +48,28 @@ def served_row(row: FileRow) -> FileRow:
     return served
 
 
+def stream_of_file(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> IngestStream:
+    """A stream for the `FilePackets` of a file, which adds its transactions to `executed`."""
+    return IngestStream(
+        ResumePoint(
+            channel=0,
+            epoch=row.epoch,
+            session=0,
+            by_position=False,
+            file_name="",
+            position=0,
+            executed=executed,
+            file_created=0,
+            file_start=None,
+            last_transaction=None,
+            dump_position=0,
+            gtid_mode=gtid_mode,
+            mariadb_position=position_of(executed, row.fallen),
+        ),
+        first_rotate_has_crc=False,
+    )
+
+
 class FileStream:
     """Receives bytes by `feed` and returns batches. Only computes, so it may run in any thread.
 
@@ -58,28 +79,10 @@ class FileStream:
 
     def __init__(self, file: ArchivedFile, *, gtid_mode: bool = True) -> None:
         self._file = file
-        self._packets = _Packets(file)
+        self._packets = FilePackets(file.row, f"{file.row.served_name} in the archive")
         self._count = 0
         self._held: IngestedBatch | None = None
-        row = file.row
-        self._stream = IngestStream(
-            ResumePoint(
-                channel=0,
-                epoch=row.epoch,
-                session=0,
-                by_position=False,
-                file_name="",
-                position=0,
-                executed=file.before.copy(),
-                file_created=0,
-                file_start=None,
-                last_transaction=None,
-                dump_position=0,
-                gtid_mode=gtid_mode,
-                mariadb_position=position_of(file.before, row.fallen),
-            ),
-            first_rotate_has_crc=False,
-        )
+        self._stream = stream_of_file(file.row, file.before.copy(), gtid_mode=gtid_mode)
 
     def feed(self, data: bytes) -> list[tuple[Row, ServedBatch]]:
         """The batches completed by the next bytes of the file. Raises DamagedError."""
@@ -128,13 +131,14 @@ class FileStream:
         return found
 
 
-class _Packets:
+class FilePackets:
     """The packets with which a dump sends the file: a ROTATE, events, heartbeats for gaps."""
 
-    def __init__(self, file: ArchivedFile) -> None:
-        self._row = file.row
-        self._crc = bool(file.row.start.checksum_algorithm)
-        self._gaps = [(gap.start, gap.end) for gap in file.row.gaps]
+    def __init__(self, row: FileRow, shown: str) -> None:
+        self._row = row
+        self._shown = shown
+        self._crc = bool(row.start.checksum_algorithm)
+        self._gaps = [(gap.start, gap.end) for gap in row.gaps]
         self._unread = bytearray()
         self._position = -1  # before the magic number
         self._sequence = 1
@@ -176,7 +180,7 @@ class _Packets:
         del unread[:at]
 
     def _damaged(self, why: str) -> DamagedError:
-        return DamagedError(f"{self._row.served_name} in the archive {why}")
+        return DamagedError(f"{self._shown} {why}")
 
     def _whole_events(self, at: int, gathered: list[bytes]) -> int:
         """Collect the packets of events from `at` on, up to one that is too large or incomplete."""

@@ -16,7 +16,7 @@ from threading import Event
 from typing import Final, TypeVar, TypeVarTuple
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.errors import DamagedError, StoreError
+from kingbus.archive.errors import ArchiveKeyError, DamagedError, StoreError
 from kingbus.archive.file_stream import FileStream
 from kingbus.archive.restore_plan import Plan, RestoreError, damage_hint
 from kingbus.archive.store import Store
@@ -245,6 +245,8 @@ def _with_retries(read: Callable[[], _T], pause: _Pause) -> _T:
     for seconds in RETRY_DELAYS:
         try:
             return read()
+        except ArchiveKeyError:
+            raise  # waiting does not help
         except StoreError as error:
             if pause(seconds, error):
                 raise

@@ -14,7 +14,7 @@ from typing import Final
 from kingbus.archive.archived_file import FILES, ArchivedFile
 from kingbus.archive.backup_lists import BACKUPS, newest_list
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.errors import DamagedError, StoreError
+from kingbus.archive.errors import ArchiveKeyError, DamagedError, StoreError
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
@@ -109,6 +109,8 @@ class FileCheck:
         for pause in (*PAUSES_SECONDS, None):
             try:
                 return self.file.chunk(store, self.next_chunk)
+            except ArchiveKeyError:
+                raise
             except StoreError as error:
                 # If the store is unavailable, this raises StoreError; otherwise only this object is
                 # affected.

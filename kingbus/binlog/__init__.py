@@ -13,6 +13,7 @@
 | `resume` | where a session of the receiver continues |
 | `header`, `event_types`, `events`, `charsets` | single events |
 | `table_map` | TABLE_MAP events, packed integers and MariaDB's compressed rows |
+| `payload` | MySQL's compressed transactions |
 | `checksum`, `large_event` | the CRC32 of events, and events of 16 MiB or more |
 | `artificial` | events that a source sends although they are in no file |
 | `gtid` | GTID sets |

@@ -325,7 +325,7 @@ class QueryHead:
         end = len(event) - crc_bytes - statement - 1
         begin = end - event[QUERY_SCHEMA_LENGTH]
         variables = bytes(event[QUERY_POST_HEADER:begin])
-        places = _status_places(variables)
+        places = status_places(variables)
         xid, charsets = places.get(_DDL_XID), places.get(_CHARSETS)
         return cls(
             schema=bytes(event[begin:end]),
@@ -336,7 +336,7 @@ class QueryHead:
         )
 
 
-def _status_places(variables: bytes) -> dict[int, int]:
+def status_places(variables: bytes) -> dict[int, int]:
     """Where the value of each status variable starts, up to the first unknown or truncated one.
 
     The event does not contain their lengths.

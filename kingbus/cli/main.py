@@ -35,7 +35,7 @@ from kingbus.cli.member import member_group
 from kingbus.cli.recover.commands import recover_group
 from kingbus.cli.replica import replica_group
 from kingbus.cli.run import run
-from kingbus.cli.server import server_group
+from kingbus.cli.server.commands import server_group
 from kingbus.cli.source.commands import source_group
 from kingbus.cli.status import status
 from kingbus.cli.storage.commands import storage_group

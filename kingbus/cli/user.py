@@ -42,6 +42,25 @@ To = Annotated[
     Path | None,
     typer.Option("--to", help="Write NAME:PASSWORD to this new file, for --token-file."),
 ]
+Tables = Annotated[
+    list[str] | None,
+    typer.Option("--tables", metavar="DB.TABLE,DB.*", help="Send it only these tables."),
+]
+QueriesAs = Annotated[
+    str | None,
+    typer.Option(
+        "--queries-as",
+        metavar="SOURCE_USER",
+        help="Pass its statements on to the source, as this account.",
+    ),
+]
+QueriesPasswordFile = Annotated[
+    Path | None,
+    typer.Option(
+        "--queries-password-file",
+        help="File with the password for --queries-as (or KINGBUS_QUERIES_PASSWORD).",
+    ),
+]
 
 _COLUMNS = {
     "name": "USER",
@@ -50,6 +69,7 @@ _COLUMNS = {
     "channel": "CHANNEL",
     "listener_of": "LISTENER OF",
 }
+_COLUMNS_IF_USED = {"queries_as": "QUERIES AS", "tables": "TABLES"}
 
 
 @user_group.command()
@@ -60,6 +80,9 @@ def create(
     channel: Channel = "",
     to: To = None,
     password_file: PasswordFile = None,
+    tables: Tables = None,
+    queries_as: QueriesAs = None,
+    queries_password_file: QueriesPasswordFile = None,
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
     as_json: Json = False,
@@ -70,12 +93,14 @@ def create(
     """
     body: CreateUser = {"name": name, "role": role}
     _set_host(body, host)
+    _set_capture(body, tables, queries_as, queries_password_file)
     if password_file is not None:
         body["password"] = password(password_file, "")
     with _password_file(to) as opened, client(admin, token_file) as api:
         account = api.post_users(body, channel=channel)
     _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
     confirm(f"created {_described(account, to)}", as_json=as_json)
+    _warn(account)
 
 
 @user_group.command("set")
@@ -86,6 +111,11 @@ def change(
         bool, typer.Option("--new-password", help="Create a new password and print it.")
     ] = False,
     password_file: PasswordFile = None,
+    tables: Tables = None,
+    queries_as: QueriesAs = None,
+    queries_password_file: QueriesPasswordFile = None,
+    all_tables: Annotated[bool, typer.Option("--all-tables", help="Remove --tables.")] = False,
+    no_queries: Annotated[bool, typer.Option("--no-queries", help="Remove --queries-as.")] = False,
     host: Host = "",
     channel: Channel = "",
     to: To = None,
@@ -93,10 +123,19 @@ def change(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Change the role or password of an account."""
-    if not (role or new_password or password_file is not None):
-        raise UsageError("give --role, --new-password or --password-file")
+    """Change an account; what is not given stays."""
+    if all_tables and tables:
+        raise UsageError("give --tables or --all-tables, not both")
+    if no_queries and (queries_as is not None or queries_password_file is not None):
+        raise UsageError("--no-queries excludes --queries-as and --queries-password-file")
     body: ChangeUser = {"name": name}
+    _set_capture(body, tables, queries_as, queries_password_file)
+    if all_tables:
+        body["all_tables"] = True
+    if no_queries:
+        body["no_queries"] = True
+    if not (role or new_password or password_file is not None or body.keys() - {"name"}):
+        raise UsageError("give --role, --new-password or --password-file, --tables or --queries-as")
     _set_host(body, host)
     if role:
         body["role"] = role
@@ -110,11 +149,46 @@ def change(
         account = api.put_users(body, channel=channel)
     _deliver_password(account, body.get("password"), opened, channel=channel, as_json=as_json)
     confirm(f"changed {_described(account, to)}", as_json=as_json)
+    _warn(account)
+    if tables or all_tables:
+        complain(
+            "kingbus: its readers continue where they are, so they need a fresh copy of any table "
+            "that was left out until now"
+        )
     if role == "replication" and not new_password and password_file is None:
         complain(
             "kingbus: replicas of MariaDB and MySQL 5.6 cannot use a password that was set for "
             "another role; for them, repeat the command with --new-password or --password-file"
         )
+
+
+def _set_capture(
+    body: CreateUser | ChangeUser, tables: list[str] | None, account: str | None, file: Path | None
+) -> None:
+    """An empty value is an error: an unset shell variable must not remove a filter."""
+    from kingbus.inputs.table_patterns import TablePatterns
+
+    if tables:
+        try:
+            body["tables"] = [text for each in tables for text in TablePatterns.parse(each).texts]
+        except ValueError as error:
+            raise UsageError(f"--tables {error}") from None
+    if account is not None:
+        if not account:
+            raise UsageError("--queries-as must name an account at the source")
+        body["queries_as"] = account
+    if account or file is not None:
+        secret = password(file, "KINGBUS_QUERIES_PASSWORD", "--queries-password-file")
+        if secret is None:
+            raise UsageError(
+                "--queries-as needs --queries-password-file or KINGBUS_QUERIES_PASSWORD"
+            )
+        body["queries_password"] = secret
+
+
+def _warn(account: NewUserData) -> None:
+    for warning in account.get("warnings", ()):
+        complain(f"kingbus: {warning}")
 
 
 def _described(account: NewUserData, to: Path | None) -> str:
@@ -216,4 +290,5 @@ def drop(
 
 
 def _show(users: list[UserData], *, as_json: bool) -> None:
-    show_json(users) if as_json else show_table(users, _COLUMNS)
+    used = {key: text for key, text in _COLUMNS_IF_USED.items() if any(u.get(key) for u in users)}
+    show_json(users) if as_json else show_table(users, _COLUMNS | used)

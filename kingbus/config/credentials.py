@@ -59,6 +59,7 @@ class Credentials:
     read_token: Secret | None = None
     archive_access_key: Secret | None = None
     archive_secret_key: Secret | None = None
+    archive_keys: ClusterSecret | None = None
     events_token: Secret | None = None
     server_pair: KeptFiles[Pair] | None = field(default=None, repr=False)
     """The certificate for replicas."""
@@ -169,6 +170,7 @@ def read_credentials(
         read_token=token("auth.read-token-file", config.auth.read_token_file),
         archive_access_key=access_key,
         archive_secret_key=secret_key,
+        archive_keys=_archive_keys(config, problems),
         events_token=(
             token("events.token-file", config.events.token_file) if config.events else None
         ),
@@ -186,6 +188,21 @@ def read_credentials(
         password_warnings=tuple(warnings),
     )
     return credentials, problems
+
+
+def read_archive_keys(path: Path) -> ClusterSecret:
+    """The keys that encrypt an archive, in a file like the cluster key's. Raises SecretError."""
+    return ClusterSecret.load(path, "archive key")
+
+
+def _archive_keys(config: Config, problems: list[Problem]) -> ClusterSecret | None:
+    if config.archive is None or config.archive.encrypt is None:
+        return None
+    try:
+        return read_archive_keys(config.archive.encrypt.key_file)
+    except SecretError as error:
+        problems.append(Problem(key="archive.encrypt.key-file", message=error.explain()))
+        return None
 
 
 def _oddity(secret: str) -> str:

@@ -253,6 +253,13 @@ class AtRestSection(_Model):
         return (self.level or ZSTD_LEVEL_DEFAULT) if self.compress == "zstd" else 0
 
 
+class ArchiveEncryption(_Model):
+    """The keys of an encrypted archive."""
+
+    key_file: Annotated[Path, BeforeValidator(read_path)]
+    read_clear: bool = True
+
+
 class ArchiveSection(_Model):
     """Where closed files are copied, and read from after this cluster has purged them."""
 
@@ -266,6 +273,15 @@ class ArchiveSection(_Model):
     open_every: Annotated[float | None, BeforeValidator(read_duration_or_off)] = 30.0
     keep: Annotated[float | None, BeforeValidator(read_optional_duration)] = None
     keep_size: Annotated[int | None, BeforeValidator(read_optional_size)] = None
+    encrypt: ArchiveEncryption | None = None
+
+    @model_validator(mode="before")
+    @classmethod
+    def _with_empty_encrypt(cls, data: object) -> object:
+        """`encrypt:` alone lacks its key file; it must not mean clear text."""
+        if isinstance(data, dict) and data.get("encrypt", {}) is None:
+            return data | {"encrypt": {}}
+        return data
 
     @property
     def bucket(self) -> str:

@@ -39,6 +39,18 @@ class ClusterView:
         """Whether a snapshot has left the state at the start of the log."""
         return self._node.status().is_installing
 
+    def knows_versions(self) -> bool:
+        """Whether there is a leader, and the applied log has the version of all who are up."""
+        status = self._node.status()
+        up = {status.leader_id, *status.up}
+        return bool(status.leader_id) and all(map(self.took_part, up))
+
+    def members_before(self, version: int) -> list[str]:
+        """The names of the members that have announced an earlier log version."""
+        state = self._relays.state
+        known = (member for member in self._node.cluster if member.id in state.members)
+        return [each.name for each in known if state.lowest_version([each.id]) < version]
+
     def lowest_version(self) -> int:
         """The command version that every member understands."""
         return self._relays.state.lowest_version(member.id for member in self._node.cluster)

@@ -51,7 +51,14 @@ class NodeProblems:
             yield Problem(code="no-redundancy", text=too_few)
         if self.archiving is not None:
             yield from self.archiving.problems()
+        yield from self._about_clear_archive()
         yield from self._about_channels()
+
+    def _about_clear_archive(self) -> Iterator[Problem]:
+        config = self.opened.options.config
+        if config.archive and not config.archive.encrypt and config.at_rest.encrypt != "none":
+            text = "its log is encrypted, but the archive gets every row in clear text"
+            yield Problem(code="archive-clear", text=text)
 
     def _about_space(self) -> Iterator[Problem]:
         if fault := self.capacity.disk_fault():

@@ -51,6 +51,7 @@ _LOCKED_OUT: Final = Alert("KingbusReplicasLockedOut", "2m")
 _RESERVE: Final = Alert("KingbusReserveTooSmall", "10m")
 _VERSIONS: Final = Alert("KingbusVersionsDiffer", "1d")
 _UNUSABLE: Final = Alert("KingbusCertificateUnusable", "5m")
+_ENCRYPTION: Final = Alert("KingbusArchiveEncryption", "5m")
 _INCOMPLETE: Final = Alert("KingbusArchiveIncomplete", "5m")
 
 _SYNCHRONIZE: Final = (
@@ -540,6 +541,25 @@ _ARCHIVE: Final = {
         "make the archive writable: missing files are then written automatically; `kingbus archive "
         "status` shows the progress",
         "files may be purged before they are archived",
+    ),
+    "archive-clear": Kind(
+        "warning",
+        _ENCRYPTION,
+        "the log is encrypted but the archive is not, or a member is too old to encrypt it",
+        "set archive.encrypt.key-file on every member, and restart one at a time",
+        "make one key with `openssl rand -hex 32`, and keep a copy outside the cluster. Put it in "
+        "a file with mode 0600, set archive.encrypt.key-file on every member, and restart one at "
+        "a time",
+        "whoever can read the archive can read every row",
+    ),
+    "archive-key": Kind(
+        "warning",
+        _ENCRYPTION,
+        "a member lacks a key of the archive, so it can neither write nor serve it",
+        "copy the file in archive.encrypt.key-file from a member that has the key",
+        "copy the file in archive.encrypt.key-file from a member that has the key: it is read "
+        "within a minute. If the setting is missing, add it and restart the member",
+        "while this member leads, files may be purged before they are archived",
     ),
     "archive-gap": Kind(
         "warning",

@@ -5,6 +5,7 @@
 | `server` | the server side of one connection |
 | `auth`, `programs` | logins, and the programs behind them |
 | `messages`, `commands`, `resultset` | the login's messages, commands and results |
+| `answers` | a server's answers, as a client reads them |
 | `packet`, `compression`, `wire` | packets, compressed frames, integers and strings |
 | `errors`, `constants` | MySQL's errors, and its other numbers and names |
 | `memory` | the limit of memory for all clients |

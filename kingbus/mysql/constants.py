@@ -86,6 +86,13 @@ SERVER_CAPABILITIES = (
 PyMySQL and mariadb-binlog use TLS whenever it is offered. Clients compress only if they are told
 to. Not offered are SESSION_TRACK, which changes OK packets, and MULTI_STATEMENTS."""
 
+NEWER_FORMS = Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES
+"""They change commands and answers, and some sources lack them. The greeting comes before the user
+and its channel are known, so they are not offered while any user's statements pass through."""
+
+SESSION_CAPABILITIES = Capability.FOUND_ROWS | Capability.IGNORE_SPACE | Capability.INTERACTIVE
+"""They change what statements do, so a source is told of them."""
+
 
 class Command(IntEnum):
     """First byte of a command packet."""
@@ -95,6 +102,7 @@ class Command(IntEnum):
     INIT_DB = 0x02
     QUERY = 0x03
     FIELD_LIST = 0x04
+    REFRESH = 0x07
     STATISTICS = 0x09
     PING = 0x0E
     CHANGE_USER = 0x11
@@ -102,9 +110,11 @@ class Command(IntEnum):
     REGISTER_SLAVE = 0x15
     STMT_PREPARE = 0x16
     STMT_EXECUTE = 0x17
+    STMT_SEND_LONG_DATA = 0x18
     STMT_CLOSE = 0x19
     STMT_RESET = 0x1A
     SET_OPTION = 0x1B
+    STMT_FETCH = 0x1C
     BINLOG_DUMP_GTID = 0x1E
     RESET_CONNECTION = 0x1F
 

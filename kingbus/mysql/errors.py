@@ -115,7 +115,8 @@ def access_denied_to_database(user: str, host: str, database: str) -> MySQLError
     return MySQLError(
         1044,
         "42000",
-        f"Access denied for user '{user}'@'{host}' to database '{database[:64]}'",
+        f"Access denied for user '{user}'@'{host}' to database '{database[:64]}': a relay "
+        "has the source's databases only for users with --queries-as",
     )
 
 
@@ -211,8 +212,36 @@ def holds_no_tables(what: str) -> MySQLError:
         1235,
         "42000",
         f"{what[:80]}: this server is a relay of binary logs and holds no tables. "
-        "Ask the source or one of its replicas",
+        "Ask the source or one of its replicas, or let this user's statements pass through: "
+        "kingbus user set NAME --queries-as SOURCE_USER",
     )
+
+
+def reads_some_tables(what: str) -> MySQLError:
+    """1227: it would show other tables than the user's."""
+    return MySQLError(1227, "42000", f"{what} is refused for a user with --tables")
+
+
+def source_unavailable(reason: str) -> MySQLError:
+    """1429, MySQL's error for a foreign data source. The SQLSTATE makes drivers try again."""
+    return MySQLError(
+        1429, "08S01", f"The relay cannot pass this statement to its source: {reason}"
+    )
+
+
+def source_refuses_account(user: str, reason: str) -> MySQLError:
+    """1045 for the account that runs a user's statements."""
+    return MySQLError(
+        1045,
+        "28000",
+        f"The relay cannot log in to its source as '{user}': {reason[:250]}. Store account and "
+        "password with: kingbus user set NAME --queries-as SOURCE_USER",
+    )
+
+
+def source_session_ended(reason: str) -> MySQLError:
+    """1152, an aborted connection."""
+    return MySQLError(1152, "08S01", f"The session at the source has ended: {reason}")
 
 
 def too_much_work(of: str, limit: int) -> MySQLError:
@@ -534,6 +563,15 @@ def replaced_meanwhile(what: str) -> MySQLError:
     return fatal_dump_error(
         f"The replica has transactions that the source has lost: while it waited for {shown}, the "
         "relay received others under that name. Rebuild the replica: if started, it would diverge"
+    )
+
+
+def ambiguous_file(name: str, rising_name: str) -> MySQLError:
+    """1236: a connector's position may be in a file that was lost with the first source."""
+    return fatal_dump_error(
+        f"'{name}' of the first source never reached the relay: take a new snapshot. If the "
+        "position is from after the failover and before this user got --queries-as or --tables, "
+        f"ask for '{rising_name}' instead"
     )
 
 

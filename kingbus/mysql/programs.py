@@ -3,7 +3,8 @@
 Programs that copy a server's tables, such as mysqldump, are refused. A relay has no tables, so such
 a program would end without an error, and its empty copy would claim the relay's whole GTID set. A
 replica made from that copy would lack all data. Programs that do not send their name are refused at
-the first statement that only they use; see `sql.statements`.
+the first statement that only they use; see `sql.statements`. Users whose statements pass through
+may use them all.
 """
 
 import hashlib
@@ -27,10 +28,19 @@ PROGRAMS: Final = frozenset(
 )
 
 
+def _program(attributes: Mapping[str, str]) -> str:
+    name = attributes.get("program_name", "").replace("\\", "/").rpartition("/")[2]
+    return name.lower().removesuffix(".exe")
+
+
+def is_prompt(attributes: Mapping[str, str]) -> bool:
+    """Whether it is a command line client, which lists databases to complete names."""
+    return _program(attributes) in {"mysql", "mariadb", "mysqlsh", "mycli"}
+
+
 def refusal(attributes: Mapping[str, str]) -> MySQLError | None:
     """The error for a client with these connection attributes; None if it may log in."""
-    name = attributes.get("program_name", "").replace("\\", "/").rpartition("/")[2]
-    program = name.lower().removesuffix(".exe")
+    program = _program(attributes)
     return holds_no_tables(program) if program in PROGRAMS else None
 
 

@@ -26,6 +26,7 @@ from kingbus.mysql.constants import (
     COMMAND_PAYLOAD_BYTES_MAX,
     LOGIN_PAYLOAD_BYTES_MAX,
     MYSQL_NATIVE_PASSWORD,
+    NEWER_FORMS,
     SERVER_CAPABILITIES,
     Capability,
     ServerStatus,
@@ -180,9 +181,10 @@ class ServerConnection:
         auth_plugin: str = CACHING_SHA2_PASSWORD,
         offer_tls: bool = False,
         require_tls: bool = False,
+        offer_newer_forms: bool = True,
     ) -> None:
         assert auth_plugin in {CACHING_SHA2_PASSWORD, MYSQL_NATIVE_PASSWORD}
-        offered = SERVER_CAPABILITIES
+        offered = SERVER_CAPABILITIES if offer_newer_forms else SERVER_CAPABILITIES & ~NEWER_FORMS
         if offer_tls:
             offered |= Capability.SSL
         self._greeting = Greeting(
@@ -207,6 +209,8 @@ class ServerConnection:
         self._key_sent = False
         self._events: list[Event] = []
         self._read_dump_input = False
+        self._passes_through = False
+        self._last_command = b""
         self.phase = Phase.GREETING
         self.capabilities = Capability(0)
         self.status = ServerStatus.AUTOCOMMIT
@@ -270,11 +274,22 @@ class ServerConnection:
                 raise AssertionError(self.phase)
         return self.next_event()
 
-    def _command(self, payload: bytes) -> AnyCommand:
+    @property
+    def charset(self) -> int:
+        """The collation that the client named at its login."""
         assert self._response is not None
-        return decode_command(
-            payload, capabilities=self.capabilities, charset=self._response.charset
-        )
+        return self._response.charset
+
+    def _command(self, payload: bytes) -> AnyCommand:
+        if self._passes_through:
+            self._share.hold(self._reader.buffered + len(payload))
+            self._last_command = payload
+        return decode_command(payload, capabilities=self.capabilities, charset=self.charset)
+
+    def take_command(self) -> bytes:
+        """The payload of the last command of a user whose statements pass through."""
+        command, self._last_command = self._last_command, b""
+        return command
 
     # Login -------------------------------------------------------------------------------------
 
@@ -314,11 +329,11 @@ class ServerConnection:
             user=response.user, database=response.database, attributes=response.attributes
         )
 
-    def set_account(self, account: auth.Account) -> None:
+    def set_account(self, account: auth.Account, *, passes_through: bool = False) -> None:
         """Continue the login with this account, which has no verifier for an unknown user."""
         self._expect(Phase.ACCOUNT)
         assert self._response is not None
-        self._account = account
+        self._account, self._passes_through = account, passes_through
         response = self._response
         if not response.capabilities & Capability.PLUGIN_AUTH:
             # This client only knows the native plugin and cannot switch.
@@ -403,7 +418,7 @@ class ServerConnection:
         if not accepted:
             self._refuse(using_password=True)
             return
-        if refused := programs.refusal(self._response.attributes):
+        if not self._passes_through and (refused := programs.refusal(self._response.attributes)):
             self._refuse(refused, using_password=True)
             return
         self.phase = Phase.VERDICT

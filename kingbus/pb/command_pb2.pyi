@@ -624,6 +624,7 @@ class SourceChoice(_message.Message):
     ABANDONED_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
+    FILTERED_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     number: _builtins.int
     """1, then one more than that of the choice which it follows"""
@@ -662,6 +663,10 @@ class SourceChoice(_message.Message):
     def restored(self) -> _containers.RepeatedCompositeFieldContainer[Global___RestoredServer]:
         """the newest first"""
 
+    @_builtins.property
+    def filtered(self) -> _containers.RepeatedCompositeFieldContainer[Global___FilteredReplica]:
+        """the oldest first"""
+
     def __init__(
         self,
         *,
@@ -681,14 +686,50 @@ class SourceChoice(_message.Message):
         abandoned: _abc.Iterable[Global___Fingerprint] | None = ...,
         restored: _abc.Iterable[Global___RestoredServer] | None = ...,
         left_out: _builtins.bytes = ...,
+        filtered: _abc.Iterable[Global___FilteredReplica] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "channel", b"channel", "given_up", b"given_up", "giving_up", b"giving_up", "is_new", b"is_new", "is_replica", b"is_replica", "left_out", b"left_out", "number", b"number", "reason", b"reason", "restored", b"restored", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "unproven_at", b"unproven_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "channel", b"channel", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "is_new", b"is_new", "is_replica", b"is_replica", "left_out", b"left_out", "number", b"number", "reason", b"reason", "restored", b"restored", "retired", b"retired", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "unproven_at", b"unproven_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SourceChoice: _TypeAlias = SourceChoice  # noqa: Y015
+
+@_typing.final
+class FilteredReplica(_message.Message):
+    """A server that has replicated only some tables, and so must not become the source."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVER_UUID_FIELD_NUMBER: _builtins.int
+    USER_FIELD_NUMBER: _builtins.int
+    TABLES_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    server_uuid: _builtins.str
+    """in lower case; for MariaDB mariadb-server-ID"""
+    user: _builtins.str
+    since: _builtins.bytes
+    """with those: the encoded set that it had before"""
+    @_builtins.property
+    def tables(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of `recover run --only`"""
+
+    def __init__(
+        self,
+        *,
+        server_uuid: _builtins.str = ...,
+        user: _builtins.str = ...,
+        tables: _abc.Iterable[_builtins.str] | None = ...,
+        since: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["server_uuid", b"server_uuid", "since", b"since", "tables", b"tables", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FilteredReplica: _TypeAlias = FilteredReplica  # noqa: Y015
 
 @_typing.final
 class RestoredServer(_message.Message):
@@ -882,6 +923,8 @@ class User(_message.Message):
     HOST_FIELD_NUMBER: _builtins.int
     REQUIRE_FIELD_NUMBER: _builtins.int
     RETAINED_FIELD_NUMBER: _builtins.int
+    TABLES_FIELD_NUMBER: _builtins.int
+    QUERIES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     native_verifier: _builtins.bytes
     """SHA1(SHA1(password))"""
@@ -912,6 +955,14 @@ class User(_message.Message):
     def retained(self) -> Global___User:
         """the password before, which is valid, too: only name and verifiers"""
 
+    @_builtins.property
+    def tables(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """patterns of the only tables that the user's dumps carry; none: all"""
+
+    @_builtins.property
+    def queries(self) -> Global___SourceAccount:
+        """if present, the user's statements go to the source, as this account"""
+
     def __init__(
         self,
         *,
@@ -928,14 +979,45 @@ class User(_message.Message):
         host: _builtins.str = ...,
         require: Global___TlsRequirement | None = ...,
         retained: Global___User | None = ...,
+        tables: _abc.Iterable[_builtins.str] | None = ...,
+        queries: Global___SourceAccount | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "require", b"require", "retained", b"retained"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "queries", b"queries", "require", b"require", "retained", b"retained"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "end", b"end", "expires", b"expires", "host", b"host", "left_out", b"left_out", "name", b"name", "native_verifier", b"native_verifier", "require", b"require", "retained", b"retained", "rights", b"rights", "sha2_digest", b"sha2_digest", "sha2_digest_of", b"sha2_digest_of", "sha2_verifier", b"sha2_verifier"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "end", b"end", "expires", b"expires", "host", b"host", "left_out", b"left_out", "name", b"name", "native_verifier", b"native_verifier", "queries", b"queries", "require", b"require", "retained", b"retained", "rights", b"rights", "sha2_digest", b"sha2_digest", "sha2_digest_of", b"sha2_digest_of", "sha2_verifier", b"sha2_verifier", "tables", b"tables"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___User: _TypeAlias = User  # noqa: Y015
+
+@_typing.final
+class SourceAccount(_message.Message):
+    """An account at the source."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USER_FIELD_NUMBER: _builtins.int
+    PASSWORD_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    user: _builtins.str
+    id: _builtins.bytes
+    """random; changes with the user or the password, but not with the cluster key"""
+    @_builtins.property
+    def password(self) -> Global___Sealed: ...
+    def __init__(
+        self,
+        *,
+        user: _builtins.str = ...,
+        password: Global___Sealed | None = ...,
+        id: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["password", b"password"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "password", b"password", "user", b"user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SourceAccount: _TypeAlias = SourceAccount  # noqa: Y015
 
 @_typing.final
 class TlsRequirement(_message.Message):

@@ -4,7 +4,7 @@ Reads the log and the archive as one. Must not know HTTP, configuration files or
 recovered.
 
     times, statements                      parse times, and the tables in statements
-    commit_times, row_counts, payload      read events; image_sizes handles many rows at once
+    commit_times, row_counts               read events; image_sizes handles many rows at once
     whole_log, walk, file_scan, moments    read the log in order, and find a moment in it
     doubts                                 says if the times around an end contradict it
     ends                                   the end of the log at a transaction or moment
@@ -14,4 +14,5 @@ recovered.
     plan, plan_backup, plan_start          what a recovery needs, by what the backup contains
     dump_contents, plan_statements         the rows and the end of a dump; the SQL to type
     dependence, dependents                 which transactions depend on some that are left out
+    filter_survey, foreign_keys            what stands in the way of recovering only some tables
 """

@@ -13,7 +13,8 @@ class Criteria:
 
     `kind` is one of `statements.KINDS`. With `table` and `kind`, that table was changed in that
     way. `text` is as for `phrases`. Times are in microseconds, both inclusive. `position` is
-    where the transaction begins in its file.
+    where the transaction begins in its file. `min_rows` counts the rows of `table` and `kind`; an
+    unknown number meets it.
     """
 
     table: Table | None = None
@@ -23,6 +24,7 @@ class Criteria:
     since: int | None = None
     until: int | None = None
     position: int | None = None
+    min_rows: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

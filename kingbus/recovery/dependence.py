@@ -17,6 +17,7 @@ from typing import Final
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
+from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.recovery.descriptions import (
     HEAD_CHARS,
     QUERIES,
@@ -92,9 +93,11 @@ class Tracer:
     """Call `begin` for each transaction, and then `take` for its events.
 
     Transactions that concern none of `tables` may be passed over, unless they are left out.
+    With `only`, later changes of other tables are not applied, and so depend on nothing.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, only: TablePatterns | None = None) -> None:
+        self._only = only
         self.left_out_changes: dict[tuple[str, Table], None] = {}
         """The kinds and tables of what is left out."""
         self._traces: dict[Table, _Trace] = {}
@@ -163,12 +166,19 @@ class Tracer:
 
     def _note(self, dependence: Dependence, kind: str, name: Table, trace: _Trace) -> None:
         finding = self._finding
-        if self._left_out or not dependence:
+        if self._left_out or not dependence or not self._is_applied(name):
             return
         if dependence > finding.dependence:
             finding.dependence, finding.kind = dependence, kind
         finding.tables[name] = None
         finding.causes |= trace.causes
+
+    def _is_applied(self, name: Table) -> bool:
+        if self._only is None or name == ANY:
+            return True
+        if name.name == ALL_TABLES:
+            return self._only.has_any_of(name.schema)
+        return self._only.matches(name.schema, name.name)
 
     def _keep(self, rows: dict[Form, set[int]], form: Form, images: list[int]) -> bool:
         """Whether there is room to remember them."""

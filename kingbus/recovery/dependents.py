@@ -4,7 +4,7 @@ Only transactions that concern the same tables are read event by event; `depende
 """
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -15,12 +15,13 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet, format_gtid
+from kingbus.binlog.payload import PayloadReader
+from kingbus.binlog.payload import is_whole as is_whole_inside
+from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.commit_times import commit_times
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.dependence import Dependence, Finding, Tracer
-from kingbus.recovery.payload import PayloadReader
-from kingbus.recovery.payload import is_whole as is_whole_inside
 from kingbus.recovery.prefilter import Relevant
 from kingbus.recovery.scanner import TURN, events_in
 from kingbus.recovery.search import STEP_BYTES, STEP_ROWS
@@ -56,26 +57,43 @@ class Dependents:
 
 
 async def find_dependents(
-    log: Readable, left_out: GtidSet, end: LogEnd, *, listed_max: int
+    log: Readable,
+    left_out: GtidSet,
+    end: LogEnd,
+    *,
+    listed_max: int,
+    only: TablePatterns | None = None,
 ) -> Dependents:
     """Those up to the end. Raises PurgedWhileReadingError, InstallingError and StoreError."""
-    reader, state = _Reader(left_out, end.executed, listed_max), log.state
-    if not left_out:
-        return reader.found
-    first = state.file_before(state.executed.subtract(left_out))
+    reader = _Reader(left_out, end.executed, listed_max, Tracer(only))
+    await read_from(log, left_out, end, reader.take)
+    reader.finish()
+    return reader.found
+
+
+async def read_from(
+    log: Readable,
+    gtids: GtidSet,
+    end: LogEnd,
+    take: Callable[[FileRow, Sequence[tuple[Row, ServedBatch]]], None],
+) -> None:
+    """Give `take`, in a thread, the batches from the first of these transactions to the end."""
+    if not gtids:
+        return
+    state, has_begun = log.state, False
+    first = state.file_before(state.executed.subtract(gtids))
     begin = 0 if first is None else first.ordinal
     with log.reading():
         for file in [each for each in state.files if begin <= each.ordinal <= end.ordinal]:
             walk, is_over = FileWalk(log, file), False
             while not is_over:
-                parts, is_over = await _next_parts(walk, reader, end)
-                await log.in_thread(partial(reader.take, walk.file, parts))
-    reader.finish()
-    return reader.found
+                parts, is_over = await _next_parts(walk, gtids, end, has_begun=has_begun)
+                has_begun |= bool(parts)
+                await log.in_thread(partial(take, walk.file, parts))
 
 
 async def _next_parts(
-    walk: FileWalk, reader: "_Reader", end: LogEnd
+    walk: FileWalk, gtids: GtidSet, end: LogEnd, *, has_begun: bool
 ) -> tuple[list[tuple[Row, ServedBatch]], bool]:
     """The next batches to read, and whether the file ends with them."""
     parts: list[tuple[Row, ServedBatch]] = []
@@ -84,8 +102,8 @@ async def _next_parts(
         row = await walk.next_row()
         if row is None or (row.row.file, row.row.start_position) >= (end.ordinal, end.position):
             return parts, True
-        reader.has_begun = reader.has_begun or gtids_of(row.row.gtids).overlaps(reader.left_out)
-        if reader.has_begun:
+        has_begun = has_begun or gtids_of(row.row.gtids).overlaps(gtids)
+        if has_begun:
             parts.append((row, await walk.batch(row)))
             size += row.row.bytes
         if size >= STEP_BYTES:
@@ -96,14 +114,14 @@ async def _next_parts(
 class _Reader:
     """Gives the tracer the transactions that concern it. Only computes, so it runs in a thread."""
 
-    def __init__(self, left_out: GtidSet, applied: GtidSet, listed_max: int) -> None:
+    def __init__(
+        self, left_out: GtidSet, applied: GtidSet, listed_max: int, tracer: Tracer
+    ) -> None:
         self.found = Dependents()
         self.left_out = left_out
-        self.has_begun = False
-        """Whether the first transaction that is left out has come."""
         self._applied = applied
         self._room = dict.fromkeys((Dependence.DOUBTFUL, Dependence.DEPENDENT), listed_max)
-        self._tracer = Tracer()
+        self._tracer = tracer
         self._crc_bytes = 0
         self._payload: PayloadReader | None = None
         self._last: tuple[_Gtid, int] | None = None  # of the batch before, with its time

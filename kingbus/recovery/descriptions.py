@@ -15,10 +15,10 @@ from kingbus.binlog.events import (
     table_id,
 )
 from kingbus.binlog.header import HEADER_BYTES
+from kingbus.binlog.payload import EVENT_BYTES_MAX, PayloadReader
+from kingbus.binlog.payload import is_whole as is_whole_inside
 from kingbus.binlog.table_map import uncompressed
 from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.payload import EVENT_BYTES_MAX, PayloadReader
-from kingbus.recovery.payload import is_whole as is_whole_inside
 from kingbus.recovery.phrases import phrase_of
 from kingbus.recovery.row_counts import ROW_EVENTS, UNPACKED_BYTES_MAX, TableRows
 from kingbus.recovery.statements import DDL, Table, read_statement
@@ -124,10 +124,22 @@ class Description:
         table, kind = self._criteria.table, self._criteria.kind
         if self._is_unreadable:
             return True
+        if self._criteria.min_rows and self._has_too_few_rows():
+            return False
         if table is None:
             return self._says_text and (not kind or kind in self.kinds)
         return self._says_text and any(
             table.meets(each) and kind in {"", done} for each, done in self.changes
+        )
+
+    def _has_too_few_rows(self) -> bool:
+        if self.rows() is None:
+            return False
+        table, kind = self._criteria.table, self._criteria.kind
+        return self._criteria.min_rows > sum(
+            rows
+            for (each, done), rows in self.changes.items()
+            if (table is None or table.meets(each)) and kind in {"", done}
         )
 
     def rows(self) -> int | None:

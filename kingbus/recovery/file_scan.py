@@ -8,7 +8,6 @@ from typing import Final
 
 import numpy as np
 
-from kingbus.archive.file_stream import INDEX_BASE
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position, Run, split_key
@@ -18,7 +17,7 @@ from kingbus.recovery.commit_times import MICROSECONDS, Times, commit_times, tim
 from kingbus.recovery.walk import FileWalk
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row, gtids_of
+from kingbus.relay.served_rows import INDEX_BASE, PurgedWhileReadingError, Readable, Row, gtids_of
 
 _BETWEEN: Final = frozenset(
     {

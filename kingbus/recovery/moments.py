@@ -6,13 +6,12 @@ Times need not rise along the log, so only what was received before the moment i
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.archive.file_stream import INDEX_BASE
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.commit_times import file_is_later, file_is_over, none_later, times_of
 from kingbus.recovery.doubts import Doubts
 from kingbus.recovery.file_scan import FileScan, begins_transaction
 from kingbus.recovery.walk import FileWalk
-from kingbus.relay.served_rows import Readable, Row
+from kingbus.relay.served_rows import INDEX_BASE, Readable, Row
 
 NEAR_BYTES: Final = 16 << 20
 """A moment is searched by bisection until this many bytes of a file are left."""

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from kingbus.archive.file_stream import INDEX_BASE
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, key_of
@@ -17,6 +16,7 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.question import transactions
 from kingbus.relay.log_end import LogEnd
+from kingbus.relay.served_rows import INDEX_BASE
 from kingbus.state.by_position import gtids_by_position
 from kingbus.state.gaps import before_files
 from kingbus.texts import plain

@@ -49,6 +49,8 @@ _ROWS: Final = {
     kind: _table(*(type_ for type_, does in ROW_EVENTS.items() if does == kind))
     for kind in (INSERT, UPDATE, DELETE)
 }
+_ANY_ROWS: Final = _table(*ROW_EVENTS)
+_COMPRESSED: Final = _UNREAD | _table(*(each for each in EventType if "COMPRESSED" in each.name))
 _LOWER: Final = np.arange(256, dtype=np.uint8)
 _LOWER[65:91] += 32
 
@@ -86,6 +88,20 @@ class Relevant:
         else:
             parts += [self._with_rows(batch, types), self._statements(batch, types)]
         return np.unique(np.concatenate(parts))
+
+    def statements(self, batch: ServedBatch, count: int) -> Numbers:
+        """Likewise only the statements, except those inside compressed transactions."""
+        types = np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
+        compressed = np.flatnonzero(types == EventType.QUERY_COMPRESSED)
+        return np.union1d(compressed, self._statements(batch, types))
+
+    def may_be_large(self, batch: ServedBatch, starts: Numbers, count: int) -> _Flags:
+        """Which transactions have room for `min_rows` in this batch: a row takes a byte or more."""
+        types = np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
+        room = np.diff(batch.offsets[: count + 1]).astype(np.float64) * _ANY_ROWS[types]
+        room[_COMPRESSED[types]] = np.inf
+        room[self._statements(batch, types)] = np.inf
+        return np.add.reduceat(room, starts) >= self._criteria.min_rows
 
     # -- changed rows -----------------------------------------------------------------------
 

@@ -48,7 +48,7 @@ class QuestionError(KingbusError):
 class Question:
     """One search. `moment` requests the transactions next to it, without other conditions."""
 
-    def __init__(self, given: Mapping[str, str], *, limit: int) -> None:
+    def __init__(self, given: Mapping[str, str], *, limit: int, min_rows: int = 0) -> None:
         """`given` has the texts of the options by name; times are in UTC if they name no zone.
 
         Raises QuestionError, and EndError for a moment in the future.
@@ -66,6 +66,7 @@ class Question:
             gtids=gtids,
             since=_microseconds(given, "from"),
             until=_microseconds(given, "to", may_be_future=True),
+            min_rows=min_rows,
         )
         if self.moment is not None and self.criteria != Criteria():
             raise QuestionError(
@@ -181,7 +182,7 @@ class _Results:
 
     async def flush(self) -> None:
         criteria, held, self._held = self._criteria, self._held, []
-        wants_changes = criteria.table is not None or criteria.kind or criteria.text
+        wants_changes = any((criteria.table, criteria.kind, criteria.text, criteria.min_rows))
         listed = []
         for each in await with_outcomes(self._log, held):
             name = each.gtid or f"{each.file}:{each.position}"

@@ -81,6 +81,8 @@ class FileScanner:
             matters = np.zeros(len(starts) + 1, dtype=np.bool_)
             matters[np.searchsorted(starts, relevant, side="right")] = True
             matters = matters[1:]
+        if self._criteria.min_rows and closed > 0:
+            matters[:closed] &= self._relevant.may_be_large(batch, starts, count)[:closed]
         if not (matters.any() or self._has_window) and closed == len(starts):
             return found
         allowed = self._allowed(batch, starts, count)

@@ -11,7 +11,6 @@ from typing import Final
 
 import trio
 
-from kingbus.archive.file_stream import INDEX_BASE
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.commit_times import MICROSECONDS, file_is_later
@@ -23,7 +22,7 @@ from kingbus.recovery.moments import Moments
 from kingbus.recovery.scanner import FileScanner
 from kingbus.recovery.walk import FileWalk
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Readable, Row, clipped, gtids_of
+from kingbus.relay.served_rows import INDEX_BASE, Readable, Row, clipped, gtids_of
 
 STEP_BYTES: Final = 4 << 20
 STEP_ROWS: Final = 1024

@@ -7,10 +7,9 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus.archive.file_stream import INDEX_BASE
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row
+from kingbus.relay.served_rows import INDEX_BASE, PurgedWhileReadingError, Readable, Row
 
 ROWS_AT_ONCE: Final = 1024
 SPARSE: Final = 4

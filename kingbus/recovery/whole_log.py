@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveKeyError, StoreError
 from kingbus.relay.served_rows import Readable
 
 if TYPE_CHECKING:
@@ -56,6 +56,8 @@ async def _with_retries(call: Callable[[], Awaitable[_T]], seconds_max: float) -
     while True:
         try:
             return await call()
+        except ArchiveKeyError:
+            raise  # waiting does not help
         except StoreError:
             if trio.current_time() + RETRY_SECONDS > give_up_at:
                 raise

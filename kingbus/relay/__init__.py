@@ -10,6 +10,7 @@ Knows neither who writes the log nor who reads it: no sources, replicas or SQL.
 | `served_rows`, `served_batch`, `stored_packets` | the rows and batches that readers get |
 | `ended_log`, `log_end` | the log as it was at a chosen end |
 | `file_content`, `gtid_position` | the bytes of a file, and the GTIDs before a position in it |
+| `newest` | where the newest transaction begins |
 | `snapshots`, `check` | snapshots, and whether the database agrees with the log |
 | `proposals` | proposals by the leader |
 """

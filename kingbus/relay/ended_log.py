@@ -22,6 +22,7 @@ from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import PacketFile, Readable, Row, ServedState
 from kingbus.state.batch_rows import forget_unread
 from kingbus.state.changes import VisibleEnd
+from kingbus.state.rising_names import RisingNames
 
 NEVER_LAST: Final = (1 << 63) - 1
 """Used as a file's last index, because the ROTATE after its last row is not part of this log."""
@@ -107,6 +108,10 @@ class EndedState:
     @property
     def source_uuids(self) -> Sequence[str]:
         return self._live().source_uuids
+
+    @property
+    def rising_names(self) -> RisingNames:
+        return self._live().rising_names
 
     def file(self, ordinal: int) -> FileRow | None:
         if ordinal > self._end.ordinal:

@@ -22,6 +22,7 @@ from kingbus.raft.types import Entry, EntryType
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.state.batch_rows import forget_unread
 from kingbus.state.changes import VisibleEnd
+from kingbus.state.rising_names import RisingNames
 
 RECENT_ROWS: Final = 4096
 """Rows kept in memory, at most twice as many: seconds at full load, minutes otherwise."""
@@ -36,6 +37,9 @@ READERS_MAX: Final = 8
 """Threads that read at the same time. More would only queue at the disk."""
 
 _T = TypeVar("_T")
+
+INDEX_BASE: Final = 1 << 62
+"""The rows of archived files have indexes from here on, beyond those of any log."""
 
 
 class PacketFile(Protocol):
@@ -95,6 +99,8 @@ class ServedState(Protocol):
     def source_config(self) -> SourceConfig | None: ...
     @property
     def source_uuids(self) -> Sequence[str]: ...
+    @property
+    def rising_names(self) -> RisingNames: ...
     def file(self, ordinal: int) -> FileRow | None: ...
     def file_named(self, served_name: str) -> FileRow | None: ...
     def previous_gtids(self, row: FileRow) -> bytes: ...

@@ -8,8 +8,10 @@ The tasks::
      |- listen                one, between start and stop
      |- client                one per connection, until it is closed
          |- drain             during a dump: notices when the client closes
+         |- copy, watch       while it has a session at the source
 """
 
+import secrets
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
@@ -29,10 +31,12 @@ from kingbus.net.open_files import REPLICAS_MAX, PortLimits
 from kingbus.net.sockets import ListenError, open_listeners
 from kingbus.problems import Problem
 from kingbus.replicas.attempts import Attempts
-from kingbus.replicas.client import FAREWELL_SECONDS_MAX, Client
+from kingbus.replicas.client import Client
+from kingbus.replicas.client_wire import FAREWELL_SECONDS_MAX
 from kingbus.replicas.connections import Connection, ConnectionRegistry, ReplicaStatus
 from kingbus.replicas.server_context import Dumper
 from kingbus.replicas.session_rights import refusal_of_dump
+from kingbus.replicas.source_access import SourceAccess
 from kingbus.retention.departures import Departure
 from kingbus.security.revocations import Revocations
 from kingbus.sql.queries import ServerProperties
@@ -105,6 +109,7 @@ class BinlogServer:
         has_identity: Callable[[], Awaitable[bool]] | None = None,
         gone: Callable[[], MySQLError | None] = lambda: None,
         tell_members: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        source_access: SourceAccess | None = None,
     ) -> None:
         """`channel` is the number of the channel that `properties` and `dumper` belong to. Servers
         that share a `limiter` share its limits on connections.
@@ -118,6 +123,9 @@ class BinlogServer:
         """Returns the error for replicas when there is nothing to read any more."""
         self.tell_members = tell_members
         """Tells the other members what `take_left` has."""
+        self.source_access = source_access
+        self.passes_through = False
+        """Whether any user's statements go to the source."""
         self._handed_over: set[Connection] = set()
         self.recovered: set[str] = set()
         """Users of recoveries whose server has left with everything, until a caller takes note."""
@@ -253,6 +261,11 @@ class BinlogServer:
     def set_users(self, users: Collection[ServerUser]) -> None:
         """Replace the users. `standing` describes the effect on those that are logged in."""
         self.users.replace(users)
+        before, self.passes_through = self.passes_through, any(user.queries for user in users)
+        if self.passes_through and not before:
+            # Drivers send KILL on a new connection, which may reach another node. The id must not
+            # be that of a snapshot there.
+            self.connections.skip_thread_ids(secrets.randbits(THREAD_ID_BITS - 2))
         self._end_refused()
 
     def revoke(self, revoked: Revocations) -> None:

@@ -2,12 +2,14 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 
 import trio
 
 from kingbus import metrics
 from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.log import get_logger
 from kingbus.mysql.errors import (
     MySQLError,
@@ -18,7 +20,8 @@ from kingbus.mysql.errors import (
     replaced_by_same_replica,
 )
 from kingbus.replicas.connections import Connection, RunningDump
-from kingbus.replicas.dump_request import ALL_SENT, DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.replicas.dump_request import ALL_SENT, DumpProgress, DumpRequest
+from kingbus.replicas.filter_record import record_filter
 from kingbus.replicas.server_context import ServerContext
 from kingbus.replicas.streams import SendingSink, Stream, socket_of
 
@@ -40,6 +43,10 @@ class ClientDump:
         self._server = server
         self._connection = connection
         self._stream = stream
+        if connection.login is not None and connection.login.tables:
+            folds = server.properties.variable("lower_case_table_names") not in {None, "0"}
+            tables = TablePatterns.of(connection.login.tables, ignore_case=folds)
+            request = replace(request, tables=tables)
         self._dump = RunningDump(request=request, progress=DumpProgress())
 
     @property
@@ -95,9 +102,10 @@ class ClientDump:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._drain, sink, nursery.cancel_scope)
                 try:
+                    await record_filter(self._connection, dump.request, nursery)
                     await self._server.dumper(dump.request, sink=sink, progress=dump.progress)
                     finished = True
-                except DumpRefusedError as error:
+                except MySQLError as error:
                     failure = error
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
                     pass

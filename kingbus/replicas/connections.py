@@ -7,7 +7,7 @@ UUIDs are equal or, if neither has one, their server ids.
 
 import math
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
@@ -135,6 +135,10 @@ class Connection:
     """For a user of a recovery: the end of the log that is shown."""
     killed: "Connection | None" = None
     """Another user's connection that this one has ended, until the audit log has a line for it."""
+    interrupt: Callable[[], Awaitable[None]] | None = None
+    """Ends its running statement at the source, if its statements pass through."""
+    interrupting: "Connection | None" = None
+    """The connection whose `interrupt` this one has to call before it answers KILL QUERY."""
 
     def doing(self, command: str, *, now: float, info: str = "") -> None:
         """Record what the connection does now."""
@@ -185,6 +189,10 @@ class ConnectionRegistry:
         if self._empty.is_set():
             self._empty = trio.Event()
         return connection
+
+    def skip_thread_ids(self, count: int) -> None:
+        """Leave out so many ids."""
+        self._last_thread_id += count
 
     def take(self, connection: Connection) -> bool:
         """Take over a connection of another registry; False if its thread id is in use here."""
@@ -347,6 +355,9 @@ class ConnectionRegistry:
         if connection.user != by.user and not allows(by.rights, OPERATE):
             raise not_owner_of_thread(thread_id)
         if query_only and connection.dump is None:
+            if connection.interrupt is not None and (own := self._connections.get(by.thread_id)):
+                own.interrupting = connection
+                own.killed = connection if connection.user != by.user else None
             return
         if connection.session is by:
             raise MySQLError(1317, "70100", "Query execution was interrupted")

@@ -20,6 +20,7 @@ import trio
 
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.errors import KingbusError
+from kingbus.filtering.outbox import NoEventThereError, UnfilterableError
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.ended_log import EndedLog
@@ -39,11 +40,13 @@ from kingbus.replicas.dump_request import (
     FINISHED_FILE,
     SENDING,
     DumpProgress,
+    DumpRefusedError,
     DumpRequest,
     refused,
 )
 from kingbus.replicas.dump_session import DumpSession
 from kingbus.replicas.dump_start import Begin
+from kingbus.replicas.filtered_output import FilteredOutput
 from kingbus.replicas.made_events import Made, Piece
 from kingbus.replicas.mariadb_start import ends_of
 from kingbus.replicas.next_packets import NextPackets
@@ -55,6 +58,7 @@ from kingbus.replicas.start_search import (
     ServedIdentity,
     StartSearch,
 )
+from kingbus.replicas.transaction_bounds import end_after, start_around, unfilterable
 from kingbus.state.changes import VisibleEnd
 
 ROWS: Final = 256
@@ -126,6 +130,8 @@ def _reading(relay: Readable, session: DumpSession) -> Iterator[None]:
             yield
     except PurgedWhileReadingError:
         raise session.purged() from None
+    except NoEventThereError:
+        raise session.inside_event() from None
     except InstallingError:
         raise refused(errors.installing_snapshot()) from None
     except ChannelRemovedError as error:
@@ -152,6 +158,16 @@ class _Dump:
         self._relay = relay
         self._request = request
         self._out = Output(sink, progress, gather_bytes=GATHER_BYTES, marks=request.semi_sync)
+        self._filtered: FilteredOutput | None = None
+        if request.tables is not None:
+            self._out = self._filtered = FilteredOutput(
+                sink,
+                progress,
+                gather_bytes=GATHER_BYTES,
+                request=request,
+                session=session,
+                relay=relay,
+            )
         self._progress = progress
         self._index = 0  # the current entry,
         self._packet = 0  # and how many of its packets are done
@@ -172,6 +188,9 @@ class _Dump:
             await self._out.send(events[:1])
             raise refusal
         await self._out.send(events)
+        if self._filtered is not None:
+            self._filtered.note_file()
+            self._filtered.start_at(begin.position)
         self._index, self._packet = file.first_index, 0
         if begin.position > FIRST_POSITION:
             await self._find(begin)
@@ -197,6 +216,12 @@ class _Dump:
             if begin.position == begin.file.cut_position:
                 return  # nothing of the file is stored yet after the cut
             raise self.session.purged()
+        if self._filtered is not None and (
+            start := await start_around(self._relay, begin.file, row, begin.position)
+        ):
+            # The filter has to see all of a transaction to judge its rest.
+            self._index, self._packet, self.session.position = start
+            return
         self._index, self._packet = row.index, row.row.packets
         if begin.position > row.row.end_position:
             return  # after a gap, and nothing after that is visible yet
@@ -302,10 +327,28 @@ class _Dump:
                 await self._pass_whole(row, file, last_index)
             else:
                 batch = await self._batch(row.index, last_index)
-                await self._send(session.pieces(row, batch, first, file, state), batch, row)
+                try:
+                    await self._send(session.pieces(row, batch, first, file, state), batch, row)
+                except UnfilterableError as error:
+                    raise await self._unfilterable(error, row, batch) from None
         self._index, self._packet = row.index, row.row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
+
+    async def _unfilterable(
+        self, error: UnfilterableError, row: Row, batch: ServedBatch
+    ) -> DumpRefusedError:
+        """The error for the transaction at which the filter has stopped."""
+        assert self._filtered is not None
+        await self._out.flush()
+        packet = self._filtered.stream.packet
+        return unfilterable(
+            error,
+            batch.transaction_before(packet + 1) or self._progress.last_transaction,
+            self._filtered.file_name,
+            await end_after(self._relay, row, packet),
+            by_gtid=self._request.kind == "gtid",
+        )
 
     async def _enter(self, file: FileRow, left: FileRow | None, row: Row, last_index: int) -> None:
         """The dump continues in a file that starts with this row."""
@@ -318,6 +361,8 @@ class _Dump:
             raise refusal
         description = (await self._inspect(row.index, last_index)).event(0)
         self._out.add(session.enter(file, left=left, format_description=description))
+        if self._filtered is not None:
+            self._filtered.note_file()
         refusal = session.checksum_refusal(file, len(description))
         if refusal is not None:
             await self._out.flush()

@@ -7,6 +7,7 @@ from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid
 from kingbus.mysql.constants import MARIADB_SEND_ANNOTATE_ROWS, DumpFlag
 from kingbus.mysql.errors import gtid_mode_not_on, unknown_command
 from kingbus.replicas.dump_request import DumpRequest, decode_gtid_set, parse_position
+from kingbus.replicas.served_properties import ServedProperties
 from kingbus.sql.queries import Session
 from kingbus.texts import plain
 
@@ -73,6 +74,7 @@ def request_of(
         server_id=command.server_id,
         replica_uuid=plain(variables.replica_uuid),
         is_server=is_server,
+        rising_names=properties.rising_names if isinstance(properties, ServedProperties) else None,
         # If semi-sync is not offered, the request is ignored, as by a source without the plugin.
         semi_sync=variables.wants_semi_sync and session.offers_semi_sync,
     )

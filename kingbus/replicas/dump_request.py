@@ -1,14 +1,18 @@
 """The values that all parts of a dump share: its request, its progress, and its errors."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet, GtidsHad, MalformedGtidSetError, format_gtid
 from kingbus.binlog.header import FIRST_POSITION, BytesLike
 from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position
+from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.relay.log_end import LogEnd
+from kingbus.relay.served_rows import Readable
+from kingbus.state.rising_names import RisingNames
 
 STARTING: Final = "Waiting to start"
 WAITING_FOR_FIRST_FILE: Final = "Waiting for the first file of the source"
@@ -56,6 +60,12 @@ class DumpRequest:
     """Events have the semi-sync header, and some of them request an acknowledgement."""
     end: LogEnd | None = None
     """Nothing after this is sent, so that the client sees the log as it was then."""
+    tables: TablePatterns | None = None
+    """The only tables whose changes are sent."""
+    second_reader: Callable[[], Readable] | None = None
+    """Opens log and archive again, for looking back: a reader of the archive only moves forward."""
+    rising_names: Callable[[], RisingNames] | None = None
+    """Set for a client that is sent these in place of the served names."""
 
     @property
     def counts_lengths(self) -> bool:

@@ -62,6 +62,7 @@ class DumpSession:
     def __init__(self, request: DumpRequest, *, server_id: int) -> None:
         self._request = request
         self._made = MadeEvents(request, server_id=server_id)
+        self.server_id = server_id
         self._adapter = Adapter(request)
         self._excluded: GtidsLeftOut | None = request.gtid_set
         self._given_up = GtidSet()
@@ -83,6 +84,11 @@ class DumpSession:
         self._phased = 0, 0  # file and position of the last `beats`
         self._inspected: Row | None = None
         self._met = False  # the result of `_meets` for that row
+
+    @property
+    def made(self) -> MadeEvents:
+        """What makes the artificial events of the current file."""
+        return self._made
 
     def start(self, state: ServedState, *, caught_up: bool = False) -> Begin | Behind | Hold:
         """Where to start; see `dump_start`. Raises DumpRefusedError."""
@@ -214,6 +220,7 @@ class DumpSession:
     def _describe(self, start: FileStart, format_description: BytesLike) -> None:
         self._made.describe(start, format_description)
         self._adapts = self._made.is_mariadb and self._adapter.is_needed
+        self._adapts &= self._request.tables is None  # otherwise that is done after the filter
         writer = EventHeader.decode(format_description).server_id if format_description else 0
         self._shares_id = self._request.is_server and writer == self._request.server_id
 
@@ -453,7 +460,7 @@ class DumpSession:
         event = batch.event(packet)
         crc_bytes = CRC_BYTES if self._made.crc else 0
         rotate = Rotate.decode(event, crc_bytes=crc_bytes)
-        served_name = state.served_name_after(file, rotate.file_name)
+        served_name = self._made.announced(file, state.served_name_after(file, rotate.file_name))
         is_sent = bool(pieces) and isinstance(pieces[-1], Stored) and pieces[-1].last > packet
         if is_sent:
             sent = pieces.pop()
@@ -513,6 +520,8 @@ class DumpSession:
             return [self._made.gtid_list(self._request.gtid_set, self.position)]
         if self._request.counts_lengths and not self._made.has_rotated:
             return self._made.start_again(self.position)
+        if self._made.is_mariadb and not self._request.heartbeat_period_s:
+            return []  # MariaDB sends none unasked, and mariadb-binlog fails on one
         return [self.heartbeat()] if self.may_beat else []
 
     def last_of_all(self) -> Made | None:

@@ -69,7 +69,14 @@ def _begin(request: DumpRequest, state: ServedState) -> Begin:
     had = request.not_needed(state.given_up)
     if request.file_name:
         file = state.file_named(request.file_name)
-        if file is None and (at_gap := refusal_of_announced(request.file_name, state)):
+        if file and request.rising_names:
+            names = request.rising_names()
+            # A source that is itself a relay can have rising names too; the client means its own.
+            if own := names.ordinal(request.file_name):
+                file = state.file(own)
+            elif had is None and names.is_ambiguous(file):
+                raise refused(errors.ambiguous_file(file.served_name, names.of(file)))
+        if file is None and (at_gap := refusal_of_announced(request, state)):
             raise at_gap
     elif isinstance(request.gtid_set, Position):
         fitting = fit(request.gtid_set, request, state)

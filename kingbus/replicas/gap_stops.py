@@ -53,13 +53,15 @@ def refusal_at_gap(
     return refusal_before(following, had) if is_there else None
 
 
-def refusal_of_announced(name: str, state: ServedState) -> DumpRefusedError | None:
+def refusal_of_announced(request: DumpRequest, state: ServedState) -> DumpRefusedError | None:
     """The error for a file that is not held, if a ROTATE right before a gap would name it."""
     for file, following in pairwise(state.files):
         # If the source is not past that name, it may be a file that this node has yet to receive.
         if not following.missing_before or following.name < _next(file.name):
             continue
-        if name == state.served_name_after(file, _next(file.name)):
+        served = state.served_name_after(file, _next(file.name))
+        shown = request.rising_names().after(file, served) if request.rising_names else served
+        if request.file_name in {served, shown}:
             return refusal_before(following, None)
     return None
 

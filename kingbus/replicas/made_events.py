@@ -55,6 +55,7 @@ class MadeEvents:
     def __init__(self, request: DumpRequest, *, server_id: int) -> None:
         self._server_id = server_id
         self._accepts_v2 = request.heartbeat_v2_accepted
+        self._rising_names = request.rising_names
         self._event_types = 0
         self._description = b""
         self.crc = request.checksum == "CRC32"
@@ -67,9 +68,16 @@ class MadeEvents:
 
     def rotate_to(self, file: FileRow, position: int) -> Made:
         """The ROTATE that a dump sends at the start of each file."""
-        self.file_name = file.served_name
+        names = self._rising_names
+        self.file_name = file.served_name if names is None else names().of(file)
         self.has_rotated = False
         return self._rotate(position)
+
+    def announced(self, file: FileRow, served_name: str) -> str:
+        """This client's name for the file that the ROTATE at the end of `file` announces."""
+        if self._rising_names is None:
+            return served_name
+        return self._rising_names().after(file, served_name)
 
     def describe(self, start: FileStart, format_description: BytesLike) -> None:
         """Use this file's FORMAT_DESCRIPTION from now on."""

@@ -9,6 +9,8 @@ import hashlib
 import socket
 import uuid
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from copy import copy
+from dataclasses import replace
 from functools import cache
 from typing import Protocol
 
@@ -34,6 +36,7 @@ from kingbus.sql.replica_status import ReceiverRow
 from kingbus.sql.source_list import SourceNode
 from kingbus.state.contents import FIRST_POSITION
 from kingbus.state.relay_state import RelayState
+from kingbus.state.rising_names import RisingNames
 
 UNKNOWN_VERSION = "8.4.0-kingbus"
 """In the greeting while no source is known. Replicas of all versions accept it."""
@@ -192,6 +195,22 @@ class ServedProperties(ClusterIdentity):
         self.before: ServedBefore | None = None
         """Set if there is an archive."""
         self.hostname = hostname
+        self.rising_names: Callable[[], RisingNames] | None = None
+        """Set for a client that is shown these in place of the served names."""
+
+    def with_rising_names(self) -> "ServedProperties":
+        """The properties for a connector, whose dumps then have these names too."""
+        shown = copy(self)
+        shown.rising_names = lambda: self._state().rising_names
+        return shown
+
+    def name_of_source_file(self, name: str) -> str:
+        """The rising name of a file of the newest session's source; it need not have arrived."""
+        state = self._state()
+        return state.rising_names.at_source(state.epoch, name)
+
+    def _name_of(self, file: FileRow) -> str:
+        return file.served_name if self.rising_names is None else self.rising_names().of(file)
 
     def _own_address(self) -> Address | None:
         own, advertised = self._listening(), self._advertised()
@@ -318,12 +337,12 @@ class ServedProperties(ClusterIdentity):
     def binlog_files(self) -> Sequence[tuple[str, int]]:
         """File names as clients see them, with visible sizes, oldest first."""
         before = self.before.files() if self.before is not None else ()
-        return [(row.served_name, row.end_position) for row in (*before, *self._state().files)]
+        return [(self._name_of(row), row.end_position) for row in (*before, *self._state().files)]
 
     def visible_position(self) -> tuple[str, int] | None:
         """File and position of the visible end."""
-        visible = self._state().visible
-        return (visible.served_name, visible.position) if visible.served_name else None
+        state = self._state()
+        return (self._name_of(state.files[-1]), state.visible.position) if state.files else None
 
     def bytes_until_purge(self, file: str) -> int | None:
         """Bytes that can still be written before this file is purged; None if it is not stored."""
@@ -371,7 +390,20 @@ class ServedProperties(ClusterIdentity):
         self, file: str, position: int, offset: int, limit: int
     ) -> Sequence[BinlogEventRow] | None:
         """Events for SHOW BINLOG EVENTS."""
-        return await read_binlog_events(self._relay, file, position, offset, limit)
+        events = await read_binlog_events(self._relay, file, position, offset, limit)
+        if not events or self.rising_names is None:
+            return events
+        row = self._state().file_named(events[0].file)
+        return None if row is None else [self._renamed(event, row) for event in events]
+
+    def _renamed(self, event: BinlogEventRow, file: FileRow) -> BinlogEventRow:
+        state, info = self._state(), event.info
+        if event.event_type == "Rotate" and info:
+            name, _, position = info.rpartition(";")
+            info = (
+                f"{state.rising_names.after(file, state.served_name_after(file, name))};{position}"
+            )
+        return replace(event, file=self._name_of(file), info=info)
 
 
 class _PropertiesAsOf(ServedProperties):

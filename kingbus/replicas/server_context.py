@@ -12,6 +12,7 @@ from kingbus.mysql import auth
 from kingbus.replicas.attempts import Attempts
 from kingbus.replicas.connections import Connection, ConnectionRegistry
 from kingbus.replicas.dump_request import DumpProgress, DumpRequest
+from kingbus.replicas.source_access import SourceAccess
 from kingbus.replicas.streams import SendingSink
 from kingbus.security.revocations import Revocations
 from kingbus.sql.queries import ServerProperties
@@ -41,8 +42,10 @@ class ServerContext(Protocol):
     recovered: set[str]
     has_identity: Callable[[], Awaitable[bool]] | None
     tell_members: Callable[[], Awaitable[None]]
+    source_access: SourceAccess | None
 
     # Logins
+    passes_through: bool
     users: Users
     revoked: Revocations
     failed_logins: FailedLogins

@@ -3,7 +3,7 @@
 Each report costs a login at the source, so all waiting replicas of a node share them.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -31,6 +31,9 @@ class SourceReport:
     is_receiving: bool = False
     quiet_seconds: float | None = None
     """How long ago the source last told the receiver that it had nothing more."""
+    skipped: Sequence[int] = ()
+    """A file's ordinal, its end at the relay and its end at the source, if the relay has what lies
+    between them from an earlier source. The log learns of it only with the next event."""
     asked_at: float = 0.0
     """When this node began to ask, on trio's clock."""
 
@@ -53,6 +56,10 @@ class SourceReports:
         """
         if self._asked_at < max(moment, trio.current_time() - age_max):
             self._wanted.set()
+        return self.known_since(moment)
+
+    def known_since(self, moment: float) -> SourceReport | None:
+        """The same, without having one fetched."""
         latest = self._latest
         return latest if latest is not None and latest.asked_at >= moment else None
 

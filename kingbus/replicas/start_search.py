@@ -205,7 +205,8 @@ class StartSearch:
             if not description:
                 batches = await self._relay.read_batches(file.first_index, file.first_index)
                 description = batches[file.first_index].event(0)
-            name = request.file_name or file.served_name
+            names = request.rising_names
+            name = request.file_name or (file.served_name if names is None else names().of(file))
             position = request.position if request.file_name else FIRST_POSITION
             self._out.add(self.session.hold(name, position, file, description))
             self._is_held = True
@@ -221,7 +222,8 @@ class StartSearch:
             return
         if extra is None:
             what, written = f"file {begin.file.served_name}", begin.file.start.created
-            if head_start.is_of_other_source(begin.file):
+            names_epoch = self._request.file_name != begin.file.served_name  # a rising name does
+            if not names_epoch and head_start.is_of_other_source(begin.file):
                 raise refused(errors.replaced_meanwhile(what))
         else:
             what, written = f"'{extra}'", await self._time_of(extra)
@@ -249,6 +251,8 @@ class StartSearch:
         """
         found = self.session.start(self._relay.state, caught_up=caught_up)
         had = self._request.gtid_set
+        if had is None and isinstance(found, Behind):
+            return self._before_skipped() or found
         if self._reports is None or not isinstance(had, Position):
             return found
         if not isinstance(found, Begin) or not found.unknown_domains:
@@ -264,6 +268,18 @@ class StartSearch:
                 if report.coming.contains(extra):
                     return Behind(refusal=refused(errors.mariadb_not_in_log(gtid)), extra=extra)
         return found
+
+    def _before_skipped(self) -> Begin | None:
+        """The relay's end, if the client stands at the end of a new source that has written
+        nothing yet, as after a snapshot there.
+        """
+        file = self._relay.state.file_named(self._request.file_name)
+        if self._reports is None or file is None:
+            return None
+        report = self._reports.known_since(self._arrived)
+        if report and report.skipped == (file.ordinal, file.end_position, self._request.position):
+            return Begin(file=file, position=file.end_position)
+        return None
 
     async def _time_of(self, gtids: GtidSet) -> int:
         """The time of the last of these transactions, which have just arrived; 0 if unknown."""

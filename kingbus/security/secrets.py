@@ -34,6 +34,7 @@ TEXT_BYTES_MAX = 4096  # MySQL accepts no password longer than a few hundred byt
 FILE_BYTES_MAX = 4096
 
 SOURCE_PASSWORD = "source-password"
+QUERIES_PASSWORD = "queries-password"
 _CHECK_PURPOSE = "cluster-key-check"
 _HANDED_PURPOSE = "cluster-key"
 _CHECK_TEXT = "kingbus cluster key"
@@ -104,7 +105,7 @@ class ClusterSecret:
     def of(cls, key: bytes) -> Self:
         """The secret for a key of exactly 32 bytes. Raises SecretError for another length."""
         if len(key) != KEY_BYTES:
-            raise SecretError(f"a cluster key has {KEY_BYTES} bytes, this one has {len(key)}")
+            raise SecretError(f"a key has {KEY_BYTES} bytes, this one has {len(key)}")
         return cls(key_id=hashlib.sha256(b"kingbus key id" + key).hexdigest()[:16], key=key)
 
     @classmethod
@@ -121,7 +122,7 @@ class ClusterSecret:
         return cls.of(random_source.token_bytes(KEY_BYTES))
 
     @classmethod
-    def load(cls, path: Path) -> Self:
+    def load(cls, path: Path, what: str = "cluster key") -> Self:
         """Read a key file: 64 hexadecimal digits, as written by `store` and `openssl rand -hex 32`.
         Further lines are `others`.
 
@@ -131,23 +132,23 @@ class ClusterSecret:
             text = read_text(path, FILE_BYTES_MAX)
             status = path.stat()
         except (TextFileError, OSError) as error:
-            raise SecretError(f"cluster key file {_unreadable(path, error)}") from None
+            raise SecretError(f"{what} file {_unreadable(path, error)}") from None
         if not is_private(mode=status.st_mode, owner=status.st_uid, reader=os.geteuid()):
             raise SecretError(
-                f"cluster key file {path} is readable by other users",
+                f"{what} file {path} is readable by other users",
                 hint=f"chmod 600 {shell_word(path)}",
             )
         try:
             first, *others = [bytes.fromhex(line) for line in text.split("\n") if line.strip()]
         except ValueError:
             raise KeyFormatError(
-                f"cluster key file {path} is not a line of {2 * KEY_BYTES} hexadecimal digits",
+                f"{what} file {path} is not a line of {2 * KEY_BYTES} hexadecimal digits",
                 hint="make one with: openssl rand -hex 32",
             ) from None
         try:
             return replace(cls.of(first), others=tuple(map(cls.of, others)))
         except SecretError as error:
-            raise KeyFormatError(f"cluster key file {path}: {error}") from None
+            raise KeyFormatError(f"{what} file {path}: {error}") from None
 
     @property
     def key_ids(self) -> list[str]:

@@ -20,6 +20,7 @@
 | `mode_change` | the change from positions to GTIDs |
 | `commands`, `questions` | the commands and the SQL that are sent to a source |
 | `connection`, `compressed_socket`, `driver`, `driver_errors` | the connection, on top of PyMySQL |
+| `statement_link` | a connection that carries a client's statements |
 | `tls`, `parsec` | TLS, and a login that PyMySQL lacks |
 | `clear_login` | whether a server may learn the password |
 """

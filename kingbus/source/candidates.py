@@ -28,6 +28,7 @@ from kingbus.source.inquiry import Examined, Inquiry, Login, until_ready
 from kingbus.source.records import SourceRecords
 from kingbus.source.server_info import ANSWER_SECONDS, SourceInfo, unanswered, warnings_of
 from kingbus.source.witnesses import find_stored
+from kingbus.texts import for_channel
 
 _log = log.get_logger("receiver")
 
@@ -157,9 +158,9 @@ def unnamed(address: str) -> Compared:
 
 
 def with_advice(found: Compared, channel: str) -> Compared:
-    """An unchecked candidate with the command that checks it; any other as it is."""
+    """An unchecked candidate with the command that checks it. All commands name the channel."""
     if found.verdict != "unchecked":
-        return found
+        return replace(found, hint=for_channel(found.hint, channel))
     try:
         check_host(Address.parse(found.address).host)
     except ValueError:

@@ -28,7 +28,14 @@ from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
 from kingbus.source.commands import register_command
 from kingbus.source.compressed_socket import CompressedSocket
-from kingbus.source.driver import CompressedConnection, GuardedConnection, Parts, set_tls
+from kingbus.source.driver import (
+    ClientsConnection,
+    ClientTraits,
+    CompressedConnection,
+    GuardedConnection,
+    Parts,
+    set_tls,
+)
 from kingbus.source.driver_errors import reason_of, with_mapped_errors
 from kingbus.source.fitness import Survey
 from kingbus.source.questions import Questions
@@ -97,10 +104,11 @@ class SourceConnection:
         compression: str = "",
         seconds: float = ANSWER_SECONDS,
         contexts: SourceContexts | None = None,
+        traits: ClientTraits | None = None,
     ) -> "SourceConnection":
         """Connects and logs in. `compression` is empty, zlib or zstd; the source must support it.
         `contexts` keeps those of TLS from one connection to the next. For `is_trusted` see
-        `clear_login`.
+        `clear_login`. A connection with `traits` is for a client's statements, and not compressed.
 
         The source has `seconds` for each step and, later, for each answer.
 
@@ -128,11 +136,13 @@ class SourceConnection:
             "tls_mode": tls.mode,
             "defer_connect": True,
         }
-        connection: Connection[Any] = (
-            CompressedConnection(Algorithm(compression), **options)
-            if compression
-            else GuardedConnection(**options)
-        )
+        connection: Connection[Any]
+        if traits is not None:
+            connection = ClientsConnection(traits, **options)
+        elif compression:
+            connection = CompressedConnection(Algorithm(compression), **options)
+        else:
+            connection = GuardedConnection(**options)
         self = cls(connection, address, user, seconds)
         if is_encrypted:
             # In a thread: loading the system's CA certificates takes a tenth of a second.
@@ -239,6 +249,25 @@ class SourceConnection:
     async def go_on_from(self, position: str) -> None:
         """Tells MariaDB what the relay has, so that the dump starts after it."""
         await self._run(lambda: self._questions.go_on_from(position))
+
+    # -- a client's statements --------------------------------------------------------------
+
+    async def server_uuid(self) -> str:
+        """Which server this is."""
+        return await self._run(self._questions.server_uuid)
+
+    @property
+    def greeting(self) -> tuple[int, str]:
+        """The connection's id at the source, and the source's version."""
+        return self._parts.server_thread_id[0], self._parts.server_version
+
+    def take_socket(self) -> socket.socket:
+        """The socket, which no longer blocks; only `close` may follow."""
+        opened = self._parts._sock  # noqa: SLF001
+        assert isinstance(opened, socket.socket), "it is open, and not compressed"
+        opened.setblocking(False)
+        self._socket = opened
+        return opened
 
     # -- the dump ---------------------------------------------------------------------------
 

@@ -51,6 +51,7 @@ from kingbus.state.choice import (
     written_by,
     written_by_others,
 )
+from kingbus.state.filtered_replicas import filtered_as, replica_key
 from kingbus.texts import shell_word, unmarked
 
 Action: TypeAlias = Literal["continue", "change", "wait", "stop"]
@@ -567,6 +568,20 @@ def _stranded(case: _Case) -> Finding | None:
     )
 
 
+def _filtered(case: _Case) -> Finding | None:
+    key = replica_key("" if case.info.flavor == MARIADB else case.uuid, case.info.server_id)
+    user = filtered_as(case.choice, key)
+    # A client that gives the source's id as its own must not stop the receiver.
+    if not user or is_present(case.info, case.known.source):
+        return None
+    return Finding(
+        f"{case.address} has replicated as user {user}, with --tables: its GTID set is complete, "
+        "but it lacks the changes of all other tables",
+        "Use another server. Or reseed it from a full copy, attach it with a user without "
+        f"--tables, and run: `kingbus source reseeded {shell_word(key)}`",
+    )
+
+
 def _ahead(case: _Case) -> Finding | None:
     former = case.occasion.former
     if not case.needs_claim or case.claim or not case.occasion.is_stalled or former is None:
@@ -841,6 +856,7 @@ RULES: Final = (
     Rule("loop", "wait", _loop),
     Rule("second-writer", "stop", _second_writer),
     Rule("stranded", "stop", _stranded),
+    Rule("filtered", "stop", _filtered),
     Rule("ahead", "stop", _ahead),
     Rule("retired", "wait", _retired),
     Rule("standby", "wait", _standby),

@@ -5,6 +5,7 @@ pinned to a minor version.
 """
 
 import socket
+from dataclasses import dataclass
 from ssl import CERT_NONE, CERT_REQUIRED, PROTOCOL_TLS_CLIENT, SSLContext
 from typing import Any, Final, Protocol, cast
 
@@ -13,7 +14,7 @@ from pymysql.connections import Connection
 from pymysql.constants import CLIENT
 
 from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Algorithm, codec
-from kingbus.mysql.constants import Capability
+from kingbus.mysql.constants import CHARSET_UTF8MB4, Capability
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.source.clear_login import VERIFYING, Demand, check_demand, demand_of
 from kingbus.source.compressed_socket import CompressedSocket
@@ -23,6 +24,8 @@ CR_COMPRESSION_WRONGLY_CONFIGURED: Final = 2066
 SSL_REQUEST_BYTES: Final = 32
 _FULL_AUTHENTICATION: Final = b"\x01\x04"
 """How `caching_sha2_password` asks for the password of a user that is not in its cache."""
+_CHARSET_AT: Final = 8
+_UTF8MB4_GENERAL: Final = 45
 
 
 class Parts(Protocol):
@@ -35,6 +38,7 @@ class Parts(Protocol):
     _ssl_required: bool
     _secure: bool
     server_version: str
+    server_thread_id: tuple[int]
     client_flag: int
     ssl: bool
     ctx: SSLContext
@@ -121,6 +125,36 @@ class CompressedConnection(GuardedConnection):
             self._adds_level = False
             payload += bytes((ZSTD_LEVEL_DEFAULT,))
         super().write_packet(payload)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientTraits:
+    """What a client has chosen at its login to the relay, and expects of its session."""
+
+    capabilities: int = 0
+    charset: int = _UTF8MB4_GENERAL
+
+
+class ClientsConnection(GuardedConnection):
+    """Logs in with a client's traits."""
+
+    def __init__(self, traits: ClientTraits, **options: Any) -> None:
+        super().__init__(client_flag=int(traits.capabilities), **options)
+        self._collation_id: int | None = traits.charset
+
+    def write_packet(self, payload: bytes) -> None:
+        """PyMySQL can name only a character set's default collation in the handshake."""
+        collation, version = self._collation_id, cast("Parts", self).server_version
+        if collation is not None:
+            if collation == CHARSET_UTF8MB4 and (version.startswith("5.") or "MariaDB" in version):
+                collation = _UTF8MB4_GENERAL  # the relay's greeting has one that these lack
+            payload = payload[:_CHARSET_AT] + bytes((collation,)) + payload[_CHARSET_AT + 1 :]
+            if len(payload) != SSL_REQUEST_BYTES:
+                self._collation_id = None
+        super().write_packet(payload)
+
+    def set_character_set(self, charset: str, collation: str | None = None) -> None:
+        """Nothing: PyMySQL's SET NAMES would replace the client's choice."""
 
 
 class _File:

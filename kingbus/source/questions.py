@@ -143,6 +143,14 @@ class Questions:
             semi_sync=settings.semi_sync,
         )
 
+    def server_uuid(self) -> str:
+        """As in `ask`, in lower case. Needs no privilege, and leaves the session as it is."""
+        if self._flavor != MARIADB:
+            return self._value("SELECT @@GLOBAL.SERVER_UUID", unknown="").lower()
+        server_id = int(self._value("SELECT @@GLOBAL.SERVER_ID"))
+        galera = self._value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}
+        return galera_uuid(server_id, self._place()) if galera else mariadb_uuid(server_id)
+
     def _place(self) -> str:
         found = self._named("VARIABLES WHERE Variable_name IN ('hostname', 'port', 'datadir')")
         return " ".join(found[name] for name in sorted(found))

@@ -361,6 +361,12 @@ class Receiver:
             return None
         return self._clock() - (trio.current_time() - pump.quiet_at)
 
+    @property
+    def skipped(self) -> tuple[str, int, int] | None:
+        """File, start and end of what the source has skipped after all that it has sent."""
+        pump = self._sessions.pump
+        return None if pump is None else pump.stream.skipped
+
     def seconds_behind(self) -> int | None:
         """The age of the oldest transaction that the relay lacks; None unless it is pulling."""
         pump = self._sessions.pump

@@ -85,6 +85,10 @@ class Administration(Protocol):
         """
         ...
 
+    async def note_filtered(self, server_uuid: str, user: str) -> None:
+        """Record that a server reads only some tables. Needs no leader if that is known."""
+        ...
+
     async def catch_up(self) -> None:
         """Wait until this node has the present users, because it may lag behind the others."""
         ...

@@ -9,9 +9,9 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from kingbus.accounts.users import allows
+from kingbus.accounts.users import REPLICATION, allows
 from kingbus.mysql.constants import ServerStatus
-from kingbus.mysql.errors import access_denied_to_database, privilege_required
+from kingbus.mysql.errors import access_denied_to_database, holds_no_tables, privilege_required
 from kingbus.relay.log_end import LogEnd
 from kingbus.security.requirement import NONE, Requirement
 from kingbus.sql.administration import Administration, Note
@@ -125,6 +125,10 @@ class ServerProperties(VariableProperties, Protocol):
         """This server's properties as if its newest transaction were the one at `end`."""
         ...
 
+    def with_rising_names(self) -> "ServerProperties":
+        """This server's properties with the file names that connectors are shown."""
+        ...
+
     async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[Note]:
         """Purge, on all nodes, the files before this one or those last written before a Unix time.
 
@@ -187,6 +191,8 @@ class Session:
     requirement: Requirement = NONE
     bound_to: int = 0
     """The only channel that the user may reach and change; 0 if there are others."""
+    is_filtered: bool = False
+    """Whether the user may see only some tables."""
     database: str = ""
     in_transaction: bool = False
     """Some clients refuse to commit if the server does not say that a transaction is open."""
@@ -196,6 +202,8 @@ class Session:
     """Protocol and cipher; empty on a plain connection."""
     is_server: bool = False
     """Whether the client may be a MySQL or MariaDB server."""
+    may_be_connector: bool = False
+    """Whether the client is anything but a prompt."""
     replica: str = ""
     """What all connections of one replica's channel have in common; see `programs.replica_of`."""
     keeps_list: bool = False
@@ -242,6 +250,13 @@ class Session:
         if database and database.lower() not in DATABASES:
             raise access_denied_to_database(self.user, self.host, database)
         self.database = database
+
+    def check_listing(self, what: str) -> None:
+        """Raises error 1235 if the client could take an empty list of tables for its snapshot,
+        and go on to read the log.
+        """
+        if self.may_be_connector and REPLICATION in self.rights:
+            raise holds_no_tables(what)
 
     def is_own(self, user: str | None, host: str) -> bool:
         """Whether this is the user's own account; None is CURRENT_USER."""

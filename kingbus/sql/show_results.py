@@ -9,6 +9,7 @@ from kingbus.mysql.constants import ColumnFlag, ColumnType
 from kingbus.mysql.errors import (
     no_database_selected,
     no_such_channel,
+    reads_some_tables,
     show_binlog_events_failed,
     unknown_database,
 )
@@ -40,6 +41,8 @@ async def show(show: Show, scope: Scope) -> ResultSet:
             rows = status_rows(session, connections)
             return await _filtered(show, _texts("Variable_name", "Value"), rows, scope)
         case "databases":
+            # Connectors skip a database whose tables cannot be listed, so the error must come here.
+            session.check_listing("SHOW DATABASES")
             name = server_lists.filtered_name("Database", show.pattern)
             return await _filtered(show, _texts(name), [[DATABASES[0]]], scope)
         case "collation" | "character set" | "engines" | "plugins" | "tables" | "full tables":
@@ -58,6 +61,8 @@ async def show(show: Show, scope: Scope) -> ResultSet:
         case "binlog events":
             # They show the content of statements.
             session.require(REPLICATION, OPERATE, privilege="REPLICATION SLAVE")
+            if session.is_filtered:
+                raise reads_some_tables("SHOW BINLOG EVENTS")
             return await _binlog_events(show, session.properties)
         case _:
             session.require(REPLICATION, MONITOR, privilege="SUPER, REPLICATION CLIENT")
@@ -73,6 +78,7 @@ def _database(show: Show, session: Session) -> str:
     if not database:
         raise no_database_selected()
     if database.lower() not in DATABASES:
+        session.check_listing(f"tables of {database}")
         raise unknown_database(database)
     return database
 

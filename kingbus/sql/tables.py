@@ -200,6 +200,8 @@ def generated_table(
         if schema in DATABASES:
             raise not_supported(f"SELECT from {schema}.{table}")
         raise holds_no_tables(f"SELECT from {name}")
+    if schema == INFORMATION_SCHEMA and table in {"schemata", "tables"}:
+        session.check_listing(f"SELECT from {schema}.{table}")
     rows = _ROWS.get((schema, table))
     return GeneratedTable(
         columns_of(description),

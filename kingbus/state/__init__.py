@@ -8,7 +8,9 @@
 | `steady_batches` | the usual event batch, checked and applied in one pass |
 | `sessions`, `divergence` | sessions of the receiver, accepted gaps, sources that lost history |
 | `choice` | who the source is, and which servers it has replaced |
+| `filtered_replicas` | servers that have only some tables, and cannot become the source |
 | `gaps` | where accepted gaps lie among the files |
+| `rising_names` | the names of the files for connectors |
 | `by_position` | what a relay received before it changed to GTIDs |
 | `configuration`, `accounts` | members, listeners, users, channels and keys |
 | `authentication` | whether the cluster requires credentials |

@@ -104,6 +104,7 @@ def replaced(
         abandoned=choice.abandoned,
         restored=choice.restored,
         left_out=choice.left_out,
+        filtered=choice.filtered,
         is_new=True,
     )
 
@@ -155,7 +156,9 @@ def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
     if choice.number != number:
         # It was decided before another one was applied.
         return f"choice {choice.number} is not the next one, {number}"
-    if not choice.address or len(choice.retired) > RETIRED_MAX:
+    # A restored log records filtered replicas before it has a source.
+    is_early = bool(choice.filtered) if present is None else not present.address
+    if not (choice.address or is_early) or len(choice.retired) > RETIRED_MAX:
         return "a choice without an address, or with too many retired servers"
     restored = [each.left_out for each in choice.restored]
     try:

@@ -41,6 +41,8 @@ FALLING_VERSION: Final = 11
 """The first version that serves a MariaDB domain whose numbers do not rise."""
 TRIAL_VERSION: Final = 11
 """The first version that knows a restore that is only tried."""
+CAPTURE_VERSION: Final = 11
+"""The first version that knows a user's tables, and its account at the source."""
 LENGTH_BYTES: Final = 4
 # The meta of a 16 MiB batch of the smallest events (about 30 bytes) is a little over 2 MiB of
 # packet offsets; a GTID run is at most about 80 bytes. Anything larger is damage, not a command.
@@ -124,7 +126,7 @@ def _version_of_kind(command: Command) -> int:
         case "user_changes":
             needed = max(map(version_of_user, command.user_changes.users), default=2)
             has_host = any("\0" in name for name in command.user_changes.dropped)
-            return 6 if has_host else needed
+            return max(needed, 6) if has_host else needed
         case "accept_gap":
             gap = command.accept_gap
             return CHOICE_VERSION if gap.abandoned else KEPT_FILES_VERSION if gap.keeps_files else 2
@@ -147,6 +149,8 @@ def _version_of_kind(command: Command) -> int:
 
 def version_of_user(user: User) -> int:
     """The lowest version that understands a user; an older one would give the user more rights."""
+    if user.tables or user.HasField("queries"):
+        return CAPTURE_VERSION
     if user.host or user.HasField("require") or user.HasField("retained"):
         return 6
     if user.HasField("end") or user.expires or user.left_out:

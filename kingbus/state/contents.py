@@ -37,6 +37,7 @@ from kingbus.state.choice import decoded
 from kingbus.state.command import COMMAND_VERSION, FALLING_VERSION
 from kingbus.state.divergence import DifferingSources
 from kingbus.state.packed_sets import PackedSets
+from kingbus.state.rising_names import RisingNames
 from kingbus.state.start_lists import ListChanges
 
 FIRST_POSITION: Final = 4  # after the magic number of a binlog file
@@ -111,6 +112,7 @@ class RelayContents:
         # Served name and epoch of each file ever held, in order: one for each ordinal.
         self.names_used: dict[str, int] = {}
         self.ordinals: dict[str, int] = {}  # of the files that are held, by served name
+        self._rising_names = RisingNames(self.names_used)
 
     # -- questions --------------------------------------------------------------------------
 
@@ -225,9 +227,15 @@ class RelayContents:
         """The row as it is held now: its sets may have been restored since it was taken."""
         return row if row.previous_gtids else self.file(row.ordinal) or row
 
+    @property
+    def rising_names(self) -> RisingNames:
+        if self._rising_names.used is not self.names_used:
+            self._rising_names = RisingNames(self.names_used)
+        return self._rising_names
+
     def file_named(self, served_name: str) -> FileRow | None:
-        """The file with this served name."""
-        return self.file(self.ordinals.get(served_name, 0))
+        """The file with this served name, or else with this rising name."""
+        return self.file(self.ordinals.get(served_name) or self.rising_names.ordinal(served_name))
 
     def served_name_after(self, file: FileRow, name: str) -> str:
         """The served name of the next file, for the ROTATE at the end of `file`.

@@ -10,6 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from kingbus.security.secrets import ClusterSecret
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster
 from tests.support.lost_cluster import configure, go_on, is_archived, lose, restore
@@ -52,7 +53,10 @@ def _run(given: argparse.Namespace, directory: Path, stack: ExitStack) -> int:
     installation = modern()
     source = stack.enter_context(MySQLServer(installation, directory / "source", server_id=1))
     workload.make_tables(source)
-    archive = {"to": str(place), "open-every": f"{given.open_every}s"}
+    archive: dict[str, object] = {"to": str(place), "open-every": f"{given.open_every}s"}
+    if given.encrypt:
+        ClusterSecret.generate().store(key_file := directory / "archive.key")
+        archive["encrypt"] = {"key-file": str(key_file)}
     cluster = KingbusCluster(directory / "cluster", settings={"archive": archive})
     configure(cluster, source, directory)
     stack.enter_context(cluster)
@@ -96,6 +100,7 @@ def main(words: Sequence[str]) -> int:
     parser.add_argument(
         "--open-every", type=int, default=10, help="seconds between uploads of the open file (10)"
     )
+    parser.add_argument("--encrypt", action="store_true", help="with an encrypted archive")
     given = parser.parse_args(words)
     directory = Path(tempfile.mkdtemp(prefix="kingbus-lost-"))
     try:

@@ -45,7 +45,8 @@ client was not run, are written by hand.
 """
 
 UNREACHABLE = {
-    "Maxwell": "com.zendesk:maxwell 1.41.2 and 1.44.0 could not be fetched from Maven Central"
+    "Flink CDC": "org.apache.flink:flink-connector-mysql-cdc 3.4.0 could not be fetched",
+    "Maxwell": "com.zendesk:maxwell 1.41.2 and 1.44.0 could not be fetched from Maven Central",
 }
 """Clients that were looked for and cannot be had, and what was asked for."""
 
@@ -69,10 +70,12 @@ def scenes() -> list[tuple[Callable[[], Installation], list[tuple[str, str, Tria
     )
     connector_j = (statements.NAME, statements.TITLE, lambda scene: try_statements(scene, say))
     return [
-        (servers.modern, [mysqlbinlog, _replica(MODERN_REPLICA), *readers, connector_j]),
+        (servers.modern, [mysqlbinlog, _replica(MODERN_REPLICA), connector_j]),
+        (servers.modern, readers),
         (lambda: servers.release(MYSQL_80), [_replica(LTS_REPLICA), _replica(MYSQL_80_REPLICA)]),
         (servers.old, [_replica(OLD_REPLICA), _replica(MARIADB_OF_MYSQL)]),
-        (servers.mariadb, [_replica(MARIADB_REPLICA), mariadb_binlog, *readers_of_mariadb]),
+        (servers.mariadb, [_replica(MARIADB_REPLICA), mariadb_binlog]),
+        (servers.mariadb, readers_of_mariadb),
     ]
 
 
@@ -153,7 +156,8 @@ def _play(
     began = len(rows)
     try:
         say(f"starting {installation.name} and three nodes in {directory}")
-        scene = Scene(world, installation)
+        readers = {reader.name for reader in (*READERS, *READERS_OF_MARIADB)}
+        scene = Scene(world, installation, old_tables=trials[0][0] in readers)
         for name, _, trial in trials:
             say(name)
             rows.append(trial(scene))

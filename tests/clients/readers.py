@@ -7,6 +7,7 @@ with how many were written.
 
 import dataclasses
 import functools
+import shutil
 from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -14,7 +15,7 @@ from dataclasses import dataclass, field
 from tests.clients import toolchains
 from tests.clients.attached import Attached
 from tests.clients.reading import Reading, difference
-from tests.clients.scene import DATABASE, LOGIN, TABLES, Place, Scene
+from tests.clients.scene import DATABASE, Place, Scene
 from tests.clients.table import (
     ATTACH,
     COMPRESSION,
@@ -26,6 +27,7 @@ from tests.clients.table import (
     Row,
 )
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
+from tests.support.waiting import wait_for
 
 Say = Callable[[str], None]
 
@@ -46,8 +48,10 @@ class Reader:
     """Whether it connects again by itself when its connection is lost."""
     repeats_last: bool = False
     """Whether it asks again for its last transaction when it comes back, whatever the server."""
-    from_beginning: bool = False
-    """Whether it can only begin where the log begins."""
+    takes_snapshot: bool = False
+    """Whether it begins with a snapshot, and cannot be given a place to begin at."""
+    asks_columns: bool = False
+    """Whether it reads old rows by a table's present columns, so that none may be added."""
     compressions: tuple[str, ...] = ()
     apart: Mapping[str, str] = field(default_factory=dict)
     """Columns that do not apply to it, and why."""
@@ -55,29 +59,36 @@ class Reader:
 
 
 _NO_COMPRESSION = "The library does not support compressed connections."
-_SCHEMA = (
-    "Asks its server for the columns of tables, which a relay does not have: the test program gives"
-    " it those of the source."
+_QUERIES = (
+    "On tables that are older than the log, as a user with [`--queries-as`](operating/cdc.md)."
 )
-_METADATA = (
-    "With `binlog_row_metadata=FULL` at the source; otherwise it asks for the columns of tables,"
-    " which a relay does not have."
-)
+_KEEP_ALIVE = "With `connect.keep.alive.interval.ms=1000`, so that it reconnects sooner."
 _REPEATS = (
     "When it reconnects by itself it requests its last transaction again, from any server; the"
     " comparison ignores this repetition."
 )
-_NO_SNAPSHOT = (
-    "With `snapshot.mode=configuration_based` and"
-    " `snapshot.mode.configuration.based.start.stream=true`, because a relay has no tables for a"
-    " snapshot. A connector with stored offsets needs no change."
-)
 
 READERS = (
+    # First, while the tables of its snapshot have no giant rows.
+    Reader(
+        name="debezium",
+        title="Debezium embedded 3.7",
+        command=functools.partial(toolchains.java_program, "debezium", "DebeziumReader"),
+        modes=("gtid",),
+        options={"debezium.connect.keep.alive.interval.ms": "1000"},
+        notes=(_KEEP_ALIVE,),
+        reconnects=True,
+        takes_snapshot=True,
+        apart={
+            POSITION: "Always uses GTIDs if the server has them.",
+            COMPRESSION: _NO_COMPRESSION,
+        },
+    ),
     Reader(
         name="pymysqlreplication",
         title="python-mysql-replication 1.0",
         command=toolchains.python_reader,
+        asks_columns=True,
         apart={COMPRESSION: _NO_COMPRESSION},
     ),
     Reader(
@@ -98,7 +109,8 @@ READERS = (
         reconnects=True,
         repeats_last=True,
         apart={COMPRESSION: _NO_COMPRESSION},
-        notes=(_SCHEMA, _REPEATS),
+        asks_columns=True,
+        notes=(_REPEATS,),
     ),
     Reader(
         name="connector-java",
@@ -112,20 +124,7 @@ READERS = (
         title="@vlasky/zongji 0.9 (npm)",
         command=toolchains.node_reader,
         compressions=("zlib",),
-        notes=(_METADATA,),
-    ),
-    Reader(
-        name="debezium",
-        title="Debezium embedded 3.7",
-        command=functools.partial(toolchains.java_program, "debezium", "DebeziumReader"),
-        modes=("gtid",),
-        reconnects=True,
-        from_beginning=True,
-        apart={
-            POSITION: "Always uses GTIDs if the server has them.",
-            COMPRESSION: _NO_COMPRESSION,
-        },
-        notes=(_NO_SNAPSHOT,),
+        asks_columns=True,
     ),
     Reader(
         name="canal",
@@ -163,7 +162,7 @@ def try_reader(reader: Reader, scene: Scene, say: Say) -> Row:
         return row
     for column, note in reader.apart.items():
         row.apart(note, column)
-    for note in reader.notes:
+    for note in (_QUERIES, *reader.notes):
         row.note(note)
     row.note(RECONNECTS if reader.reconnects else RESTARTED)
     trial = _Trial(reader, command, scene, row, say)
@@ -185,6 +184,8 @@ class _Trial:
         self._scene = scene
         self._row = row
         self._say = say
+        self._snapshot_mark = ""
+        """Where the stored offsets are with which each run begins."""
         self._stretch: tuple[Place, str, Reading, int] | None = None
         """Where the first whole run began, the mark it ended with, what the source told, and how
         many bytes came through the door."""
@@ -196,12 +197,14 @@ class _Trial:
         scene = self._scene
         self._say(f"{self._reader.name}: by {column}")
         try:
+            if self._reader.takes_snapshot:
+                self._take_snapshot(mode)
             start = scene.here()
-            before = Counter[str]() if self._reader.from_beginning else Counter(scene.written)
+            before = Counter(scene.written)
             leader = scene.all_set()
             passed = scene.door.passed
             with self._attached(mode, start, port=scene.door.port) as attached:
-                scene.write(giant=mode == "gtid")
+                scene.write(giant=mode == "gtid", adds_column=not self._reader.asks_columns)
                 attached.wait_for_mark(scene.mark())
                 self._row.yes(ATTACH, column)
                 columns = [RESUME, CONTENT]
@@ -254,28 +257,40 @@ class _Trial:
             self._say(f"{self._reader.name}: {error}")
             self._row.no(error, column)
 
+    def _take_snapshot(self, mode: str) -> None:
+        """Through the relay; the state that it leaves is copied for every later run."""
+        scene = self._scene
+        scene.all_set()
+        state, old = scene.directory / "snapshot", scene.mark()
+        with self._attached(mode, scene.here(), port=scene.door.port, state=state) as attached:
+            attached.wait_for_mark(old)
+            self._snapshot_mark = scene.mark()
+            attached.wait_for_mark(self._snapshot_mark)
+            wait_for(
+                lambda: b'"row"' in state.with_suffix(".offsets").read_bytes(),
+                what="a stored offset in the stream",
+                tolerate=(FileNotFoundError,),
+            )
+
     def _attached(
         self, mode: str, start: Place, *, port: int, where: str = "relay", **options: object
     ) -> Attached:
-        source = self._scene.source
         number = self._scene.server_id()
         known = {
             "host": "127.0.0.1",
             "port": port,
-            **LOGIN,
+            **self._scene.login,
             "server-id": number,
             "mode": mode,
             "gtids": start.gtids,
             "file": start.file,
             "position": start.position,
             "database": DATABASE,
-            "tables": " ".join(f"{DATABASE}.{table}" for table in TABLES),
-            "schema-host": source.host,
-            "schema-port": source.port,
-            "schema-user": ADMIN_USER,
-            "schema-password": ADMIN_PASSWORD,
         }
         name = f"{self._reader.name}-{mode}-{where}-{number}"
+        if self._snapshot_mark:
+            for stored in self._scene.directory.glob("snapshot.*"):
+                shutil.copy(stored, stored.with_stem(name))
         options = {**known, **self._reader.options, **options}
         return Attached(name, self._command, options, self._scene.directory)
 
@@ -313,6 +328,9 @@ class _Trial:
     def _compare(
         self, told: Reading, wanted: Reading, mark: str, written: Counter[str] | None = None
     ) -> None:
+        if self._snapshot_mark:
+            told.drop_through(self._snapshot_mark)
+            wanted.drop_through(self._snapshot_mark)
         if self._reader.repeats_last:
             told.drop_repeated()
         different = difference(told.up_to(mark), wanted.up_to(mark))

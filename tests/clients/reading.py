@@ -96,6 +96,11 @@ class Reading:
                 kept.append(each)
         self.transactions = kept
 
+    def drop_through(self, mark: str) -> None:
+        """Forget all up to the transaction with this text, included, if it is there."""
+        while self.has(mark):
+            self._uncount(self.transactions.pop(0))
+
     def _uncount(self, transaction: Transaction) -> None:
         for change in transaction.changes:
             self.counts[json.loads(change).get("change")] -= 1

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.clients import accounts
 from tests.support import workload
 from tests.support.certificates import certificate
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
@@ -21,7 +22,6 @@ from tests.support.waiting import wait_for
 from tests.support.world import World
 
 DATABASE = "shop"
-TABLES = ("orders", "documents", "kinds", "marks", "notes")
 
 LOGIN = {"user": LISTENER_USER, "password": LISTENER_PASSWORD}
 
@@ -38,18 +38,30 @@ class Place:
 class Scene:
     """Everything that runs but the clients themselves, until its world ends."""
 
-    def __init__(self, world: World, installation: Installation) -> None:
-        """Start source and cluster."""
+    def __init__(
+        self, world: World, installation: Installation, *, old_tables: bool = False
+    ) -> None:
+        """Start source and cluster.
+
+        With `old_tables` the log has neither the tables' definitions nor their columns' names, and
+        `login` is a user whose statements go to the source.
+        """
         self.world = world
         self.is_mariadb = installation.name == MARIADB
         self.has_json = not self.is_mariadb and installation.version >= (8,)
         # Names and bytes that servers of all versions understand.
         extra = [] if self.is_mariadb or not self.has_json else ["character_set_server=latin1"]
-        extra += ["binlog_row_metadata=FULL"] if self.has_json or self.is_mariadb else []
+        if not old_tables and (self.has_json or self.is_mariadb):
+            extra.append("binlog_row_metadata=FULL")
         self.source = world.server(installation, "source", server_id=1, extra=extra)
         workload.make_tables(self.source)
         self._make_tables()
+        if old_tables:
+            accounts.create_at_source(self.source)
+            self.source.execute("FLUSH BINARY LOGS")
+            self.source.purge_closed_files()
         self.cluster = self._start_cluster()
+        self.login = accounts.create_at_relay(self.cluster) if old_tables else LOGIN
         self.door = Proxy(self.source.host, self.cluster.nodes[0].listen_port)
         world.started.append(self.door)
         self.written: Counter[str] = Counter()
@@ -126,7 +138,7 @@ class Scene:
         self.written["insert"] += 1
         return name
 
-    def write(self, *, giant: bool = False) -> None:
+    def write(self, *, giant: bool = False, adds_column: bool = True) -> None:
         """A varied load: rows of all kinds, several in a transaction, large ones, statements."""
         source, number = self.source, next(self._marks)
         workload.small_transactions(source, 40)
@@ -156,8 +168,9 @@ class Scene:
         self.written["insert"] += 1
         source.execute(f"CREATE TABLE shop.more_{number} (id INT PRIMARY KEY, x VARCHAR(20))")
         source.execute(f"INSERT INTO shop.more_{number} VALUES (1, 'before')")
-        source.execute(f"ALTER TABLE shop.more_{number} ADD COLUMN y INT NOT NULL DEFAULT 3")
-        source.execute(f"INSERT INTO shop.more_{number} VALUES (2, 'after', 4)")
+        change = "ADD COLUMN y INT NOT NULL DEFAULT 3" if adds_column else "ADD INDEX (x)"
+        source.execute(f"ALTER TABLE shop.more_{number} {change}")
+        source.execute(f"INSERT INTO shop.more_{number} (id, x) VALUES (2, 'after')")
         source.execute(f"CREATE TABLE shop.gone_{number} (id INT PRIMARY KEY)")
         source.execute(f"DROP TABLE shop.gone_{number}")
         self.written["insert"] += 2

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.mysql
 def test_a_reader_of_rows_misses_nothing(world: World, modern: Installation) -> None:
     """python-mysql-replication in each way, over a killed leader: what it tells is the source's."""
     (reader,) = [each for each in READERS if each.name == "pymysqlreplication"]
-    row = try_reader(reader, Scene(world, modern), say)
+    row = try_reader(reader, Scene(world, modern, old_tables=True), say)
     assert row.is_good, (row.missing, row.cells)
 
 

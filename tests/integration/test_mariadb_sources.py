@@ -12,8 +12,9 @@ from kingbus.binlog.mariadb_gtid import Position
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.installations import Installation
-from tests.support.mariadb import dump, fetch_binlogs
+from tests.support.mariadb import dump, fetch_binlogs, mariadb_binlog
 from tests.support.relayed_files import wait_for_end
+from tests.support.scenes.failover import address, promote, relayed
 from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -272,3 +273,30 @@ def test_numbers_need_not_rise(world: World, mariadb: Installation) -> None:
         what="every row of both servers",
         explain=lambda: (replica.replica_errors(), node.receiver_status()),
     )
+
+
+def test_mariadb_binlog_reads_across_a_failover(world: World, mariadb: Installation) -> None:
+    """The new source's file has a gap where it holds what the relay had already."""
+    old, cluster = relayed(world, mariadb, flavor="mariadb")
+    node, first = cluster.leader(), old.binlog_files()[-1]
+    new = world.server(mariadb, "new", server_id=2)
+    new.change_source(host=old.host, port=old.port)
+    new.start_replica()
+    old.execute("CREATE DATABASE earlier")
+    new.wait_for_gtids(old.gtid_executed())
+    wait_for_end(cluster, old)
+    old.kill9()
+    promote(new)
+    done = node.command("source", "failover", "--to", address(new), "--wait", "50s")
+    assert done.returncode == 0, done.stderr
+    new.execute("CREATE DATABASE later")
+    last = new.value("SELECT @@gtid_binlog_pos")
+    wait_for(lambda: node.listener_status()["current_gtid"] == last, what="the new transaction")
+    text = mariadb_binlog(
+        "--to-last-log",
+        first,
+        port=node.listen_port,
+        user=LISTENER_USER,
+        password=LISTENER_PASSWORD,
+    ).stdout
+    assert text.count(b"CREATE DATABASE earlier") == text.count(b"CREATE DATABASE later") == 1

@@ -61,8 +61,12 @@ SOURCES = (
 MARIADB = "mariadb.md"
 UNINSTALL = "uninstall.md"
 ELSEWHERE = {
+    "cdc.md": "test_clients.py",
+    "import.md": "test_import.py",
     "install.md": "test_installation.py and test_deployment.py, without Docker and Kubernetes",
     "quickstart.md": "test_quickstart.py",
+    "table-filters.md": "test_filter_drills.py",
+    "undo.md": "test_undo_drills.py",
 }
 EXAMPLE = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 """The server_uuid that the pages show."""

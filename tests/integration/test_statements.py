@@ -341,7 +341,12 @@ OLDER = (
 
 def connected(port: int, user: str, password: str) -> Any:
     return pymysql.connect(
-        host="127.0.0.1", port=port, user=user, password=password, ssl_disabled=True
+        host="127.0.0.1",
+        port=port,
+        user=user,
+        password=password,
+        ssl_disabled=True,
+        program_name="mysql",  # other programs are refused lists of tables
     )
 
 

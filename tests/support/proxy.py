@@ -28,6 +28,8 @@ class Proxy:
         """Bytes that came from clients."""
         self.last_sent: deque[bytes] = deque(maxlen=100)
         """The newest pieces that clients sent."""
+        self.capture: bytearray | None = None
+        """If set, it gets all that the server sends."""
         self._flowing = threading.Event()
         self._flowing.set()
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -115,6 +117,8 @@ class Proxy:
             while data := one.recv(_BLOCK_BYTES):
                 if limited:
                     self._flowing.wait()
+                    if self.capture is not None:
+                        self.capture += data
                 else:
                     self.last_sent.append(data)
                     self.uploaded += len(data)

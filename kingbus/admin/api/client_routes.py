@@ -134,6 +134,7 @@ class RouteMethods(BaseClient):
         time: str | None = None,
         from_: str | None = None,
         to: str | None = None,
+        min_rows: int | None = None,
         limit: int | None = None,
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
@@ -151,6 +152,7 @@ class RouteMethods(BaseClient):
                     "time": time,
                     "from": from_,
                     "to": to,
+                    "min_rows": min_rows,
                     "limit": limit,
                 },
             ),
@@ -187,6 +189,30 @@ class RouteMethods(BaseClient):
             with_query("/binlog/purge", {"gtids": gtids}),
             with_channel(body, channel),
             seconds=seconds,
+        )
+
+    def get_binlog_ranges(
+        self,
+        take: Callable[[Any], object],
+        *,
+        file: str,
+        ranges: str,
+        channel: str = "",
+        seconds: float = REPLY_SECONDS_MAX,
+    ) -> dict[str, Any]:
+        """Parts of a file in log or archive."""
+        return self.ask_lines(
+            with_query("/binlog/ranges", {"channel": channel, "file": file, "ranges": ranges}),
+            take,
+            seconds=seconds,
+        )
+
+    def get_binlog_server_newest(
+        self, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
+    ) -> api_types.NewestData:
+        """Where the newest transaction begins."""
+        return self.ask(
+            "GET", with_query("/binlog/server/newest", {"channel": channel}), seconds=seconds
         )
 
     def get_binlog_server_nodes(
@@ -327,6 +353,14 @@ class RouteMethods(BaseClient):
         """Change the password for the source."""
         return self.ask(
             "PUT", "/binlog/syncer/password", with_channel(body, channel), seconds=seconds
+        )
+
+    def put_binlog_syncer_reseeded(
+        self, body: api_types.NameServer, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
+    ) -> str:
+        """Let a server that has replicated only some tables be a candidate again."""
+        return self.ask(
+            "PUT", "/binlog/syncer/reseeded", with_channel(body, channel), seconds=seconds
         )
 
     def put_binlog_syncer_start(
@@ -588,5 +622,5 @@ class RouteMethods(BaseClient):
     def put_users(
         self, body: api_types.ChangeUser, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.NewUserData:
-        """Give a user another role or password."""
+        """Change a user's role, password, tables or account at the source."""
         return self.ask("PUT", "/users", with_channel(body, channel), seconds=seconds)

@@ -60,12 +60,17 @@ class UserData(Data):
     role: str
     channel: str
     listener_of: list[str] = []
+    tables: list[str] = []
+    """The only tables that it sees; empty for all."""
+    queries_as: str = ""
+    """The account at the source that runs its statements."""
 
 
 class NewUserData(UserData):
     """A new user. `password` is shown only here, if it was generated."""
 
     password: str | None
+    warnings: list[str] = []
 
 
 class AuditData(Data):
@@ -401,6 +406,20 @@ class SourceNodeData(Data):
     leaving: bool
 
 
+class NewestData(Data):
+    """The newest transaction begins at `position` of `file`, and no other begins before `end`.
+
+    Without a transaction, `end` is null and the place is the start of the last file, if any.
+    """
+
+    file: str | None
+    position: int
+    end: int | None
+    gtid: str | None
+    is_current: bool
+    """Whether a leader has confirmed that this node had everything."""
+
+
 class ReplicaSourcesData(Data):
     """The nodes on which replicas can log in, and their group's name for a managed source list."""
 
@@ -573,6 +592,7 @@ class RecoveryData(Data):
     addresses: list[str]
     expires: str | None
     without: list[str]
+    only: list[str]
 
 
 class NewRecoveryData(RecoveryData):

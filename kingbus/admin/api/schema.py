@@ -26,6 +26,7 @@ from pydantic import (
 from kingbus.accounts.hosts import HOST_CHARS_MAX, host_of, split_account
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import LISTENER_PORT, SOURCE_PORT, Address, Url, check_host
+from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_seconds, parse_time
 from kingbus.inputs.values import SOURCE_TLS_MODES, parse_choice, parse_integer, parse_list, quoted
 from kingbus.recovery.plan_statements import LEFT_OUT_MAX
@@ -287,7 +288,32 @@ UserName = Annotated[
 Password = Annotated[str, Field(min_length=1, max_length=PASSWORD_CHARACTERS_MAX)]
 
 
-class CreateUser(OfChannel):
+def _tables(value: object) -> object:
+    if isinstance(value, str):
+        return list(TablePatterns.parse(value).texts)
+    if isinstance(value, list) and all(isinstance(each, str) for each in value):
+        return list(TablePatterns.of(value).texts)
+    return value
+
+
+Tables = Annotated[list[str], BeforeValidator(_tables)]
+
+
+class CaptureOptions(Body):
+    """The only tables that a user sees, and the account at the source that runs its statements."""
+
+    tables: Tables | None = None
+    queries_as: Annotated[str, Field(pattern=r"^[^\x00]+$", max_length=128)] | None = None
+    queries_password: Annotated[str, Field(max_length=PASSWORD_CHARACTERS_MAX)] | None = None
+
+    @model_validator(mode="after")
+    def _has_queries_password(self) -> Self:
+        if self.queries_as is not None and self.queries_password is None:
+            raise ValueError("queries_as needs queries_password")
+        return self
+
+
+class CreateUser(CaptureOptions, OfChannel):
     """A user for API, command line and SQL; with a channel it reaches only that one."""
 
     name: UserName
@@ -316,17 +342,26 @@ class NameUser(OfChannel):
     host: AccountHost | None = None
 
 
-class ChangeUser(NameUser):
-    """Another role, or another password: the given one, or with `new_password` a random one."""
+class ChangeUser(CaptureOptions, NameUser):
+    """Changes to a user; what is not given stays. `new_password` asks for a random password.
+
+    `all_tables` removes `tables`, and `no_queries` removes `queries_as`.
+    """
 
     role: RoleName | None = None
     password: Password | None = None
     new_password: StrictBool = False
+    all_tables: StrictBool = False
+    no_queries: StrictBool = False
 
     @model_validator(mode="after")
     def _asks_for_something(self) -> Self:
-        if self.role is None and self.password is None and not self.new_password:
-            raise ValueError("role, password or new_password is needed")
+        if not self.model_dump(exclude_defaults=True, exclude={"name", "host", "channel"}):
+            raise ValueError("role, password or new_password is needed, or another change")
+        if self.tables and self.all_tables:
+            raise ValueError("tables and all_tables exclude each other")
+        if self.queries_password is not None and self.no_queries:
+            raise ValueError("no_queries excludes queries_as and queries_password")
         if self.password is not None and self.new_password:
             raise ValueError("password and new_password exclude each other")
         return self
@@ -464,6 +499,10 @@ class ChangeUsers(Body):
     require: Require | None = None
     within: Annotated[StrictInt, Field(ge=0)] = 0
     """The only channel whose users may be changed; 0 for all."""
+    tables: list[str] | None = None
+    """With `create` and `password`: the users' tables afterwards; empty for all."""
+    queries: str | None = None
+    """Likewise their `SourceAccount`, in base64; empty for none."""
 
     @property
     def names(self) -> list[str]:
@@ -512,6 +551,22 @@ class LeftOut(OfChannel):
 
     server_uuid: Annotated[str, Field(pattern=r"^[0-9A-Za-z-]{1,64}$")]
     gtid_set: Annotated[str, Field(max_length=16 << 10)]
+    only: Tables | None = None
+    """It also leaves out all tables but these, and so cannot become the source."""
+    since: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
+    """With `only`: the GTID set that it had before."""
+
+
+class NameServer(OfChannel):
+    """A server. For MariaDB its uuid is `mariadb-server-ID`."""
+
+    server_uuid: Annotated[str, Field(pattern=r"^[0-9A-Za-z-]{1,64}$")]
+
+
+class FilteredReplica(NameServer):
+    """Between members: a server that reads as this user, which has tables."""
+
+    user: Annotated[str, Field(min_length=1)]
 
 
 class ForgetCandidate(OfChannel):
@@ -609,6 +664,8 @@ class BeginRecovery(OfChannel):
         default_factory=list, max_length=LEFT_OUT_MAX
     )
     """The transactions that the server omits by itself, although its log has them."""
+    only: Tables | None = None
+    """The server is sent only the changes of these tables."""
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -125,6 +125,7 @@ class ChannelOperations:
             for user in bound:
                 user.channel = state.channels.get(request.name, 0)
             if bound != stored:
+                self._users.check_options(bound)
                 await self._propose(Command(user_changes=UserChanges(users=bound)))
                 _log.info("user bound", user=request.user, channel=request.name)
         return ""

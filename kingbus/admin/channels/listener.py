@@ -20,6 +20,7 @@ from kingbus.accounts.users import (
     password_warning,
 )
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
+from kingbus.admin.users.capture import has_options
 from kingbus.admin.users.plan import users_at
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
@@ -29,6 +30,7 @@ from kingbus.pb.command_pb2 import ServerConfig, User
 from kingbus.replicas.binlog_server import BinlogServer
 from kingbus.replicas.connections import ReplicaStatus
 from kingbus.replicas.neighbours import Neighbours
+from kingbus.replicas.source_access import SourceAccess
 from kingbus.state.contents import copy_of
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import sql_string
@@ -81,6 +83,11 @@ class ListenerControl:
     def address(self) -> Address | None:
         """The address, with the real port."""
         return self._server.address
+
+    @property
+    def source_access(self) -> SourceAccess | None:
+        """How its users' statements reach the source."""
+        return self._server.source_access
 
     def replicas(self) -> Sequence[ReplicaStatus]:
         """The attached replicas."""
@@ -257,7 +264,9 @@ class ListenerControl:
         rights = (REPLICATION, ADMIN) if admin else (REPLICATION,)
         if users and (tuple(users[0].rights) != rights or fast_digest_of(users[0]) is None):
             users = []  # one from an earlier version has no digest yet
-        if user in self._cluster_users():
+        if has_options(self._cluster_users().get(user, User())):
+            _log.warning("the cluster's user of this name replaces the listener's", user=user)
+        elif user in self._cluster_users():
             _log.warning("the listener's user replaces the cluster's user of this name", user=user)
         if warning := password_warning(user, password):
             _log.warning(warning)

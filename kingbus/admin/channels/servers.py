@@ -8,7 +8,7 @@ import trio
 
 from kingbus.accounts.roles import Caller, Role
 from kingbus.admin.api import replies, schema
-from kingbus.admin.api.errors import ForbiddenError
+from kingbus.admin.api.errors import ForbiddenError, UnavailableError
 from kingbus.admin.api.member_requests import Forward, packed, unpacked
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
@@ -21,10 +21,13 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.admin.common.proposals import propose
+from kingbus.admin.users.capture import check_unshadowed
 from kingbus.admin.users.changes import NamedUsers
+from kingbus.binlog.header import FIRST_POSITION
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerConfig
+from kingbus.relay.newest import newest_transaction
 from kingbus.relay.relays import Relays
 from kingbus.state.accounts import ANY_HOST
 
@@ -80,6 +83,7 @@ class ServerOperations:
     async def start(self, request: schema.StartServer, call: Call) -> str:
         """Bind here, then replicate the configuration."""
         await self._check_user(request, call.caller)
+        check_unshadowed(self._relays.state.users.values(), request.user)
         listener = (await self._present_channel(request.channel)).listener
         await listener.start(request.addr, request.user, request.password, admin=request.admin)
         return ""
@@ -148,9 +152,42 @@ class ServerOperations:
 
     @Route(
         "GET",
+        "/binlog/server/newest",
+        role=Role.READ,
+        summary="Where the newest transaction begins",
+        failures=(404,),
+    )
+    async def newest(self, channel: ChannelName = "") -> replies.NewestData:
+        """What `kingbus server check` reads from each listener."""
+        log, is_current = self._channel(channel).relay, False
+        with contextlib.suppress(UnavailableError):
+            await catch_up(self._node)
+            is_current = True
+        with log.reading():
+            found = await newest_transaction(log)
+        if found is not None:
+            return replies.NewestData(
+                file=found.file,
+                position=found.position,
+                end=found.end,
+                gtid=found.gtid or None,
+                is_current=is_current,
+            )
+        files = log.state.files
+        return replies.NewestData(
+            file=files[-1].served_name if files else None,
+            position=max(FIRST_POSITION, files[-1].cut_position if files else 0),
+            end=None,
+            gtid=None,
+            is_current=is_current,
+        )
+
+    @Route(
+        "GET",
         "/binlog/server/nodes",
         role=Role.READ,
         summary="The nodes that replicas can use",
+        of_no_table=True,
         failures=(404,),
     )
     def nodes(self, channel: ChannelName = "") -> replies.ReplicaSourcesData:

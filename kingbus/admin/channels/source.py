@@ -14,6 +14,7 @@ from kingbus.admin.api.errors import (
     SourceRefusedError,
     UnavailableError,
 )
+from kingbus.admin.channels import filtered_replicas
 from kingbus.admin.channels.failover import SourceFailover, next_candidate, with_addresses
 from kingbus.admin.channels.source_change import changed_source, merged_source
 from kingbus.admin.channels.source_gaps import SourceGaps
@@ -21,6 +22,7 @@ from kingbus.admin.common import views
 from kingbus.admin.common.operation import CHANGE, Applied, LeaderCall, LeaderRoute, Repeat
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.users.capture import check_receiver
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.mariadb_gtid import MYSQL
 from kingbus.errors import KingbusError
@@ -54,6 +56,7 @@ CHANGE_PASSWORD: Final = "/binlog/syncer/password"
 CANDIDATES: Final = "/binlog/syncer/candidates"
 CHANGE_SOURCE: Final = "/internal/source/change"
 FORGET_SOURCE: Final = "/internal/source/forget"
+NOTE_FILTERED: Final = "/internal/source/filtered"
 WITHOUT_SETS: Final = {"gtids": False}
 """The body of `SOURCE_STATUS` between members: GTID sets may be too long for a call."""
 _ADDRESS_FIELDS: Final = ("mysql_addr", "mysql_addrs")
@@ -372,6 +375,17 @@ class SourceOperations:
     async def note_left_out(self, request: schema.LeftOut) -> str:
         gtids = _gtid_set(request.gtid_set) if request.gtid_set else GtidSet()
         async with self._source_lock:
+            if request.only:
+                await filtered_replicas.add(
+                    self._receiver.records,
+                    self._channel_log.state.source_config or SourceConfig(),
+                    request.server_uuid.lower(),
+                    "recovery",
+                    request.only,
+                    _gtid_set(request.since).encode() if request.since else b"",
+                )
+                if not gtids:
+                    return ""
             await self._gaps.note_left_out(self._stored_source(), request.server_uuid, gtids)
         return ""
 
@@ -395,6 +409,30 @@ class SourceOperations:
                 left = dict.fromkeys([chosen, *stored.addresses])
                 del left[request.mysql_addr]
                 await self._propose(Command(source_config=with_addresses(stored, list(left))))
+        return ""
+
+    @LeaderCall("PUT", NOTE_FILTERED)
+    async def note_filtered(self, request: schema.FilteredReplica) -> str:
+        """Keep a server from becoming the source, before it gets its first filtered event."""
+        async with self._source_lock:
+            config = self._channel_log.state.source_config or SourceConfig()
+            records = self._receiver.records
+            await filtered_replicas.add(records, config, request.server_uuid, request.user)
+        return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/reseeded",
+        role=Role.OPERATE,
+        summary="Let a server that has replicated only some tables be a candidate again",
+        description="The relay cannot check that it has all data now.",
+        repeat=Repeat(refused=404),
+    )
+    async def note_reseeded(self, request: schema.NameServer) -> str:
+        async with self._source_lock:
+            config = self._channel_log.state.source_config or SourceConfig()
+            records = self._receiver.records
+            await filtered_replicas.remove(records, config, request.server_uuid.lower())
         return ""
 
     def _stored_source(self) -> SourceConfig:
@@ -495,6 +533,7 @@ class SourceOperations:
         user = request.mysql_user or stored.user
         if not user:
             raise BadRequestError("mysql_user is required", hint=_FIRST_HINT)
+        check_receiver(self._relays.state.users.values(), self._channel, user)
         mode = request.mode or stored.mode or self._mode_begun()
         start_from = request.start_from
         if not start_from and mode == (stored.mode or GTID):

@@ -31,6 +31,8 @@ class Receiver(Protocol):
 
     @property
     def quiet_at(self) -> float | None: ...
+    @property
+    def skipped(self) -> tuple[str, int, int] | None: ...
     async def ask_info(self, config: SourceConfig, password: str) -> SourceInfo: ...
 
 
@@ -70,6 +72,10 @@ class SourceReporter:
             "quiet_seconds": None if quiet_at is None else self._clock() - quiet_at,
         }
         state = self._state()
+        if (skipped := self._receiver.skipped) and state.files:
+            newest = state.files[-1]
+            if (newest.epoch, newest.name) == (state.epoch, skipped[0]):
+                report["skipped"] = [newest.ordinal, *skipped[1:]]
         # Another server at the source's address says nothing about what the source has.
         if info is not None and _source_of(state)[1] in {"", info.server_uuid.lower()}:
             # A source sends a transaction before its gtid_executed shows it.
@@ -106,7 +112,7 @@ class SourceReporter:
 
 def _source_of(state: RelayState) -> tuple[str, str]:
     """The address and the server uuid of the present source; empty if unknown."""
-    if state.choice is not None:
+    if state.choice is not None and state.choice.address:
         return state.choice.address, state.choice.server_uuid
     if state.source is not None:
         return state.source.source_address, state.source.source_uuid.lower()
@@ -137,5 +143,6 @@ async def ask_leader(
             primary_uuid=report.get("primary_uuid"),
             is_receiving=report.get("is_receiving", False),
             quiet_seconds=report.get("quiet_seconds"),
+            skipped=tuple(report.get("skipped", ())),
         )
     return SourceReport()

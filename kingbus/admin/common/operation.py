@@ -156,6 +156,9 @@ class Route(Operation):
     """For a POST that only reads."""
     of_no_channel: bool = False
     """For a route without data of any channel, which accounts bound to one may therefore use."""
+    of_no_table: bool = False
+    """For a route that cannot reveal a table or a statement, not even in the text of an error.
+    Accounts that may see only some tables can use no other."""
     dials: tuple[str, ...] | None = None
     """For a route that makes a node connect to a server: the fields that take its address, empty
     if only stored ones are used. Such a request is audited even if it changes nothing."""

@@ -342,6 +342,11 @@ def _refusal_in(reply: Iterable[Message]) -> str:
 
 def _check_rights(caller: Caller, scope: Scope, rule: Rule | None, body: bytes) -> None:
     _check_role(caller, scope["method"], rule)
+    if caller.is_filtered and not (rule is not None and rule.of_no_table):
+        raise ForbiddenError(
+            f"{caller.name} may see only its --tables, but this could show others",
+            hint="use an account without --tables",
+        )
     if caller.channel and rule is not None:
         _check_channel(caller, rule, scope["query_string"], body)
 

@@ -24,6 +24,7 @@ from kingbus.admin.http.api_page import api_page
 from kingbus.admin.http.endpoints import describe, failure, serve
 from kingbus.admin.http.find_routes import Searches
 from kingbus.admin.http.page.routes import Page, file_routes
+from kingbus.admin.http.range_routes import Ranges
 from kingbus.admin.http.rules import Rules
 from kingbus.admin.service.operations import Operations
 from kingbus.errors import KingbusError
@@ -49,7 +50,7 @@ def create_app(
 ) -> App:
     """The ASGI application of the admin API. `exposition` returns the present metrics."""
     page = Page(operations, version=version)
-    of_http = operations_in(_Metrics(exposition), Searches(operations), page)
+    of_http = operations_in(_Metrics(exposition), Searches(operations), Ranges(operations), page)
     routes = [each for each in (*operations, *of_http, *file_routes()) if isinstance(each, Route)]
     return Guard(
         _Router(routes, operations.forward, version=version),

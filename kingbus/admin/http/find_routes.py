@@ -78,6 +78,7 @@ class Searches:
         time: _Time = "",
         since: Annotated[str, replace(_TIME, alias="from")] = "",
         to: _Time = "",
+        min_rows: Annotated[int, Query(ge=0, le=1 << 53)] = 0,
         limit: Annotated[int, Query(ge=1, le=FOUND_MAX)] = FOUND_MAX,
         channel: ChannelName = "",
     ) -> Response:
@@ -91,7 +92,8 @@ class Searches:
             "to": to,
         }
         self._operations.channel(channel)  # raises NotFoundError
-        return _Answer(self._operations, channel, Question(given, limit=limit), self._running)
+        question = Question(given, limit=limit, min_rows=min_rows)
+        return _Answer(self._operations, channel, question, self._running)
 
 
 class _Answer(LongReply):

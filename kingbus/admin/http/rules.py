@@ -29,6 +29,7 @@ class Rule:
     changes: bool
     channel: Place
     dials: tuple[str, ...] | None = None
+    of_no_table: bool = False
 
     @property
     def is_audited(self) -> bool:
@@ -63,6 +64,7 @@ def _rule_of(route: Route) -> Rule:
         changes=not only_reads,
         channel=_place_of_channel(route),
         dials=route.dials,
+        of_no_table=route.of_no_table,
     )
 
 

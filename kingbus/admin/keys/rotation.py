@@ -95,7 +95,8 @@ class Rotation:
         self._node = node
         self._relays = relays
         self.keys = keys
-        self._reseal_passwords = reseal_passwords
+        self.resealers = [reseal_passwords]
+        """Each seals one kind of password with the present key."""
         self._lock = trio.Lock()
 
     @Route(
@@ -323,7 +324,8 @@ class Rotation:
             return
         if not announced.former_id or not self._node.leadership.is_ready:
             return
-        await self._reseal_passwords()
+        for reseal in self.resealers:
+            await reseal()
         certificate = self._relays.state.server_certificate
         if certificate is not None and certificate.key.key_id != secret.key_id:
             return  # `ListenerCertificate` will do so soon

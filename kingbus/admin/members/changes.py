@@ -88,12 +88,24 @@ class MemberOperations:
         self._audit = audit
 
     @Route(
-        "GET", "/cluster", role=Role.READ, summary="The members and who leads", of_no_channel=True
+        "GET",
+        "/cluster",
+        role=Role.READ,
+        summary="The members and who leads",
+        of_no_channel=True,
+        of_no_table=True,
     )
     def cluster(self) -> list[replies.ClusterMemberData]:
         return views.cluster_members(self._node.cluster, self._relays.state, self._node.status())
 
-    @Route("GET", "/members", role=Role.READ, summary="The members", of_no_channel=True)
+    @Route(
+        "GET",
+        "/members",
+        role=Role.READ,
+        summary="The members",
+        of_no_channel=True,
+        of_no_table=True,
+    )
     def list_members(self) -> list[replies.MemberData]:
         return views.members(self._node.cluster, self._relays.state)
 

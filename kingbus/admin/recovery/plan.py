@@ -12,10 +12,17 @@ from pydantic import Field, StrictBool, model_validator
 
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.replies import Data
-from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, OfChannel, time_text
+from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, OfChannel, Tables, time_text
 from kingbus.admin.channels.channel import Channel
+from kingbus.admin.recovery.filter_plan import (
+    FilteredServerData,
+    OnlyData,
+    filtered_servers,
+    only_data,
+)
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.inputs.addresses import Address
+from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_time
 from kingbus.recovery.commit_times import MICROSECONDS
 from kingbus.recovery.dependence import Dependence
@@ -53,6 +60,8 @@ class PlanRecovery(OfChannel):
     until: str | None = None
     without: list[Gtid] = Field(default_factory=list, max_length=LEFT_OUT_MAX)
     left_out: list[Gtid] = Field(default_factory=list, max_length=LEFT_OUT_MAX)
+    only: Tables | None = None
+    """The only tables to apply. With `search`, the reply says what their filter will do."""
     search: StrictBool = True
     listed: Annotated[int, Field(ge=0, le=LISTED_MAX)] = LISTED
     tells_backup: StrictBool = False
@@ -108,8 +117,8 @@ class RecoveryPlanData(Data):
     """The plan. `missing` transactions are in neither log nor archive. `time`, `file` and
     `position` are those of the end.
 
-    `seconds` is a rough estimate. `statements` perform it manually, with a replication user. For
-    `certain` and `received_until` see `recovery.ends`.
+    `seconds` is a rough estimate. `statements` perform it manually, with a replication user; there
+    are none with `only`. For `certain` and `received_until` see `recovery.ends`.
     """
 
     complete: bool
@@ -122,6 +131,8 @@ class RecoveryPlanData(Data):
     """Those that the backup has, which is from before that source wrote anything."""
     left_out_at: dict[str, str]
     """What recoveries have left out, by the uuids of their servers."""
+    filtered_at: dict[str, FilteredServerData]
+    only: OnlyData | None
     dependent_transactions: int
     dependent_gtid_set: str
     doubtful_gtid_set: str
@@ -178,13 +189,15 @@ async def plan(
     omitted = all_left_out.copy()
     for text in request.left_out:
         omitted.update(_one("left_out", text))
-    later = Dependents()
+    later, only, filtered = Dependents(), _only(channel, request), None
     if request.search:
-        later = await find_dependents(log, omitted, end, listed_max=request.listed)
+        later = await find_dependents(log, omitted, end, listed_max=request.listed, only=only)
+        if only is not None:
+            filtered = await only_data(log, only, lacking(backup, end.executed), end)
     source, choice = state.source, state.choice
     earlier = state.maybe_left_out.intersect(end.executed).subtract(backup).subtract(omitted)
     statements, node = list[str](), request.listener or next(iter(addresses), "")
-    if not made.missing:
+    if not made.missing and only is None:
         statements = by_hand(
             Dialect.of(state.flavor, source.source_version if source is not None else ""),
             start=made.start,
@@ -204,6 +217,8 @@ async def plan(
             each.server_uuid: str(decoded(each.left_out))
             for each in (choice.restored if choice is not None else ())
         },
+        filtered_at=filtered_servers(choice),
+        only=filtered,
         dependent_transactions=later.dependent.count(),
         dependent_gtid_set=str(later.dependent),
         doubtful_gtid_set=str(later.doubtful),
@@ -244,6 +259,13 @@ async def plan(
         received_until=time_text(found.received_until),
         doubt=found.doubt,
     )
+
+
+def _only(channel: Channel, request: PlanRecovery) -> TablePatterns | None:
+    if request.only is None:
+        return None
+    folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
+    return TablePatterns.of(request.only, ignore_case=folds)
 
 
 async def _end(log: Readable, request: PlanRecovery, received_until: float | None) -> FoundEnd:

@@ -35,6 +35,7 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.recovery.plan import PlanRecovery, RecoveryPlanData, plan
+from kingbus.admin.users.capture import check_size
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import parse_time
@@ -98,6 +99,7 @@ class RecoveryRecords:
                     hint="see kingbus recover list, and kingbus recover remove",
                 )
             if stored != user:
+                check_size([*users.values(), user])
                 await self._propose(UserChanges(users=[user]))
         return ""
 
@@ -212,6 +214,7 @@ class Recoveries:
         user.end.CopyFrom(end.to_record())
         user.expires = int(time.time()) + UNUSED_SECONDS
         user.left_out = left_out.encode() if left_out else b""
+        user.tables[:] = request.only or ()
         await self._forward("POST", STORE, packed(user))
         _log.info("recovery begun", name=name, file=end.file, position=end.position)
         return replies.NewRecoveryData(
@@ -287,6 +290,7 @@ class Recoveries:
             addresses=addresses(of_channel, self._node, self._relays.state),
             expires=schema.time_text(user.expires),
             without=list(each_gtid(gtids_of(user.left_out))) if user.left_out else [],
+            only=list(user.tables),
         )
 
 

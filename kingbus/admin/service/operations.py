@@ -36,9 +36,11 @@ from kingbus.admin.status.examiner import AskPorts, Examiner
 from kingbus.admin.status.history import History
 from kingbus.admin.status.node_health import NodeHealth
 from kingbus.admin.status.node_status import NodeOperations
+from kingbus.admin.users.capture_checks import slips
 from kingbus.admin.users.changes import NamedUsers, UserRecords
 from kingbus.admin.users.logins import Logins
 from kingbus.node.raft_driver import RaftDriver
+from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import Relays
 from kingbus.retention.purger import Purger
 from kingbus.transport.transport import Transport
@@ -135,11 +137,14 @@ class Operations:
             ),
         )
         self.servers = ServerRecords(node=node, relays=relays, forward=forward)
-        user_records = UserRecords(node=node, relays=relays)
+        user_records = UserRecords(node=node, relays=relays, keys=keys)
+        rotation.resealers.append(user_records.reseal)
         self.users = NamedUsers(
             node=node,
             states=lambda: {name: each.relay.state for name, each in channels().items()},
+            slips=self._slips,
             forward=forward,
+            keys=keys,
             store_server=self.servers.store,
         )
         self.logins = Logins(
@@ -251,6 +256,11 @@ class Operations:
         if channel is None:
             raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
         return channel
+
+    async def _slips(self, user: User, name: str) -> list[str]:
+        channel = self.channel(name)
+        folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
+        return await slips(user, channel.relay, channel.listener.source_access, ignore_case=folds)
 
     def _storage(self, _channel: str) -> StorageQuestions:
         if self._services.storage is None:

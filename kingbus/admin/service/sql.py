@@ -18,7 +18,13 @@ import trio
 from kingbus.accounts.users import ServerUser, has_password, is_native, new_user
 from kingbus.admin.api.errors import status_of
 from kingbus.admin.api.schema import ChangeUsers, member_id_text
-from kingbus.admin.channels.source import CHANGE_SOURCE, FORGET_SOURCE, START_SOURCE, STOP_SOURCE
+from kingbus.admin.channels.source import (
+    CHANGE_SOURCE,
+    FORGET_SOURCE,
+    NOTE_FILTERED,
+    START_SOURCE,
+    STOP_SOURCE,
+)
 from kingbus.admin.files.purges import PURGE
 from kingbus.admin.service.operations import Operations
 from kingbus.admin.users.changes import send_order
@@ -49,6 +55,7 @@ from kingbus.replicas.served_properties import ReceiverStatus
 from kingbus.sql.admin_statements import AccountPassword, UserAction, UserOrder
 from kingbus.sql.administration import Administrator, Note, SourceChange
 from kingbus.state.accounts import ANY_HOST, account_key, key_of
+from kingbus.state.filtered_replicas import filtered_as
 from kingbus.state.relay_state import RelayState
 
 _OPERATIONS: Final[Mapping[UserAction, str]] = {
@@ -162,6 +169,17 @@ class SqlAdministration:
     async def forget_source(self) -> None:
         """RESET REPLICA ALL."""
         await self._ask_leader(("PUT", FORGET_SOURCE, None), conflict=replication_is_running())
+
+    async def note_filtered(self, server_uuid: str, user: str) -> None:
+        """Record that a server reads only some tables."""
+        if filtered_as(self._state().choice, server_uuid):
+            return
+        try:
+            await self._forward("PUT", NOTE_FILTERED, {"server_uuid": server_uuid, "user": user})
+        except KingbusError as error:
+            raise internal_error(
+                f"cannot record that this replica reads only some tables: {error.explain()}"
+            ) from error
 
     async def _ask_leader(
         self, request: tuple[str, str, object], *, conflict: MySQLError | None = None

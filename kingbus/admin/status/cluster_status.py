@@ -27,6 +27,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.problems import Problem
 from kingbus.replicas.attempts import Attempt, latest
+from kingbus.state.filtered_replicas import filtered_as, replica_key
 from kingbus.texts import plain
 from kingbus.transport.transport import Transport
 
@@ -212,10 +213,13 @@ class ClusterStatus:
                 member.behind_seconds = int(waiting)
 
     async def replica_addresses(self, channel: str) -> list[str]:
-        """The addresses that all members' replicas of a channel report."""
+        """The addresses that all members' replicas of a channel report, unless they lack tables."""
+        served = self._channels().get(channel)
+        choice = served.relay.state.choice if served is not None else None
         found = set()
         for each in (await self.ask()).replicas:
-            if each.channel == channel and each.port:
+            is_filtered = filtered_as(choice, replica_key(each.uuid, each.server_id))
+            if each.channel == channel and each.port and not is_filtered:
                 address = str(Address(host=each.host, port=each.port))
                 with contextlib.suppress(ValueError):  # clients may report anything
                     found.add(str(Address.parse(address)))
@@ -298,8 +302,10 @@ def _clock_problems(difference: float | None) -> Iterator[Problem]:
 
 def _archive_problems(channel: Channel) -> Iterator[Problem]:
     """Problems of the member that writes the archive."""
-    status = channel.archive.status() if channel.archive is not None else None
-    if status is not None and status.error:
+    if channel.archive is None or channel.archive.key_error:
+        return  # a wrong key is a problem of its own
+    status = channel.archive.status()
+    if status.error:
         behind = f", {status.files_behind} files behind" if status.files_behind else ""
         text = f"the archive is not written{behind}: {status.error}"
         yield Problem(code="archive-behind", text=text)

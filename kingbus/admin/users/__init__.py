@@ -4,5 +4,6 @@
 |---|---|
 | `changes` | the routes, and the leader's side of all changes, including those by SQL |
 | `plan` | the command for a change; pure |
+| `capture_checks` | trying a user's tables and its account at the source |
 | `logins` | checking names and passwords |
 """

@@ -19,17 +19,26 @@ from kingbus.accounts.hosts import HostError, host_of, split_account
 from kingbus.accounts.roles import Role, right_of, role_of
 from kingbus.accounts.users import ALL_RIGHTS, REPLICATION, is_native, new_user
 from kingbus.admin.api import replies, schema
-from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError, status_of
+from kingbus.admin.api.errors import (
+    BadRequestError,
+    ConflictError,
+    NotFoundError,
+    UnavailableError,
+    status_of,
+)
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common.operation import (
     CHANGE,
     Applied,
+    Call,
     ChannelName,
     LeaderCall,
     Repeat,
     Route,
 )
 from kingbus.admin.common.proposals import propose
+from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.admin.users import capture
 from kingbus.admin.users.plan import (
     listeners_own,
     order_of,
@@ -40,9 +49,10 @@ from kingbus.admin.users.plan import (
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, ServerConfig, User
+from kingbus.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, UserChanges
 from kingbus.relay.relays import Relays
-from kingbus.state.accounts import ANY_HOST, account_key
+from kingbus.security.secrets import QUERIES_PASSWORD
+from kingbus.state.accounts import ANY_HOST, account_key, key_of
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import shell_arguments
 
@@ -67,6 +77,11 @@ async def send_order(forward: Forward, order: dict[str, Any]) -> list[str]:
     except KingbusError as error:
         if status_of(error) != 400:
             raise
+        if order.keys() & {"tables", "queries"}:
+            raise UnavailableError(
+                f"the leader refuses --tables and --queries-as: {error}",
+                hint="upgrade every member first",
+            ) from error
         if "only_rights" in order:
             return await _send_in_steps(forward, order)
         # Digests only save a full login.
@@ -98,7 +113,8 @@ def _are_dropped(applied: Applied, body: Any) -> bool:
 class UserRecords:
     """The leader's part: the users in the log."""
 
-    def __init__(self, *, node: RaftDriver, relays: Relays) -> None:
+    def __init__(self, *, node: RaftDriver, relays: Relays, keys: KeyDistribution) -> None:
+        self._keys = keys
         self._node = node
         self._relays = relays
         self.lock = trio.Lock()
@@ -114,9 +130,38 @@ class UserRecords:
         async with self.lock:
             change = plan_users(self._relays.state, request)
             if change.changes is not None:
+                self.check_options(change.changes.users)
+                if request.queries:
+                    self._check_key(change.changes.users[0].queries)
                 await propose(self._node, self._relays.state, Command(user_changes=change.changes))
                 _log.info("users changed", action=request.action, users=",".join(request.names))
         return change.left_out
+
+    def check_options(self, changed: Iterable[User]) -> None:
+        """Raise ConflictError unless these users may have their tables and source accounts."""
+        users = {key_of(user): user for user in changed if capture.has_options(user)}
+        if not users:
+            return
+        capture.check_size({**self._relays.state.users, **users}.values())
+        for user in users.values():
+            capture.check_rights(user)
+        for number, log in self._relays.channels.items():
+            if (source := log.state.source_config) is not None:
+                capture.check_receiver(users.values(), number, source.user)
+
+    def _check_key(self, account: SourceAccount) -> None:
+        """A seal of the former key that arrives after `reseal` would become unreadable."""
+        announced = self._relays.state.cluster_key
+        if announced is not None and announced.key_id != account.password.key_id:
+            raise UnavailableError("the cluster key has just changed", hint="repeating is safe")
+
+    async def reseal(self) -> None:
+        """Seal the passwords of the users' source accounts with the present cluster key."""
+        async with self.lock:
+            state, secret = self._relays.state, self._keys.secret
+            users = list(capture.resealed(state.users.values(), secret)) if secret else []
+            if users:
+                await propose(self._node, state, Command(user_changes=UserChanges(users=users)))
 
     @LeaderCall("POST", STORE_USER)
     async def store_new(self, body: object) -> str:
@@ -149,7 +194,7 @@ class _Account:
 class NamedUsers:
     """The routes for users, on the node that was asked.
 
-    `states` returns the state of each channel by name.
+    `states` returns the state of each channel by name; `slips` tries a user's options in one.
     """
 
     TAG = "users"
@@ -159,12 +204,16 @@ class NamedUsers:
         *,
         node: RaftDriver,
         states: Callable[[], Mapping[str, RelayState]],
+        slips: Callable[[User, str], Awaitable[list[str]]],
         forward: Forward,
+        keys: KeyDistribution,
         store_server: Callable[[ServerConfig], Awaitable[None]],
     ) -> None:
         self._node = node
         self._states = states
+        self._slips = slips
         self._forward = forward
+        self._keys = keys
         self._store_server = store_server
 
     @Route("GET", "/users", name="list_users", role=Role.ADMIN, summary="Who may log in")
@@ -187,31 +236,40 @@ class NamedUsers:
         role=Role.ADMIN,
         summary="Create a user for API, command line and SQL",
         failures=CHANGE,
+        dials=(),
     )
-    async def create(self, request: schema.CreateUser) -> replies.NewUserData:
+    async def create(self, request: schema.CreateUser, call: Call) -> replies.NewUserData:
         """Create a user; its password is shown only here."""
         number, host = self._number(request.channel), request.host or ANY_HOST
+        captured = await self._capture_fields(request, request.name, User())
         password = request.password or secrets.token_urlsafe(_SECRET_BYTES)
         right = right_of(Role[request.role.upper()])
         # Only replicas depend on the logins that need unsalted digests.
         user = await _made(request.name, password, native=right == REPLICATION)
         user.MergeFrom(User(host=host, rights=[right], channel=number))
-        await self._send(order_of(user, is_new=True))
-        return self._reply(request.name, host, "" if request.password else password)
+        await self._send(order_of(user, is_new=True).model_copy(update=captured))
+        reply = self._reply(request.name, host, "" if request.password else password)
+        reply.warnings = await self._warnings(reply, call) if captured else []
+        return reply
 
     @Route(
         "PUT",
         "/users",
         name="change_user",
         role=Role.ADMIN,
-        summary="Give a user another role or password",
+        summary="Change a user's role, password, tables or account at the source",
         failures=CHANGE,
+        dials=(),
     )
-    async def change(self, request: schema.ChangeUser) -> replies.NewUserData:
-        """Give a user another role or password; a listener's own user keeps its rights."""
+    async def change(self, request: schema.ChangeUser, call: Call) -> replies.NewUserData:
+        """Change a user; a listener's own user keeps its rights."""
         options: dict[str, object] = {"role": request.role, "new_password": request.new_password}
         if request.password is not None:
             options["password_file"] = "FILE"
+        options |= request.model_dump(include={"all_tables", "queries_as", "no_queries"})
+        options["tables"] = ",".join(request.tables or ())
+        if request.queries_password is not None:
+            options["queries_password_file"] = "FILE"
         account = self._find(request, "kingbus user set", options)
         stored = account.stored
         if stored is None and request.role is not None:
@@ -219,6 +277,11 @@ class NamedUsers:
                 f"user {account.name} is a listener's own",
                 hint="its rights change when the listener is started again",
             )
+        captured = await self._capture_fields(request, account.name, stored or User())
+        if request.all_tables:
+            captured["tables"] = []
+        if request.no_queries:
+            captured["queries"] = ""
         rights = [right_of(Role[request.role.upper()])] if request.role else []
         password = request.password or ""
         if request.new_password:
@@ -233,9 +296,11 @@ class NamedUsers:
             await self._store_own(partial(with_passwords, order=order_of(user, is_new=False)))
         if stored is not None:
             user.rights.extend(rights)
-            await self._send(order_of(user, is_new=False))
+            await self._send(order_of(user, is_new=False).model_copy(update=captured))
         shown = password if request.new_password else ""
-        return self._reply(account.name, account.host, shown, is_own=stored is None)
+        reply = self._reply(account.name, account.host, shown, is_own=stored is None)
+        reply.warnings = await self._warnings(reply, call) if captured else []
+        return reply
 
     @Route("DELETE", "/users", role=Role.ADMIN, summary="Drop a user", failures=CHANGE)
     async def drop(self, request: schema.NameUser) -> list[replies.UserData]:
@@ -248,6 +313,30 @@ class NamedUsers:
             within = self._number(request.channel)
             await self._send(schema.ChangeUsers(action="drop", users=[user], within=within))
         return self.all(request.channel)
+
+    async def _capture_fields(
+        self, request: schema.CaptureOptions, name: str, stored: User
+    ) -> dict[str, object]:
+        """The fields of `ChangeUsers` that set these options. The password is sealed here."""
+        fields: dict[str, object] = {"tables": request.tables} if request.tables else {}
+        if request.queries_password is not None:
+            user = request.queries_as or stored.queries.user
+            if not user:
+                raise BadRequestError(
+                    f"user {name} has no account at the source for this password",
+                    hint="name one: --queries-as SOURCE_USER",
+                )
+            sealed = (await self._keys.wait()).seal(request.queries_password, QUERIES_PASSWORD)
+            account = SourceAccount(user=user, password=sealed, id=secrets.token_bytes(8))
+            fields["queries"] = capture.packed_account(account)
+        if fields and any(name in listeners_own(each) for each in self._listeners()):
+            raise capture.shadowed(name)
+        return fields
+
+    async def _warnings(self, user: replies.UserData, call: Call) -> list[str]:
+        stored = self._states()[""].users.get(account_key(user.name, user.host))
+        found = await self._slips(stored, user.channel) if stored else []
+        return [*found, *capture.loopholes(user, call.caller)]
 
     async def _send(self, order: schema.ChangeUsers) -> None:
         await send_order(self._forward, order.model_dump(exclude_defaults=True))
@@ -339,7 +428,12 @@ class NamedUsers:
 
 def _data(user: User, channel: str) -> replies.UserData:
     return replies.UserData(
-        name=user.name, host=user.host or ANY_HOST, role=str(role_of(user.rights)), channel=channel
+        name=user.name,
+        host=user.host or ANY_HOST,
+        role=str(role_of(user.rights)),
+        channel=channel,
+        tables=list(user.tables),
+        queries_as=user.queries.user,
     )
 
 

@@ -92,6 +92,7 @@ class Logins:
             account=user.name,
             role=role_of(user.rights),
             channel=self._channel_of(user.channel),
+            is_filtered=bool(user.tables),
         )
 
     def _channel_of(self, number: int) -> str:

@@ -15,6 +15,7 @@ from kingbus.accounts.hosts import HostError
 from kingbus.accounts.users import ServerUser, stored_user
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
+from kingbus.admin.users.capture import has_options, with_options
 from kingbus.mysql.auth import VerifierError
 from kingbus.pb.command_pb2 import ServerConfig, TlsRequirement, User, UserChanges
 from kingbus.state.accounts import ANY_HOST, key_of
@@ -112,7 +113,7 @@ def _created(state: RelayState, order: schema.ChangeUsers, owned: Collection[str
 
 def _new(given: schema.ChangedUser, order: schema.ChangeUsers) -> User:
     host = "" if given.host == ANY_HOST else given.host
-    user = User(name=given.name, host=host, channel=order.within)
+    user = with_options(User(name=given.name, host=host, channel=order.within), order)
     return _with_verifiers(_with_rights(_requiring(user, order), order.only_rights), given)
 
 
@@ -120,6 +121,7 @@ def _changed(stored: User, user: schema.ChangedUser, order: schema.ChangeUsers) 
     changed = copy_of(stored)
     if order.action == "password":
         changed = _with_rights(_requiring(changed, order), order.only_rights)
+        changed = with_options(changed, order)
         if user.discard:
             changed.ClearField("retained")
         # With the same random salt, an earlier attempt of the same order set it.
@@ -246,7 +248,9 @@ def users_at(cluster: Mapping[str, User], own: Sequence[User], channel: int) -> 
     """The users of a channel's listener: its own, then the cluster's.
 
     A listener's own users are known nowhere else, so those of a named channel are bound to it.
+    One that a configuration file names must not take away a user's tables or source account.
     """
+    own = [user for user in own if not has_options(cluster.get(key_of(user), user))]
     keys = {key_of(user) for user in own}
     bound = (replace(stored_user(user), channel=channel) for user in own)
     return [*bound, *(stored_user(user) for key, user in cluster.items() if key not in keys)]

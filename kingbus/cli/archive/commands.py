@@ -53,6 +53,118 @@ def list_files(
     show_json(files) if as_json else show_table(files, _COLUMNS)
 
 
+_Source = Annotated[
+    str | None,
+    typer.Option(
+        "--from", help="The archive, if not archive.to: s3://BUCKET/PREFIX or a directory."
+    ),
+]
+_Config = Annotated[
+    Path | None, typer.Option("--config", help="Configuration file with the archive's keys.")
+]
+_KeyFile = Annotated[
+    Path | None, typer.Option("--key-file", help="The key file of a directory, without --config.")
+]
+_KEY_COLUMNS = {
+    "key": "KEY",
+    "line": "LINE",
+    "objects": "OBJECTS",
+    "newest_file": "NEWEST FILE",
+    "state": "STATE",
+}
+
+
+@archive_group.command()
+def decrypt(
+    to: Annotated[Path, typer.Option("--to", help="The directory for the binlog files.")],
+    files: Annotated[
+        list[str] | None, typer.Argument(help="Names of binlog files; all by default.")
+    ] = None,
+    source: _Source = None,
+    config: _Config = None,
+    key_file: _KeyFile = None,
+) -> None:
+    """Write archived files as plain binlog files; needs no node."""
+    from kingbus.cli.archive.encryption import decrypt_files, store_of
+
+    decrypt_files(store_of(source, config, key_file), files or (), to)
+
+
+@archive_group.command()
+def keys(
+    source: _Source = None, config: _Config = None, key_file: _KeyFile = None, as_json: Json = False
+) -> None:
+    """Show which keys the archive still needs; exit 1 if one is missing. Needs no node."""
+    from kingbus.cli.archive.encryption import key_uses, store_of
+
+    store = store_of(source, config, key_file)
+    uses = key_uses(store)
+    show_json(uses) if as_json else show_table(uses, _KEY_COLUMNS)
+    if missing := [each["key"] for each in uses if each["state"] == "missing"]:
+        raise store.lack_of(missing[0])
+
+
+@archive_group.command("import")
+def import_files(
+    directory: Annotated[
+        Path, typer.Argument(metavar="DIR", help="Has the binlog files: plain, gzip or zstd.")
+    ],
+    to: Annotated[str, typer.Option(help="The archive: s3://BUCKET/PREFIX or a directory.")],
+    config: Annotated[
+        Path | None,
+        typer.Option(help="Configuration file with the archive's keys and compression."),
+    ] = None,
+    first_file: Annotated[str, typer.Option(help="Leave out the files before this one.")] = "",
+    last_file: Annotated[str, typer.Option(help="Leave out the files after this one.")] = "",
+    server_id: Annotated[
+        list[int] | None, typer.Option(help="Take only this server's files; can be repeated.")
+    ] = None,
+    server_uuid: Annotated[
+        str, typer.Option(help="The server's @@server_uuid, if its files do not show it.")
+    ] = "",
+    gtid_purged: Annotated[
+        str, typer.Option(help="What the server got from a backup, and so never logged.")
+    ] = "",
+    accept_cut_off: Annotated[
+        bool, typer.Option("--accept-cut-off", help="Leave out an incomplete last transaction.")
+    ] = False,
+    accept_time_jump: Annotated[
+        bool,
+        typer.Option("--accept-time-jump", help="Join files without GTIDs whose times do not fit."),
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Check existing binlog files and make an archive of them; needs no node."""
+    from kingbus.archive.import_sequence import Selection
+    from kingbus.cli.archive.file_import import imported
+    from kingbus.texts import shell_word
+
+    selection = Selection(
+        first=first_file,
+        last=last_file,
+        server_ids=server_id or (),
+        accepts_cut_off=accept_cut_off,
+        accepts_time_jump=accept_time_jump,
+    )
+    done = imported(directory, to, config, selection, uuid=server_uuid, purged=gtid_purged)
+    if as_json:
+        show_json(done)
+        return
+    show_fields(
+        {
+            "Checked": f"{counted(done['files'], 'file')}, {format_size(done['bytes'])}",
+            "Imported": counted(done["files_added"], "file"),
+            "From": f"{done['first_file']}, {done['first_time']}",
+            "To": f"{done['last_file']}:{done['last_position']}, {done['last_time']}",
+            "Executed GTID set": done["executed_gtid_set"],
+        }
+    )
+    for note in done["notes"]:
+        say(f"note: {note}")
+    place, file = shell_word(done["archive"]), shell_word(str(config or "FILE"))
+    say(f"next: kingbus storage restore --from {place} --config {file}")
+
+
 class ArchiveDamagedError(KingbusError):
     """Something is missing or damaged in an archive."""
 

@@ -19,6 +19,7 @@ from kingbus.cli.storage.restore import with_archive
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
+    from kingbus.archive.encrypting_store import EncryptingStore
     from kingbus.archive.store import Store
 
 NOT_FOUND: Final = 404
@@ -141,7 +142,7 @@ def verified(archive: Archive) -> Verification:
     }
 
 
-def store_at(place: str | None, file: Path) -> "Store":
+def store_at(place: str | None, file: Path) -> "EncryptingStore":
     """The store at a URL or path, or the configured one, with the keys of a configuration file."""
     from kingbus.config import AuthSection, TlsSection
     from kingbus.daemon.startup.archive import open_store

@@ -19,7 +19,7 @@ def decode_rows(
     events: Sequence[dict[str, Any]], read: Read, *, gaps: Sequence[Sequence[int]]
 ) -> None:
     """Add `rows` to each event; null unless it is a row event."""
-    from kingbus.cli.binlog.rows.decoded_rows import RowDecoder
+    from kingbus.rows.decoded_rows import RowDecoder
 
     has_crc, is_mariadb = _file_format(read)
     decoder = RowDecoder(crc=has_crc, is_mariadb=is_mariadb)

@@ -7,13 +7,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from kingbus.cli.binlog.next_command import suggestion
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import check_key_file, moment_of
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, KeyFile, TokenFile
-from kingbus.cli.common.output import complain, say, show_json, show_table
+from kingbus.cli.common.output import complain, confirm, say, show_json, show_table
 from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.trust import given_options
+from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -56,6 +59,14 @@ def find(
     ] = "",
     since: Annotated[str, typer.Option("--from", help="Committed at this time or later.")] = "",
     until: Annotated[str, typer.Option("--to", help="Committed by this time.")] = "",
+    min_rows: Annotated[
+        int | None,
+        typer.Option(
+            "--min-rows",
+            parser=option_values.count,
+            help="Changed at least this many rows, of --table and --kind if given.",
+        ),
+    ] = None,
     limit: Annotated[
         int, typer.Option("--limit", parser=option_values.count, help="Stop after this many.")
     ] = LIMIT,
@@ -71,12 +82,13 @@ def find(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Find transactions by time, GTID, table, kind or statement, in log and archive."""
+    """Find transactions by time, GTID, table, kind, statement or size, in log and archive."""
     check_key_file(key_file, data_dir)
     texts = {"time": time, "from": since, "to": until}
     times = {name: moment_of(f"--{name}", text) if text else None for name, text in texts.items()}
     given = {"table": table, "kind": kind, "gtid": gtid, "statement": statement}
     given |= {name: _utc(found) for name, found in times.items() if found is not None}
+    given["min_rows"] = str(min_rows or "")
     given = {name: text for name, text in given.items() if text}
     transactions: list[dict[str, Any]] = []
     warning: str | None = None
@@ -94,6 +106,10 @@ def find(
             with client(admin, token_file) as api:
                 last = _search_node(api, channel, given, limit, take)
             is_cut, warning = last["is_cut"], last["warning"]
+    if any(each["rows"] is not None and each["rows"] < (min_rows or 0) for each in transactions):
+        raise KingbusError(
+            "the node is too old for --min-rows", hint="Upgrade it, or ask another with --admin."
+        )
     if as_json:
         show_json(transactions)
     else:
@@ -105,6 +121,15 @@ def find(
         complain(f"kingbus: {warning}")
     if is_cut:
         complain(f"kingbus: stopped after {limit}; there may be more, see --limit")
+    other = "" if admin == DEFAULT_ADMIN_URL else admin
+    options = {
+        "--channel": channel,
+        "--admin": other,
+        "--token-file": token_file,
+        **given_options(),
+    }
+    if data_dir is None and (advice := suggestion(transactions, options)):
+        confirm(advice, as_json=as_json)
 
 
 def _search_node(
@@ -127,6 +152,7 @@ def _search_node(
             time=given.get("time"),
             from_=given.get("from"),
             to=given.get("to"),
+            min_rows=int(given.get("min_rows", 0)) or None,
             limit=limit,
             channel=channel,
             seconds=LINE_SECONDS_MAX,
@@ -156,7 +182,7 @@ def _search_directory(
             take(line)
 
     try:
-        question = Question(given, limit=limit)
+        question = Question(given, limit=limit, min_rows=int(given.get("min_rows", 0)))
     except QuestionError as error:
         raise UsageError(str(error), hint=error.hint) from error
 

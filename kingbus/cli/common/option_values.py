@@ -37,7 +37,7 @@ uint32 = _for_option(partial(parse_integer, least=0, most=0xFFFFFFFF))
 seconds = _for_option(parse_seconds)
 
 
-def password(file: Path | None, variable: str) -> str | None:
+def password(file: Path | None, variable: str, option: str = "--password-file") -> str | None:
     """The password in a file, else in an environment variable, else None."""
     from kingbus.security.secrets import SecretError, read_secret_file
 
@@ -49,7 +49,7 @@ def password(file: Path | None, variable: str) -> str | None:
     try:
         return read_secret_file(file).reveal()
     except SecretError as error:
-        raise UsageError(f"--password-file: {error}") from error
+        raise UsageError(f"{option}: {error}") from error
 
 
 def read_token(token_file: Path | None) -> "Secret | None":

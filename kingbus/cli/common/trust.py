@@ -60,6 +60,11 @@ def _options(
     """Never called: only its options are used."""
 
 
+def given_options() -> dict[str, Path | None]:
+    """Those of the running command, for another one that it suggests."""
+    return {"--ca": _given.ca, "--cert": _given.cert, "--key": _given.key}
+
+
 def add_options(command: Any) -> Any:
     """Add these options to every subcommand that takes a token."""
     own = {"ca", "cert", "key"}

@@ -8,13 +8,17 @@ import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
+from kingbus.cli.common.errors import UsageError
 from kingbus.errors import Problem
 from kingbus.inputs.units import format_size
 
 if TYPE_CHECKING:
     from kingbus.config import Config
+    from kingbus.config.credentials import Credentials
+
+ARCHIVE_SECONDS_MAX: Final = 10.0
 
 
 def start_problems(config: "Config") -> Iterator[Problem]:
@@ -51,6 +55,37 @@ def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
             "initial-cluster: not given, so this node starts a new cluster by itself; for one "
             "cluster of several nodes list them all, or add this one with kingbus join"
         )
+
+
+def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator[str]:
+    """Why the archive's key could not be checked. Raises UsageError if it is wrong or missing.
+
+    S3 is asked only if the configuration has a key: other checks need no network.
+    """
+    archive = config.archive
+    if archive is None or (archive.is_s3 and archive.encrypt is None):
+        return
+    import trio
+
+    from kingbus.archive.errors import ArchiveKeyError, StoreError
+    from kingbus.daemon.startup.archive import open_store
+    from kingbus.daemon.startup.options import Options
+
+    def check() -> None:
+        open_store(Options(config=config, credentials=credentials)).check_keys()
+
+    async def check_in_time() -> None:
+        with trio.move_on_after(ARCHIVE_SECONDS_MAX):
+            return await trio.to_thread.run_sync(check, abandon_on_cancel=True)
+        raise StoreError(f"{archive.to} does not answer")
+
+    try:
+        trio.run(check_in_time)
+    except ArchiveKeyError as error:
+        raise UsageError(str(error)) from None
+    except StoreError as error:
+        if archive.encrypt is not None:
+            yield f"archive.encrypt.key-file: not compared with the archive: {error}"
 
 
 def _holds_member(config: "Config") -> bool:

@@ -35,7 +35,7 @@ def check(
     ] = False,
 ) -> None:
     """Print every problem with its key and value; exit code 2 if there is any."""
-    from kingbus.cli.config.checks import surroundings
+    from kingbus.cli.config.checks import archive_key_doubts, surroundings
     from kingbus.config.credentials import read_credentials
 
     found = load(file, joins=join, as_start=True)
@@ -45,6 +45,7 @@ def check(
         found.retired(),
         credentials.warnings(),
         surroundings(found, joins=join),
+        archive_key_doubts(found, credentials),
     )
     for warning in chain(*doubts):
         complain(f"{file}: warning: {warning}")

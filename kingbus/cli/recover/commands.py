@@ -1,7 +1,7 @@
 """`kingbus recover ...`: brings a restored server to a chosen end."""
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -17,7 +17,16 @@ from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, 
 from kingbus.cli.common.output import complain, say, show_fields, show_json
 from kingbus.cli.common.server_url import SERVER_URL, server_url
 from kingbus.cli.recover import recoveries
-from kingbus.cli.recover.options import After, Before, Until, chosen_end, left_out_by
+from kingbus.cli.recover.options import (
+    After,
+    Before,
+    Only,
+    Until,
+    chosen_end,
+    chosen_tables,
+    left_out_by,
+)
+from kingbus.cli.recover.undo.command import undo
 from kingbus.inputs.values import quoted
 
 if TYPE_CHECKING:
@@ -104,6 +113,7 @@ def plan(
     after: After = "",
     until: Until = "",
     without: Without = None,
+    only: Only = None,
     list_dependent: ListDependent = False,
     accept_dependent: AcceptDependent = False,
     discard_gtids: DiscardGtids = None,
@@ -121,11 +131,14 @@ def plan(
     del accept_dependent, discard_gtids, last_received  # they only let `run` go on
     end = chosen_end(before, after, until, is_implied=bool(without))
     from kingbus.cli.recover import checks, reservations
-    from kingbus.cli.recover.runner import PLAN_SECONDS_MAX, backup_fields
+    from kingbus.cli.recover.runner import PLAN_SECONDS_MAX, backup_fields, uuid_of
+    from kingbus.cli.recover.scope import checked_scope
     from kingbus.recovery.plan import text_of
     from kingbus.recovery.plan_statements import each_gtid
 
     body: PlanRecovery = {"without": list(each_gtid(left_out_by(without or [])))}
+    if tables := chosen_tables(only):
+        body["only"] = tables
     if list_dependent:
         body["listed"] = LISTED_MAX
     named, status = _named_backup(backup_gtids, backup, counts=False), None
@@ -142,12 +155,31 @@ def plan(
     addresses = [_address(each) for each in listener or []]
     if addresses:
         body["listener"] = str(addresses[0])
-    with client(admin, token_file) as api:
+    with (
+        client(admin, token_file) as api,
+        _opened(target, target_password_file) if target else nullcontext() as restored,
+    ):
         end, behind = (end, "") if end else _newest(api, channel)
-        found = api.post_recovery_plan({**body, **end}, channel=channel, seconds=PLAN_SECONDS_MAX)
-    if status is not None:
-        checks.check_against(status, found, names_backup=named is not None)
+
+        def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
+            return api.post_recovery_plan(
+                {**fields, **end}, channel=channel, seconds=PLAN_SECONDS_MAX
+            )
+
+        found = plan_with(body)
+        if status is not None:
+            checks.check_against(status, found, names_backup=named is not None)
+        scope = checked_scope(
+            tables,
+            found,
+            plan_with,
+            left_out=left_out_by(without or []),
+            target=restored,
+            server_uuid=uuid_of(status) if status else "",
+            channel=channel,
+        )
     warnings = [*filter(None, [behind]), *reservations.of_backup(named, found)]
+    warnings += scope.warnings if scope else []
     warnings += reservations.of_end({**found, "certain": True})
     show_json(found) if as_json else _show(found)
     for each in warnings:
@@ -168,6 +200,7 @@ def run(
     after: After = "",
     until: Until = "",
     without: Without = None,
+    only: Only = None,
     backup_gtids: BackupGtids = None,
     backup: Backup = None,
     accept_dependent: AcceptDependent = False,
@@ -192,6 +225,7 @@ def run(
     options = RecoveryOptions(
         end=end,
         left_out=left_out_by(without or []),
+        only=chosen_tables(only),
         backup=_named_backup(backup_gtids, backup, counts=True),
         discarded=None if discard_gtids is None else _gtids(discard_gtids, "--discard-gtids"),
         accepts_dependent=accept_dependent,
@@ -228,14 +262,25 @@ def run(
             ". Once it has caught up, repeat the command with this as the backup: "
             f"--backup-gtids '{done['end']}'"
         )
-    _show_result(str(server.address), done, recovery, [*filter(None, [behind]), *recovery.warnings])
+    _show_result(
+        str(server.address),
+        done,
+        recovery,
+        [*filter(None, [behind]), *recovery.warnings],
+        options.only,
+    )
 
 
 def _show_result(
-    address: str, done: RecoveryPlanData, recovery: "Recovery", warnings: list[str]
+    address: str,
+    done: RecoveryPlanData,
+    recovery: "Recovery",
+    warnings: list[str],
+    only: Sequence[str] = (),
 ) -> None:
     """The result. Somebody may read only its last lines, so the warnings are there."""
     from kingbus.recovery.plan_statements import each_gtid
+    from kingbus.texts import plain
 
     names = ", ".join(each_gtid(recovery.left_out))
     if not recovery.is_left_out:
@@ -243,7 +288,8 @@ def _show_result(
             f"the server had {names} before, and nothing shows whether it was left out or applied. "
             f"See what it changed: kingbus binlog find --gtid '{names}'"
         )
-    say(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}")
+    part = f" for {plain(','.join(only), 500)} only" if only else ""
+    say(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
     if names and not warnings:
         say(f"without the changes of {names},")
     elif names and recovery.is_left_out:
@@ -254,15 +300,30 @@ def _show_result(
     if done["from"] and recovery.was_set_to_backup:
         say("Its GTID set was taken from the backup that you named. No values were compared, so")
         say("another day's backup on the server would not show if it had as many rows.")
-    say("Compare your data, then copy back what was lost, or let applications use this server.")
+    if only:
+        _show_tables(recovery)
+    else:
+        say("Compare your data, then copy back what was lost, or let applications use this server.")
     if names:
         say("The log does not show what applications did or omitted because of the mistake.")
+    if names and not only:
         say("If it becomes the source, rebuild all replicas from it: they have what was left out,")
         say("and their GTID sets do not show it.")
     for each in warnings:
         say(f"Warning: {each}")
 
 
+def _show_tables(recovery: "Recovery") -> None:
+    from kingbus.cli.recover.evidence import some
+
+    say(f"Recovered tables: {some(recovery.recovered) or 'none exists at that end'}.")
+    if recovery.behind:
+        say(f"Not recovered, and out of date: {some(recovery.behind)}.")
+    say("Its GTID set also counts the changes of all other tables, so it cannot become the source.")
+    say("Compare your data, then copy back what was lost.")
+
+
+recover_group.command()(undo)
 recover_group.command()(recoveries.begin)
 recover_group.command("list")(recoveries.list_recoveries)
 recover_group.command()(recoveries.remove)
@@ -382,6 +443,10 @@ def _show(plan: RecoveryPlanData) -> None:
         say("", f"Uncertain: {error}. To do: {error.hint}.")
     if plan["complete"]:
         say("")
+        if plan.get("only") and plan["transactions"]:
+            say("The numbers include other tables, whose transactions arrive empty.")
+            say("Next: kingbus recover run, or manually after kingbus recover begin, with --only.")
+            return
         if not plan["statements"]:
             say("The backup is already at that end: there is nothing to apply.")
             return

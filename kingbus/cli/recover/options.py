@@ -1,4 +1,4 @@
-"""The options for the end of a recovery."""
+"""The options for the end and the tables of a recovery."""
 
 from typing import TYPE_CHECKING, Annotated
 
@@ -17,6 +17,20 @@ Until = Annotated[
     str,
     typer.Option("--until", help="End at this time; local unless it names a time zone."),
 ]
+Only = Annotated[
+    list[str] | None,
+    typer.Option("--only", help="Apply only these tables: 'DB.TABLE,DB.*'; may be repeated."),
+]
+
+
+def chosen_tables(only: list[str] | None) -> list[str]:
+    """The patterns of --only; none without it."""
+    from kingbus.inputs.table_patterns import TablePatterns
+
+    try:
+        return list(TablePatterns.parse(",".join(only)).texts) if only else []
+    except ValueError as error:
+        raise UsageError(f"--only {error}") from None
 
 
 def chosen_end(before: str, after: str, until: str, *, is_implied: bool = False) -> BeginRecovery:

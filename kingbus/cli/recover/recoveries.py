@@ -7,7 +7,7 @@ import typer
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import complain, say, show_json, show_table
-from kingbus.cli.recover.options import After, Before, Until, chosen_end
+from kingbus.cli.recover.options import After, Before, Only, Until, chosen_end, chosen_tables
 
 COLUMNS = {
     "name": "NAME",
@@ -22,6 +22,7 @@ def begin(
     before: Before = "",
     after: After = "",
     until: Until = "",
+    only: Only = None,
     tls: Annotated[bool, typer.Option("--tls", help="For nodes that require TLS.")] = False,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -34,6 +35,8 @@ def begin(
     later.
     """
     end = chosen_end(before, after, until)
+    if tables := chosen_tables(only):
+        end["only"] = tables
     from kingbus.cli.recover.checks import uncertain
     from kingbus.cli.recover.runner import PLAN_SECONDS_MAX
     from kingbus.inputs.addresses import Address
@@ -45,6 +48,11 @@ def begin(
         recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_SECONDS_MAX)
     if error := uncertain(recovery):
         complain(f"kingbus: {error}")
+    if tables:
+        complain(
+            "kingbus: the patterns and foreign keys are not checked here; for that, use "
+            "`kingbus recover plan` with --target and the same options"
+        )
     if as_json:
         show_json(recovery)
         return

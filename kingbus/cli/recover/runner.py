@@ -9,9 +9,10 @@ from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.api_types import BeginRecovery, LeftOut, PlanRecovery, RecoveryPlanData
 from kingbus.backoff import Backoff
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.recover import checks, evidence, reservations, steps
+from kingbus.cli.recover import checks, evidence, reservations, selection, steps
 from kingbus.cli.recover.nodes import Nodes
 from kingbus.cli.recover.progress import Progress
+from kingbus.cli.recover.scope import Scope, checked_scope
 from kingbus.cli.recover.steps import Leg, Step
 from kingbus.cli.recover.target import Target
 from kingbus.cli.recover.target_status import (
@@ -48,6 +49,8 @@ class RecoveryOptions:
 
     end: BeginRecovery
     left_out: GtidSet
+    only: Sequence[str] = ()
+    """The patterns of the tables to apply; none for all."""
     backup: BackupState | None = None
     discarded: GtidSet | None = None
     accepts_dependent: bool = False
@@ -89,6 +92,9 @@ class Recovery:
         """Whether the server's rows were counted and compared with its dump."""
         self.was_set_to_backup = False
         """Whether the server's GTID set was set to the named backup's."""
+        self.recovered: list[str] = []
+        self.behind: list[str] = []
+        """With `only`: the server's tables that were recovered, and the others."""
         self.warnings: list[str] = []
         """How the data may differ from that at the end."""
 
@@ -125,11 +131,13 @@ class Recovery:
         error = checks.uncertain(plan)
         if error is not None and not self._options.last_received:
             raise error
+        scope = self._scope(status, plan)
         if not self._options.accepts_dependent:
             reservations.check_dependents(plan, self.left_out)
         if lacking(start, GtidSet.parse(plan["end"])):
             self._addresses(plan["addresses"])
         self._announce(plan)
+        self._note_scope(status, scope)
         self._note_left_out(status, plan)
         self._target.perform(adopting)
         self.was_set_to_backup = bool(adopting)
@@ -142,6 +150,7 @@ class Recovery:
             self._target.perform(steps.passing(self._target.dialect, leg))
         self._finish(status, GtidSet.parse(plan["end"]))
         self._check_afterwards(plan)
+        self._list_tables(scope)
         return plan
 
     def _warn(self, *texts: str) -> None:
@@ -169,6 +178,12 @@ class Recovery:
             self.warnings += reservations.of_prepared(self._target.prepared())
         except TargetError as error:
             self.warnings.append(f"prepared XA transactions could not be looked for: {error}")
+
+    def _list_tables(self, scope: Scope | None) -> None:
+        if scope is not None:
+            for table in sorted(self._target.tables_and_sequences(), key=str):
+                names = self.recovered if selection.has(scope.patterns, table) else self.behind
+                names.append(str(table))
 
     def _check_holds(
         self, status: TargetStatus, named: BackupState, backup: GtidSet, *, resets: bool
@@ -226,6 +241,8 @@ class Recovery:
 
     def _plan(self, fields: PlanRecovery) -> RecoveryPlanData:
         body: PlanRecovery = {**self._options.end, "search": False, **fields}
+        if self._options.only:
+            body["only"] = list(self._options.only)
         return self._api.post_recovery_plan(
             body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
         )
@@ -257,11 +274,34 @@ class Recovery:
         more: PlanRecovery = {"left_out": list(each_gtid(had))[:LEFT_OUT_MAX]} if had else {}
         return self._plan({**body, **more, "search": True})
 
+    def _scope(self, status: TargetStatus, plan: RecoveryPlanData) -> Scope | None:
+        return checked_scope(
+            self._options.only,
+            plan,
+            self._plan,
+            left_out=self.left_out,
+            target=self._target,
+            server_uuid=uuid_of(status),
+            channel=self._options.channel,
+        )
+
+    def _note_scope(self, status: TargetStatus, scope: Scope | None) -> None:
+        """Tell the relay first: nothing at the server will show that it lacks other tables."""
+        if scope is not None:
+            self._warn(*scope.warnings)
+            body: LeftOut = {
+                "server_uuid": uuid_of(status),
+                "gtid_set": "",
+                "only": list(self._options.only),
+                "since": text_of(scope.since),
+            }
+            self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
+
     def _note_left_out(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
         """Tell the relay, so that it stays out if this server becomes the source."""
         if _noted(status, plan) == self.left_out:
             return
-        body: LeftOut = {"server_uuid": _uuid_of(status), "gtid_set": str(self.left_out)}
+        body: LeftOut = {"server_uuid": uuid_of(status), "gtid_set": str(self.left_out)}
         try:
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
         except AdminApiError as error:
@@ -303,6 +343,8 @@ class Recovery:
         left_out: GtidSet | None = None,
         passed: GtidSet | None = None,
     ) -> Leg:
+        if self._options.only:
+            body = {**body, "only": list(self._options.only)}
         recovery = self._api.post_recoveries(
             body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
         )
@@ -323,6 +365,7 @@ class Recovery:
             left_out=left_out or GtidSet(),
             passed=passed or GtidSet(),
             tls=self._tls,
+            is_filtered=bool(self._options.only),
         )
 
     def _addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
@@ -418,13 +461,14 @@ def backup_fields(backup: BackupState) -> PlanRecovery:
     return {"backup_file": backup.file, "backup_position": backup.position}
 
 
-def _uuid_of(status: TargetStatus) -> str:
+def uuid_of(status: TargetStatus) -> str:
+    """What the relay calls the server."""
     return status.server_uuid or mariadb_uuid(status.server_id)
 
 
 def _noted(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
     """What the relay knows to be left out at this server."""
-    return GtidSet.parse(plan.get("left_out_at", {}).get(_uuid_of(status), ""))
+    return GtidSet.parse(plan.get("left_out_at", {}).get(uuid_of(status), ""))
 
 
 def _given_up(plan: RecoveryPlanData) -> GtidSet:

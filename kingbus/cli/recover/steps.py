@@ -12,6 +12,7 @@ from typing import Final
 
 from kingbus.api_types import PlannedFileData
 from kingbus.binlog.gtid import GtidSet
+from kingbus.cli.recover.selection import check_replication
 from kingbus.cli.recover.target_status import Replication, TargetError
 from kingbus.inputs.addresses import Address
 from kingbus.recovery.plan import lacking, text_of
@@ -53,6 +54,7 @@ class Leg:
     left_out: GtidSet = field(default_factory=GtidSet)
     passed: GtidSet = field(default_factory=GtidSet)
     tls: bool = False
+    is_filtered: bool = False
 
 
 def next_step(leg: Leg, replication: Replication | None, executed: GtidSet) -> Step:
@@ -76,6 +78,7 @@ def next_step(leg: Leg, replication: Replication | None, executed: GtidSet) -> S
 
 
 def _check_applying(leg: Leg, replication: Replication, missing: GtidSet) -> None:
+    check_replication(replication, is_filtered=leg.is_filtered)
     if replication.apply_error:
         raise TargetError(
             f"the server cannot apply a transaction: {replication.apply_error}",

@@ -25,6 +25,7 @@ from kingbus.cli.recover.target_status import (
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.reasons import driver_message
 from kingbus.recovery.dump_contents import SYSTEM_SCHEMAS
+from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.recovery.plan_statements import Dialect, quoted
 from kingbus.recovery.statements import DELETE, UPDATE, Table
 from kingbus.security.secrets import Secret
@@ -251,9 +252,16 @@ class Target:
 
     def tables(self) -> set[Table]:
         """Those that are not the system's, without views and sequences."""
+        return self._tables("'VIEW', 'SEQUENCE'")
+
+    def tables_and_sequences(self) -> set[Table]:
+        """All that a table filter can name."""
+        return self._tables("'VIEW'")
+
+    def _tables(self, without: str) -> set[Table]:
         rows = self.ask(
             "SELECT table_schema AS s, table_name AS t FROM information_schema.tables"  # noqa: S608
-            f" WHERE table_schema NOT IN ({_SYSTEM}) AND table_type NOT IN ('VIEW', 'SEQUENCE')"
+            f" WHERE table_schema NOT IN ({_SYSTEM}) AND table_type NOT IN ({without})"
         )
         return {Table(row["s"], row["t"]) for row in rows}
 
@@ -271,17 +279,19 @@ class Target:
         column = {"triggers": "trigger", "routines": "routine", "views": "table"}[kind]
         return self._count(f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM})")
 
+    def foreign_keys(self) -> list[ForeignKey]:
+        """Those of all tables."""
+        return keys_of(map(dict.values, self.ask(KEYS)), map(dict.values, self.ask(RULES)))
+
     def setting_keys(self) -> list[tuple[str, Table, Table]]:
         """Foreign keys that set values: the kind of change, the parent and the child."""
-        rows = self._rows(
-            "SELECT unique_constraint_schema AS s, referenced_table_name AS parent,"
-            " constraint_schema AS c, table_name AS child, update_rule AS u, delete_rule AS d"
-            " FROM information_schema.referential_constraints"
-        )
         return [
-            (kind, Table(row["s"], row["parent"]), Table(row["c"], row["child"]))
-            for row in rows
-            for kind, sets in ((UPDATE, row["u"] in _SETTING), (DELETE, row["d"] == "SET NULL"))
+            (kind, key.parent, key.child)
+            for key in self.foreign_keys()
+            for kind, sets in (
+                (UPDATE, key.on_update in _SETTING),
+                (DELETE, key.on_delete == "SET NULL"),
+            )
             if sets
         ]
 

@@ -223,6 +223,21 @@ def forget(
 
 
 @source_group.command()
+def reseeded(
+    server: Annotated[
+        str, typer.Argument(metavar="UUID", help="Its server_uuid; for MariaDB mariadb-server-ID.")
+    ],
+    channel: Channel = "",
+    admin: Admin = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+) -> None:
+    """Declare that a server that has replicated with --tables has all data again."""
+    with client(admin, token_file) as api:
+        api.put_binlog_syncer_reseeded({"server_uuid": server}, channel=channel)
+    say(f"{server} may become the source again, unless it goes on reading with --tables")
+
+
+@source_group.command()
 def status(
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,

@@ -78,14 +78,14 @@ def restored(
     ]
 
 
-def with_archive(config: Config, source: str) -> Config:
+def with_archive(config: Config, source: str, *, option: str = "--from") -> Config:
     """The configuration with the archive of --from, and keys and endpoint of the configured one."""
     place = source if "://" in source else str(Path(source).absolute())
     try:
         given = ArchiveSection.model_validate({"to": place})
     except ValidationError as error:
         reason = error.errors()[0]["msg"].removeprefix("Value error, ")
-        raise UsageError(f"--from {source}: {reason}") from None
+        raise UsageError(f"{option} {source}: {reason}") from None
     archive = config.archive.model_copy(update={"to": given.to}) if config.archive else given
     return config.model_copy(update={"archive": archive})
 

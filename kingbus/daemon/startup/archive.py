@@ -4,6 +4,7 @@ Owns the choice of the store, and how many threads may wait for it.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 
 from kingbus.archive.archiver import Archiver
@@ -14,10 +15,13 @@ from kingbus.archive.checks import ArchiveChecks
 from kingbus.archive.cleanup import Housekeeping
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.dumper import ArchiveDumper
+from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.keep_policy import Keep
+from kingbus.archive.key_watch import KeyWatch
 from kingbus.archive.reads import ArchiveReads, NotedStore
 from kingbus.archive.store import Store
 from kingbus.config import ArchiveSection
+from kingbus.config.credentials import read_archive_keys
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.startup.options import Options
 from kingbus.problems import OTHER, Problem
@@ -29,6 +33,8 @@ from kingbus.retention.replica_needs import ARCHIVE
 from kingbus.security.secrets import Secret
 from kingbus.threads import Threads
 
+ENCRYPTION_VERSION = 11
+"""Members of this log version know encrypted archives."""
 WRITING_THREADS = 3
 """One for closed files, one for the open file and one for the catalogue, so that none waits for a
 large part on a slow connection."""
@@ -38,10 +44,17 @@ READING_THREADS = 4
 """Dumps wait for chunks, and decompressing one keeps a processor busy."""
 
 
-def open_store(options: Options) -> Store:
+def open_store(options: Options) -> EncryptingStore:
     """Open the store, without a request. Blocks, because the S3 client takes a second to load."""
     archive = options.config.archive
     assert archive is not None
+    keys, encrypt = options.credentials.archive_keys, archive.encrypt
+    assert encrypt is None or keys is not None
+    reads_clear = encrypt is None or encrypt.read_clear
+    return EncryptingStore(_bare_store(options, archive), keys, reads_clear=reads_clear)
+
+
+def _bare_store(options: Options, archive: ArchiveSection) -> Store:
     if not archive.is_s3:
         return DirectoryStore(_path(archive), owner=options.config.name)
     from kingbus.archive.s3 import S3Store
@@ -66,7 +79,7 @@ class Archiving:
 
     def __init__(
         self,
-        store: Store,
+        store: EncryptingStore,
         archive: ArchiveSection,
         *,
         relay: ChannelLog,
@@ -101,6 +114,7 @@ class Archiving:
             runner=Threads(1, abandoned=True),
             leads=view.leads,
             lowest_version=view.lowest_version,
+            has_former_key=store.has_former_key,
         )
         self.archiver.also["backups"] = self.backups.refresh
         runner = Threads(KEEPING_THREADS, abandoned=True)
@@ -121,9 +135,24 @@ class Archiving:
             runner=runner,
             refresh=self.archiver.refresh,
         )
+        self._keys: KeyWatch | None = None
+        if archive.encrypt is not None:
+            self._keys = KeyWatch(
+                store,
+                Threads(1, abandoned=True),
+                load=partial(read_archive_keys, archive.encrypt.key_file),
+                too_old=partial(view.members_before, ENCRYPTION_VERSION),
+                knows_versions=view.knows_versions,
+            )
+            self.archiver.also["keys"] = self._keys.step
 
     def problems(self) -> Iterator[Problem]:
-        """What an operator should know, apart from the archiver's errors."""
+        """What an operator should know, apart from failures of the store."""
+        if self._keys is not None and (obstacle := self._keys.obstacle()):
+            action = "upgrade the older members, and set archive.encrypt.key-file there"
+            yield Problem(code="archive-clear", text=obstacle, action=action, advice=action)
+        if self.archiver.key_error:
+            yield Problem(code="archive-key", text=self.archiver.key_error)
         if UNKNOWN in self._relay.state.backups and not self._keep.is_all:
             action = "register the backups again with kingbus backup note"
             yield Problem(code=OTHER, text=UNKNOWN_TEXT, action=action)

@@ -53,7 +53,7 @@ from kingbus.storage.state_store import StateStore
 from kingbus.threads import Threads
 
 if TYPE_CHECKING:
-    from kingbus.archive.store import Store
+    from kingbus.archive.encrypting_store import EncryptingStore
 
 _log = log.get_logger("daemon")
 
@@ -69,7 +69,7 @@ class OpenedNode:
     ballast: Ballast
     store: LogStore
     relays: Relays
-    archive: "Store | None"
+    archive: "EncryptingStore | None"
     begins_trial: bool
     """Whether it was restored from another archive than it has now."""
     first_key: ClusterSecret | None
@@ -228,7 +228,7 @@ def _open_database(config: Config, directory: DataDirectory, ballast: Ballast) -
     return StateStore.open(directory.state_path, disk_bytes=share, ballast=ballast)
 
 
-def _open_archive(options: Options) -> "Store":
+def _open_archive(options: Options) -> "EncryptingStore":
     # Imported only if an archive is configured.
     from kingbus.daemon.startup.archive import open_store
 

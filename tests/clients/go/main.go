@@ -18,10 +18,8 @@ import (
 	"time"
 
 	"github.com/go-mysql-org/go-mysql/canal"
-	"github.com/go-mysql-org/go-mysql/client"
 	"github.com/go-mysql-org/go-mysql/mysql"
 	"github.com/go-mysql-org/go-mysql/replication"
-	"github.com/go-mysql-org/go-mysql/schema"
 )
 
 // Longer values are shown by their digest.
@@ -169,33 +167,7 @@ func sync(o options) error {
 // handler prints what canal tells.
 type handler struct {
 	canal.DummyEventHandler
-	o       options
-	canal   *canal.Canal
-	changed bool // whether a statement was told since the last position
-}
-
-// learn gives canal the columns of a table as the source has them. Canal itself would ask the
-// server that it reads from, and a relay has no tables.
-func (h *handler) learn(database, table string) error {
-	address := fmt.Sprintf("%s:%s", h.o["schema-host"], h.o["schema-port"])
-	connection, err := client.Connect(address, h.o["schema-user"], h.o["schema-password"], "")
-	if err != nil {
-		return err
-	}
-	defer connection.Close()
-	known, err := schema.NewTable(connection, database, table)
-	if err == nil {
-		h.canal.SetTableCache([]byte(database), []byte(table), known)
-	}
-	return err
-}
-
-func (h *handler) OnTableChanged(_ *replication.EventHeader, database, table string) error {
-	if err := h.learn(database, table); err != nil {
-		// A table that the statement dropped.
-		fmt.Fprintln(os.Stderr, err)
-	}
-	return nil
+	changed bool // whether a statement or a snapshot was told since the last position
 }
 
 func (h *handler) OnGTID(_ *replication.EventHeader, event mysql.BinlogGTIDEvent) error {
@@ -214,13 +186,18 @@ func (h *handler) OnDDL(_ *replication.EventHeader, _ mysql.Position, e *replica
 }
 
 func (h *handler) OnRow(e *canal.RowsEvent) error {
-	sayRows(e.Action, e.Table.Schema+"."+e.Table.Name, e.Rows)
+	change := e.Action
+	if e.Header == nil {
+		change = "read" // by the snapshot
+		h.changed = true
+	}
+	sayRows(change, e.Table.Schema+"."+e.Table.Name, e.Rows)
 	return nil
 }
 
 func (h *handler) OnPosSynced(header *replication.EventHeader, pos mysql.Position, gtids mysql.GTIDSet, _ bool) error {
 	// It tells a position after BEGIN as well.
-	if header != nil && (header.EventType == replication.XID_EVENT || h.changed) {
+	if h.changed || header != nil && header.EventType == replication.XID_EVENT {
 		sayEnd(gtids, pos)
 	}
 	h.changed = false
@@ -239,19 +216,17 @@ func follow(o options) error {
 	config.HeartbeatPeriod = time.Second
 	config.ReadTimeout = 30 * time.Second
 	config.TLSConfig = o.tls()
-	config.Dump.ExecutionPath = ""
+	config.Dump.ExecutionPath = o["mysqldump"]
+	config.Dump.Databases = []string{"shop"}
+	config.Dump.DiscardErr = false
 	config.IncludeTableRegex = []string{`shop\..*`}
 	reader, err := canal.NewCanal(config)
 	if err != nil {
 		return err
 	}
-	h := &handler{o: o, canal: reader}
-	reader.SetEventHandler(h)
-	for _, table := range strings.Fields(o["tables"]) {
-		database, name, _ := strings.Cut(table, ".")
-		if err := h.learn(database, name); err != nil {
-			return err
-		}
+	reader.SetEventHandler(&handler{})
+	if o["mode"] == "snapshot" {
+		return reader.Run()
 	}
 	if o["mode"] == "position" {
 		return reader.RunFrom(o.position())

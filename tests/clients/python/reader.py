@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pymysql
 from pymysqlreplication import BinLogStreamReader, binlogstream
 from pymysqlreplication.event import GtidEvent, MariadbGtidEvent, QueryEvent, XidEvent
 from pymysqlreplication.row_event import DeleteRowsEvent, UpdateRowsEvent, WriteRowsEvent
@@ -31,6 +32,23 @@ def shown(value: Any) -> object:
     return value if value is None or isinstance(value, int) else raw.decode("latin-1")
 
 
+def snapshot(settings: dict[str, Any]) -> dict[str, str]:
+    """Print every row of `shop`, and return the position at which they were read."""
+    with pymysql.connect(**settings) as connection, connection.cursor() as cursor:
+        cursor.execute("FLUSH TABLES WITH READ LOCK")
+        cursor.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT")
+        cursor.execute("SHOW BINARY LOG STATUS")
+        file, position, *_ = cursor.fetchall()[0]
+        cursor.execute("UNLOCK TABLES")
+        cursor.execute("SHOW TABLES FROM shop")
+        for (table,) in cursor.fetchall():
+            cursor.execute(f"SELECT * FROM shop.`{table}`")
+            for row in cursor:
+                say(kind="row", change="read", table=f"shop.{table}", values=list(map(shown, row)))
+    say(kind="end", file=file, position=position)
+    return {"mode": "position", "file": file, "position": str(position)}
+
+
 def main(options: dict[str, str]) -> None:
     settings: dict[str, object] = {
         "host": options["host"],
@@ -40,6 +58,8 @@ def main(options: dict[str, str]) -> None:
     }
     # PyMySQL takes TLS wherever it is offered, unless it is told not to.
     settings |= {"ssl": {"check_hostname": False}} if options.get("tls") else {"ssl_disabled": True}
+    if options["mode"] == "snapshot":
+        options |= snapshot(settings)
     start: dict[str, object] = {"auto_position": options.get("gtids")}
     if options["mode"] == "position":
         start = {"log_file": options["file"], "log_pos": int(options["position"])}
@@ -49,6 +69,7 @@ def main(options: dict[str, str]) -> None:
         blocking=True,
         resume_stream=True,
         slave_heartbeat=1,
+        use_column_name_cache=True,
         # With it the library goes by GTID whatever it is told of file and position.
         is_mariadb=options.get("flavor") == "mariadb" and options["mode"] == "gtid",
         **start,

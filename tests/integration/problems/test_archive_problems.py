@@ -1,10 +1,12 @@
-"""Drills: an archive that cannot be written, lacks files, or is damaged."""
+"""Drills: an archive that cannot be written, lacks files or its key, or is damaged."""
 
+import json
 import re
 from pathlib import Path
 
 import pytest
 
+from kingbus.security.secrets import ClusterSecret
 from tests.support import backups, workload
 from tests.support.installations import Installation
 from tests.support.problem_drills import Operator, Seen, drills
@@ -82,6 +84,65 @@ def test_an_archive(world: World, modern: Installation) -> None:
 
     write_files(1)
     replica = backup.restore(world, "replica", 2)
+    follow(replica, node)
+    replica.wait_for_gtids(source.gtid_executed())
+    assert replica.checksums() == source.checksums()
+
+
+@drills("archive-clear", "archive-key")
+def test_a_clear_archive_is_encrypted(world: World, modern: Installation) -> None:
+    (archive := world.directory / "archive").mkdir()
+    ClusterSecret.generate().store(cluster_key := world.directory / "cluster.key")
+    source = world.server(modern, "source", server_id=1)
+    workload.make_tables(source)
+    clear = {"to": str(archive), "open-every": "1s"}
+    cluster = world.cluster(
+        count=1,
+        archive=clear,
+        cluster_key_file=str(cluster_key),
+        at_rest={"encrypt": "cluster-key"},
+    )
+    cluster.start_receiver(source)
+    cluster.start_listeners()
+    (node,) = cluster.nodes
+    operator = Operator(node)
+
+    def write_file() -> int:
+        workload.small_transactions(source, 5)
+        source.execute("FLUSH BINARY LOGS")
+        workload.small_transactions(source, 1)
+        cluster.wait_for_gtids(source.gtid_executed(), source)
+        return len(source.binlog_files()) - 1
+
+    def restart(section: object) -> None:
+        node.stop()
+        node.configure(archive=section)
+        node.start()
+
+    wait_archived(cluster, write_file())
+    operator.was_told(operator.sees("archive-clear"), "set archive.encrypt.key-file on every")
+    (key := ClusterSecret.generate()).store(key_file := world.directory / "archive.key")
+    restart(encrypted := {**clear, "encrypt": {"key-file": str(key_file)}})
+    operator.is_ok()
+    wait_archived(cluster, write_file())
+
+    restart(clear)
+    before = set(archive.rglob("*"))
+    write_file()
+    assert "archive.encrypt.key-file is not set" in operator.sees("archive-key").text
+    ClusterSecret.generate().store(key_file)
+    restart(encrypted)
+    operator.was_told(operator.sees("archive-key"), "copy the file in archive.encrypt.key-file")
+    assert set(archive.rglob("*")) == before
+    key.followed_by(ClusterSecret.generate()).store(key_file)  # rotated meanwhile
+    operator.is_ok(seconds=150)
+
+    wait_archived(cluster, write_file())
+    told = operator.types(f"kingbus archive keys --config {node.config_file} --json")
+    assert [use["state"] for use in json.loads(told.stdout)] == ["current", "needed", "clear text"]
+    operator.follows("kingbus archive verify")
+    operator.follows(f"kingbus binlog purge --to {source.binlog_files()[-1]} --yes")
+    replica = world.server(modern, "replica", server_id=2)
     follow(replica, node)
     replica.wait_for_gtids(source.gtid_executed())
     assert replica.checksums() == source.checksums()

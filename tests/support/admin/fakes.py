@@ -436,6 +436,8 @@ class FakePurger:
 class FakeListener:
     """Stores through the operations as the real one does; `taken` addresses are in use."""
 
+    source_access = None
+
     def __init__(self, node: FakeNode) -> None:
         self._node = node
         self.operations: Operations | None = None
@@ -579,6 +581,7 @@ class FakeArchive:
         self._status = status
         self.until = until
         self.error = error
+        self.key_error = ""
         self.gtids = GtidSet.parse(gtids)
 
     def recoverable(self) -> tuple[float | None, GtidSet]:

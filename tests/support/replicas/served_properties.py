@@ -62,6 +62,9 @@ class MemoryAdministration:
         self.asked.append(order)
         return self.left_out
 
+    async def note_filtered(self, server_uuid: str, user: str) -> None:
+        self.asked.append(f"filtered {server_uuid} {user}")
+
     async def catch_up(self) -> None:
         pass
 

@@ -16,7 +16,9 @@ SET = "aaaaaaaa-0000-0000-0000-000000000001:1-5"
 READING = (
     "status, doctor, audit, events, ca show, ca issued, ca revoked, config check, cluster scrub, "
     "cluster upgrade-check, member list, token list, channel list, user list, source status, "
+    "server check, "
     "source check, source candidates, server status, replica sql, binlog list, binlog events, "
+    "archive keys, archive decrypt, "
     "binlog find, archive status, archive list, archive verify, recover plan, recover list, "
     "backup list, storage verify"
 )
@@ -62,11 +64,14 @@ NEED_MORE = {
     "token revoke": "revoked token",
     "source accept-gap": "accepted the gap",
     "source forget": "is not a candidate any more",
+    "source reseeded": "may become the source again",
     "source failover": "pulling from",
     "source give-up": "gave up",
     "replica forget": "is forgotten",
+    "archive import": "Imported",
     "binlog export": "exported",
     "recover run": "it is no longer a replica",
+    "recover undo": "Undone:",
     "recover begin": "the log ends with",
     "recover remove": "removed recovery",
     "storage repair": "say(line)",

@@ -39,9 +39,17 @@ ALSO = {
     ],
     "user set": ["--role", "read"],
 }
-NONE = {"run", "logout", "source check", "storage restore", "archive verify --from"}
+NONE = {
+    "run",
+    "logout",
+    "source check",
+    "storage restore",
+    "archive verify --from",
+    "archive keys",
+    "archive decrypt",
+}
 """Their URL is a source's, an archive's, or only a name in a file."""
-OWN = {"join", "login", "recover run", "storage repair"}
+OWN = {"join", "login", "recover run", "recover undo", "storage repair"}
 """They need a node, a server or a data directory first, and have tests of their own."""
 PUBLIC = {"ca show"}
 

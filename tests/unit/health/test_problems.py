@@ -54,7 +54,7 @@ def test_each_choice_in_an_action_reaches_the_same_cluster() -> None:
 
 def test_every_code_that_is_raised_is_in_the_table() -> None:
     stops = {each.code for each in RULES if each.action == "stop"}
-    assert stops - DIVERGENCES.keys() == {"unfit", "other-server", "elsewhere"}
+    assert stops - DIVERGENCES.keys() == {"unfit", "other-server", "filtered", "elsewhere"}
     raised = set(DIVERGENCES.values())
     for path in Path(kingbus.__file__).parent.rglob("*.py"):
         if "import OTHER, Problem" in (text := path.read_text()) or "problems import P" in text:

@@ -8,12 +8,12 @@ import zstandard
 
 from kingbus.archive.chunks import CHUNK_BYTES, pack, unpack
 from kingbus.archive.errors import DamagedError
+from kingbus.binlog import payload
 from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.payload import PayloadReader, is_whole
 from kingbus.binlog.table_map import uncompressed
-from kingbus.recovery import payload
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.descriptions import Description, Tables
-from kingbus.recovery.payload import PayloadReader, is_whole
 from kingbus.recovery.row_counts import UNPACKED_BYTES_MAX
 from tests.support.binlog.row_events import event
 from tests.support.changes import WRITE_ROWS, compressed_transaction

@@ -92,6 +92,7 @@ def failed(error: Exception) -> Decision:
 
 REPLACED = {"source": B, "choice": {"reason": "failover", "retired": [{"server_uuid": A}]}}
 NAMED = {"is_failover": True}
+FILTERED = {"filtered": [{"server_uuid": each, "user": "cdc"} for each in (A, B)]}
 ONE = GtidSet.parse(f"{A}:5")
 EXAMPLES = {
     "unreachable": lambda: failed(SourceUnreachableError("no")),
@@ -102,6 +103,7 @@ EXAMPLES = {
     "loop": lambda: asked(server(A), is_attached=True),
     "second-writer": lambda: asked(server(A, f"{A}:1-6"), **REPLACED),
     "stranded": lambda: asked(server(A, f"{A}:1-6", read_only=True), **REPLACED),
+    "filtered": lambda: asked(server(B), choice=FILTERED, standing="lost"),
     "ahead": lambda: asked(
         server(C, f"{A}:1-5,{B}:1", read_only=True),
         standing="doubtful",
@@ -132,6 +134,10 @@ EXAMPLES = {
     "failover": lambda: asked(server(A), **REPLACED, **NAMED),
     "source": lambda: asked(server(A), proof=None, resumes=True),
 }
+
+
+def test_a_filtered_client_with_the_uuid_of_the_source_does_not_stop_it() -> None:
+    assert asked(server(A), choice=FILTERED).pulls
 
 
 def test_the_manual_has_the_rules_in_their_order() -> None:

@@ -45,12 +45,6 @@ final class DebeziumReader {
     settings.setProperty("database.user", options.getProperty("user"));
     settings.setProperty("database.password", options.getProperty("password"));
     settings.setProperty("database.server.id", options.getProperty("server-id"));
-    // A relay has no tables to take a snapshot of: everything comes from the binary log.
-    settings.setProperty("snapshot.mode", "configuration_based");
-    settings.setProperty("snapshot.mode.configuration.based.start.stream", "true");
-    settings.setProperty("connect.keep.alive.interval.ms", "1000");
-    settings.setProperty("include.schema.changes", "false");
-    settings.setProperty("tombstones.on.delete", "false");
     settings.setProperty("database.include.list", "shop");
     settings.setProperty("schema.history.internal", "io.debezium.storage.file.history.FileSchemaHistory");
     settings.setProperty("schema.history.internal.file.filename", options.getProperty("state") + ".history");
@@ -59,6 +53,11 @@ final class DebeziumReader {
     settings.setProperty("offset.flush.interval.ms", "0");
     settings.setProperty("key.converter.schemas.enable", "false");
     settings.setProperty("value.converter.schemas.enable", "false");
+    for (String name : options.stringPropertyNames()) {
+      if (name.startsWith("debezium.")) {
+        settings.setProperty(name.substring("debezium.".length()), options.getProperty(name));
+      }
+    }
     DebeziumEngine<ChangeEvent<String, String>> engine =
         DebeziumEngine.create(Json.class)
             .using(settings)
@@ -74,7 +73,11 @@ final class DebeziumReader {
 
   private static void take(ChangeEvent<String, String> event) {
     try {
-      JsonNode value = MAPPER.readTree(event.value());
+      JsonNode value = MAPPER.readTree(event.value() == null ? "{}" : event.value());
+      if (!value.has("op")) {
+        // A tombstone, or a change of the schema.
+        return;
+      }
       JsonNode source = value.get("source");
       ObjectNode line = MAPPER.createObjectNode();
       line.put("kind", "row");
@@ -96,6 +99,7 @@ final class DebeziumReader {
 
   private static String name(String operation) {
     return switch (operation) {
+      case "r" -> "read";
       case "c" -> "insert";
       case "u" -> "update";
       case "d" -> "delete";

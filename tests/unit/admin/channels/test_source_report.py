@@ -20,7 +20,7 @@ from tests.support.relay_logs import gtids
 class Leader:
     """It pulls from the second of two addresses."""
 
-    quiet_at = None
+    quiet_at = skipped = None
 
     def __init__(self) -> None:
         self.state = RelayState()

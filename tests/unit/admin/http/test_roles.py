@@ -22,16 +22,17 @@ PAGE_FILES = ", ".join(f"GET {path}" for path in page_files())
 ROUTES = {
     "none": f"GET /, GET /authority, GET /health, GET /ready, POST /join, {PAGE_FILES}",
     "read": "GET /archive, GET /archive/files, GET /audit, GET /authority/certificates, "
-    "GET /backups, GET /binlog/files, "
+    "GET /backups, GET /binlog/files, GET /binlog/server/newest, "
     "GET /binlog/purge, GET /binlog/server/nodes, GET /binlog/server/status, "
     "GET /binlog/syncer/status, GET /channels, GET /cluster, GET /cluster/key, "
     "GET /cluster/status, GET /events, "
     "GET /live, GET /members, GET /metrics, GET /recoveries, GET /status, "
     "GET /storage/hash, GET /storage/state, GET /tokens",
-    "replication": "GET /binlog/content, GET /binlog/events, GET /binlog/find, POST /recovery/plan",
+    "replication": "GET /binlog/content, GET /binlog/events, GET /binlog/find, "
+    "GET /binlog/ranges, POST /recovery/plan",
     "operate": "DELETE /backups, DELETE /recoveries, DELETE /replicas, "
     "GET /binlog/syncer/candidates, DELETE /binlog/syncer/candidates, PUT /binlog/syncer/give-up, "
-    "PUT /binlog/syncer/left-out, PATCH /binlog/syncer/config, "
+    "PUT /binlog/syncer/left-out, PUT /binlog/syncer/reseeded, PATCH /binlog/syncer/config, "
     "POST /archive/verify, "
     "POST /archive/verify/file, POST /backups, POST /binlog/purge, POST /leader/transfer, "
     "POST /recoveries, PUT /binlog/server/start, PUT /binlog/server/stop, "
@@ -48,11 +49,12 @@ ROUTES = {
 """The least role for each route. Stated apart from the records, so that none changes unnoticed."""
 
 OF_ONE_CHANNEL = (
+    "GET /binlog/server/newest, GET /binlog/ranges, "
     "GET /binlog/content, GET /binlog/events, GET /binlog/files, GET /binlog/find, "
     "GET /binlog/server/nodes, GET /binlog/server/status, GET /binlog/syncer/status, GET /users, "
     "DELETE /replicas, DELETE /users, GET /binlog/purge, GET /binlog/syncer/candidates, "
     "DELETE /binlog/syncer/candidates, PUT /binlog/syncer/give-up, PATCH /binlog/syncer/config, "
-    "PUT /binlog/syncer/left-out, "
+    "PUT /binlog/syncer/left-out, PUT /binlog/syncer/reseeded, "
     "POST /binlog/purge, POST /recoveries, POST /recovery/plan, POST /users, "
     "PUT /binlog/server/start, PUT /binlog/server/stop, PUT /binlog/syncer/accept-gap, "
     "PUT /binlog/syncer/config, PUT /binlog/syncer/failover, PUT /binlog/syncer/password, "
@@ -146,6 +148,15 @@ async def test_a_bound_account_reaches_only_its_channel() -> None:
         path = f"/binlog/files?{query}"
         reply = await browser.ask("GET", path, headers={"authorization": bearer})
         assert reply.status_code == 403, query
+
+
+async def test_an_account_with_tables_reaches_nothing_that_could_show_others() -> None:
+    """Even with a role that it cannot be given."""
+    user = new_user("cdc", PASSWORD, ("admin",))
+    user.tables.append("shop.*")
+    browser = Browser((await with_users(user)).n1, TOKENS)
+    reached = allowed(await answered(browser, f"Bearer cdc:{PASSWORD}"))
+    assert reached == {*listed(OF_NO_CHANNEL), "GET /binlog/server/nodes"}
 
 
 async def test_an_api_without_tokens_stays_open() -> None:

@@ -5,10 +5,12 @@ from typing import Any
 
 import pytest
 
+from kingbus.accounts.roles import ADMIN_TOKEN
 from kingbus.accounts.users import has_password, new_user
 from kingbus.admin.api.errors import BadRequestError, status_of
 from kingbus.admin.api.member_requests import packed
 from kingbus.admin.api.schema import ChangeUser, ChangeUsers, CreateUser
+from kingbus.admin.common.operation import Call
 from kingbus.admin.users.changes import CHANGE_USERS, STORE_USER
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import User
@@ -28,9 +30,10 @@ async def test_an_older_leader_gets_the_order_in_steps() -> None:
 
     known["PUT", CHANGE_USERS] = replace(now, perform=before)
     users = pair.n2.operations.users
-    made = await users.create(CreateUser(name="app", host="10.1.%", role="admin"))
+    call = Call(caller=ADMIN_TOKEN, host=None, action="", body=b"")
+    made = await users.create(CreateUser(name="app", host="10.1.%", role="admin"), call)
     assert (made.host, made.role) == ("10.1.%", "admin")
-    await users.change(ChangeUser(name="app", role="read", password="new"))
+    await users.change(ChangeUser(name="app", role="read", password="new"), call)
     (stored,) = pair.shared.state.users.values()
     assert (list(stored.rights), has_password(stored, "new")) == (["monitor"], True)
 

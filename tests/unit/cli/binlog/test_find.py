@@ -87,7 +87,43 @@ def test_an_empty_answer_says_what_is_not_logged(log: RelayNode, capsys: Capture
     assert invoke(["binlog", "find", "--table", "shop.items"]) == 0
     assert "cascade" in capsys.readouterr().err
     assert invoke(["binlog", "find", "--table", "shop.orders"]) == 0
-    assert not capsys.readouterr().err
+    assert "kingbus: " not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("options", "numbers"),
+    [
+        ("--min-rows 6", "234"),
+        ("--min-rows 7", "34"),
+        ("--min-rows 100000", "4"),
+        ("--min-rows 6 --limit 1", "2"),
+        ("--min-rows 6 --kind delete", "24"),
+        ("--min-rows 2 --table shop.orders", "24"),
+    ],
+)
+@pytest.mark.parametrize("size", [3, 100])
+def test_large_changes(
+    api: RunningApi, capsys: Captured, options: str, numbers: str, size: int
+) -> None:
+    """Only the rows that were asked about count, and a statement may have changed any number."""
+    node = RelayNode()
+    file = BinlogFile("binlog.000001", UUID_A, gtids(""), time=START)
+    change(file, 1, [("delete", "shop.orders", 1)])
+    change(file, 2, [("delete", "shop.orders", 6)])
+    change(file, 3, [("delete", "shop.orders", 1), ("insert", "shop.items", 6)])
+    run(file, 4, "DELETE FROM orders")
+    node.hold(file, size=size)
+    api.pair.n2.channel.relay = node.relay
+    assert invoke(["binlog", "find", *options.split(), "--json"]) == 0
+    assert "".join(each["gtid"][-1] for each in json.loads(capsys.readouterr().out)) == numbers
+
+
+def test_the_last_line_suggests_a_command(log: RelayNode, capsys: Captured) -> None:
+    for kind, words in ("insert", f"undo {gtids('a:8')}"), ("ddl", f"plan --before {gtids('a:9')}"):
+        assert invoke(["binlog", "find", "--kind", kind]) == 0
+        output = capsys.readouterr()
+        assert f": kingbus recover {words} --target " in output.err.splitlines()[-1]
+        assert "recover" not in output.out
 
 
 @pytest.mark.parametrize(

@@ -4,10 +4,10 @@ import pytest
 
 from kingbus.binlog import charsets
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.cli.binlog.rows.json_values import decode_json
-from kingbus.cli.binlog.rows.row_values import decode_value
-from kingbus.cli.binlog.rows.table_maps import Bytes, Column
-from kingbus.cli.binlog.rows.times import decode_decimal
+from kingbus.rows.json_values import decode_json
+from kingbus.rows.row_values import decode_value
+from kingbus.rows.table_maps import Bytes, Column
+from kingbus.rows.times import decode_decimal
 
 
 def value(type_: int, metadata: int, data: bytes, **more: object) -> object:

@@ -1,0 +1,73 @@
+"""The leader's changes to the record of servers that have replicated only some tables."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.log import get_logger
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
+from kingbus.source.records import ChoiceChangedError, SourceRecords
+from kingbus.state.filtered_replicas import FILTERED_MAX, filtered_as, with_filtered
+from kingbus.texts import shell_word
+
+_ATTEMPTS: Final = 3
+_BYTES_MAX: Final = 512 << 10
+"""The record is part of every stored relay state."""
+
+_log = get_logger("admin")
+
+
+async def add(
+    records: SourceRecords,
+    config: SourceConfig,
+    key: str,
+    user: str,
+    tables: Sequence[str] = (),
+    since: bytes = b"",
+) -> None:
+    """Put a server on record. Only a recovery, which names `tables`, replaces an entry."""
+    choice = records.choice(config)
+    if filtered_as(choice, key) and not tables:
+        return
+    if not records.is_logged:
+        raise ConflictError("a member is too old for that", hint="upgrade every member first")
+    others = [each for each in choice.filtered if each.server_uuid != key]
+    size = sum(each.ByteSize() for each in others) + len(since) + sum(map(len, tables))
+    if len(others) >= FILTERED_MAX or (others and tables and size > _BYTES_MAX):
+        oldest = shell_word(others[0].server_uuid)
+        raise ConflictError(
+            f"{len(others)} servers are on record already",
+            hint=f"if the oldest no longer exists: kingbus source reseeded {oldest}",
+        )
+    await _store(records, config, key, user, tables, since)
+    _log.info("a replica reads only some tables, and cannot become the source", replica=key)
+
+
+async def remove(records: SourceRecords, config: SourceConfig, key: str) -> None:
+    """Take a server off the record. Raises NotFoundError if it is not on it."""
+    if not filtered_as(records.choice(config), key):
+        raise NotFoundError(
+            f"{key} is not on record as a replica with --tables",
+            hint="kingbus source candidates --to HOST:PORT prints the command for one that is",
+        )
+    await _store(records, config, key, "")
+
+
+async def _store(
+    records: SourceRecords,
+    config: SourceConfig,
+    key: str,
+    user: str,
+    tables: Sequence[str] = (),
+    since: bytes = b"",
+) -> None:
+    for attempts_left in reversed(range(_ATTEMPTS)):
+        choice = records.choice(config)
+        if not choice.address:  # there is no source yet, and none is chosen by this
+            choice = SourceChoice(number=choice.number, filtered=choice.filtered)
+        try:
+            return await records.choose(with_filtered(choice, key, user, tables, since))
+        except ChoiceChangedError:  # the receiver amends the choice too
+            if not attempts_left:
+                raise
+    return None

@@ -1,0 +1,65 @@
+"""The part of a recovery's plan that is about applying only some tables."""
+
+from kingbus.admin.api.replies import Data
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.recovery.filter_survey import survey_filter
+from kingbus.recovery.plan import text_of
+from kingbus.relay.log_end import LogEnd
+from kingbus.relay.served_rows import Readable
+from kingbus.state.choice import decoded
+
+
+class UnfilterableData(Data):
+    """A transaction that cannot be filtered. If it `is_lasting`, leaving it out does not help."""
+
+    gtid: str
+    reason: str
+    is_lasting: bool
+
+
+class OnlyData(Data):
+    """What the filter will do. No statement creates the tables of the `unseen` patterns.
+
+    `definitions` are the views, stored programs and foreign keys whose changes are not applied,
+    each with the GTID of its last change.
+    """
+
+    ignores_case: bool
+    unseen: list[str]
+    unfilterable: list[UnfilterableData]
+    definitions: dict[str, str]
+
+
+class FilteredServerData(Data):
+    """A server that has got `only` these tables `since` it had this set; no tables if unknown."""
+
+    only: list[str]
+    since: str
+
+
+async def only_data(
+    log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
+) -> OnlyData:
+    """Reads these transactions. Raises the errors of `survey_filter`."""
+    found = await survey_filter(log, patterns, gtids, end)
+    return OnlyData(
+        ignores_case=patterns.ignore_case,
+        unseen=sorted(found.unseen),
+        unfilterable=[
+            UnfilterableData(gtid=gtid, reason=verdict.reason, is_lasting=verdict.is_lasting)
+            for gtid, verdict in found.refused.items()
+        ],
+        definitions=found.definitions,
+    )
+
+
+def filtered_servers(choice: SourceChoice | None) -> dict[str, FilteredServerData]:
+    """Those on record, by their uuids."""
+    return {
+        each.server_uuid: FilteredServerData(
+            only=list(each.tables), since=text_of(decoded(each.since))
+        )
+        for each in (choice.filtered if choice is not None else ())
+    }

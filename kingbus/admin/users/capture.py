@@ -1,0 +1,116 @@
+"""A user's options for change data capture: its tables, and its account at the source. Pure."""
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from kingbus.accounts.roles import ANYONE, Caller
+from kingbus.accounts.users import MONITOR, PROCESS, REPLICATION
+from kingbus.admin.api import replies, schema
+from kingbus.admin.api.errors import ConflictError
+from kingbus.pb.command_pb2 import SourceAccount, User
+from kingbus.security.secrets import QUERIES_PASSWORD, ClusterSecret, WrongKeyError
+from kingbus.state.contents import copy_of
+
+TABLES_BYTES_MAX: Final = 256 << 10
+"""They are part of every stored relay state."""
+
+
+def packed_account(account: SourceAccount) -> str:
+    """The form of `schema.ChangeUsers.queries`."""
+    return b64encode(account.SerializeToString()).decode()
+
+
+def with_options(user: User, order: schema.ChangeUsers) -> User:
+    """Give the user the options that the order names; it keeps the others."""
+    if order.tables is not None:
+        user.tables[:] = order.tables
+    if order.queries:
+        user.queries.ParseFromString(b64decode(order.queries))
+    elif order.queries is not None:
+        user.ClearField("queries")
+    return user
+
+
+def has_options(user: User) -> bool:
+    """Whether the user has tables, or an account at the source."""
+    return bool(user.tables) or user.HasField("queries")
+
+
+def check_size(users: Iterable[User]) -> None:
+    """Raise ConflictError if the tables of all users together are too long."""
+    if sum(len(each.encode()) for user in users for each in user.tables) > TABLES_BYTES_MAX:
+        raise ConflictError(
+            f"the tables of all users together may take {TABLES_BYTES_MAX} bytes at most",
+            hint="name whole databases: DB.*",
+        )
+
+
+def check_rights(user: User) -> None:
+    """Raise ConflictError if the user's rights do not go with its options."""
+    beyond = set(user.rights) - {REPLICATION, MONITOR}
+    if user.tables and beyond:
+        raise ConflictError(
+            f"user {user.name} cannot have both --tables and the right {min(beyond)}, "
+            "with which it could learn about other tables",
+            hint="use a separate user for that",
+        )
+    if user.HasField("queries") and (beyond := beyond - {PROCESS}):
+        raise ConflictError(
+            f"user {user.name} cannot have both --queries-as and the right {min(beyond)}: "
+            "statements that are meant for the relay would run at the source",
+            hint="use a separate user for that",
+        )
+
+
+def check_receiver(users: Iterable[User], channel: int, receiver: str) -> None:
+    """Raise ConflictError if a user's statements would run as this channel's receiver."""
+    for user in users:
+        if receiver and user.queries.user == receiver and user.channel in {0, channel}:
+            raise ConflictError(
+                f"the receiver and the statements of user {user.name} cannot share the source's "
+                f"account {receiver}: a client could end the dump or change the password",
+                hint="create another account at the source",
+            )
+
+
+def check_unshadowed(users: Iterable[User], name: str) -> None:
+    """Raise ConflictError if a listener's own user of this name would void a user's options."""
+    if any(user.name == name and has_options(user) for user in users):
+        raise shadowed(name)
+
+
+def shadowed(name: str) -> ConflictError:
+    """The error for a name that both a listener and a user with options would have."""
+    return ConflictError(
+        f"user {name} cannot both be a listener's own and have --tables or --queries-as",
+        hint="use a separate user for that",
+    )
+
+
+def loopholes(user: replies.UserData, caller: Caller) -> Iterator[str]:
+    """Ways around a user's tables that only the administrator can close."""
+    if user.tables and caller is ANYONE:
+        yield (
+            "the admin API asks for no credentials, so whoever reaches it can read every table: "
+            "set auth.token-file"
+        )
+    if user.tables and user.queries_as:
+        yield (
+            f"--tables limits dumps, not queries: at the source, grant {user.queries_as} only "
+            "these tables"
+        )
+
+
+def resealed(users: Iterable[User], secret: ClusterSecret) -> Iterator[User]:
+    """The users whose password for the source is sealed with another key, now with this one."""
+    for user in users:
+        if not user.HasField("queries") or user.queries.password.key_id == secret.key_id:
+            continue
+        try:
+            password = secret.open(user.queries.password, QUERIES_PASSWORD)
+        except WrongKeyError:
+            continue  # it was unreadable before, and must not hold up the change of the key
+        changed = copy_of(user)
+        changed.queries.password.CopyFrom(secret.seal(password, QUERIES_PASSWORD))
+        yield changed

@@ -1,0 +1,120 @@
+"""The format of an encrypted object: a header, and blocks that can each be read alone. Pure.
+
+AES-SIV (RFC 5297) needs no nonce, and gives the same bytes for the same object. Uploads rely on
+that: a new leader keeps the parts of the former one. See docs/reference/archive-format.md.
+"""
+
+import hmac
+from typing import Final, Self
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+from kingbus.archive.errors import DamagedError
+from kingbus.crc import crc32
+from kingbus.security.secrets import ClusterSecret
+
+MAGIC: Final = b"\x89KBARC1\n"
+HEADER_BYTES: Final = 36
+BLOCK_BYTES: Final = 64 << 10
+"""The content of each block but the last, which is always shorter, and may be empty."""
+_ADDED_BYTES: Final = 17
+"""The tag, and the byte that says whether a block is the last."""
+STORED_BLOCK_BYTES: Final = BLOCK_BYTES + _ADDED_BYTES
+_KEY_ID: Final = slice(8, 16)
+_CRC_AT: Final = 32
+
+
+def is_encrypted(start: bytes) -> bool:
+    """Whether an object that begins so is encrypted, even if its magic number is damaged."""
+    return start.startswith(MAGIC) or _is_intact(MAGIC + start[len(MAGIC) : HEADER_BYTES])
+
+
+def key_id_in(start: bytes, name: str) -> str:
+    """The id of an object's key. The checksum tells a DamagedError from an unknown key."""
+    if not _is_intact(start):
+        raise DamagedError(f"{name}: its header is not what was archived")
+    return start[_KEY_ID].hex()
+
+
+def content_size(stored: int) -> int:
+    """The size of the content of an encrypted object of this size."""
+    blocks, rest = divmod(max(0, stored - HEADER_BYTES), STORED_BLOCK_BYTES)
+    return blocks * BLOCK_BYTES + max(0, rest - _ADDED_BYTES)
+
+
+def _is_intact(start: bytes) -> bool:
+    return start[_CRC_AT:HEADER_BYTES] == crc32(start[:_CRC_AT]).to_bytes(4)
+
+
+def _derived(key: ClusterSecret, purpose: bytes, size: int) -> bytes:
+    return HKDF(SHA256(), size, salt=None, info=b"kingbus archive " + purpose).derive(key.key)
+
+
+class ObjectCipher:
+    """Encrypts and decrypts the blocks of the object with this name and header."""
+
+    def __init__(self, key: ClusterSecret, name: str, header: bytes) -> None:
+        self.header = header
+        self._name = name
+        self._siv = AESSIV(_derived(key, b"blocks " + header, 64))
+
+    @classmethod
+    def for_content(cls, key: ClusterSecret, name: str, start: bytes) -> Self:
+        """For a new object; `start` has at least the content of its first block."""
+        named = name.encode() + b"\0" + start[:BLOCK_BYTES]
+        object_id = hmac.digest(_derived(key, b"object id", 32), named, "sha256")[:16]
+        fields = MAGIC + bytes.fromhex(key.key_id) + object_id
+        return cls(key, name, fields + crc32(fields).to_bytes(4))
+
+    def encrypt(self, number: int, content: bytes) -> bytes:
+        """One block; a short one is the last."""
+        is_last = len(content) < BLOCK_BYTES
+        return self._siv.encrypt(bytes([is_last]) + content, self._place(number))
+
+    def decrypt(self, numbers: range, stored: bytes) -> bytes:
+        """The content of these blocks, or of those up to the last. Raises DamagedError."""
+        found, left = [], memoryview(stored)
+        for number in numbers:
+            block, left = left[:STORED_BLOCK_BYTES], left[STORED_BLOCK_BYTES:]
+            if len(block) < _ADDED_BYTES:
+                raise DamagedError(f"{self._name} is cut off before block {number}")
+            try:
+                opened = self._siv.decrypt(block, self._place(number))
+            except InvalidTag:
+                raise DamagedError(
+                    f"{self._name}: block {number} is not what was archived"
+                ) from None
+            found.append(memoryview(opened)[1:])
+            if opened[0]:
+                break
+        return b"".join(found)
+
+    def _place(self, number: int) -> list[bytes]:
+        return [self._name.encode(), number.to_bytes(8)]
+
+
+class Encryption:
+    """Turns the content of one object, given in parts of any size, into its stored bytes."""
+
+    def __init__(self, key: ClusterSecret, name: str) -> None:
+        self._key = key
+        self._name = name
+        self._cipher: ObjectCipher | None = None
+        self._number = 0
+        self._rest = b""
+
+    def add(self, content: bytes, *, is_end: bool = False) -> bytes:
+        """The next stored bytes."""
+        content, stored = self._rest + content, []
+        end = (len(content) // BLOCK_BYTES + is_end) * BLOCK_BYTES
+        for at in range(0, end, BLOCK_BYTES):
+            if self._cipher is None:
+                self._cipher = ObjectCipher.for_content(self._key, self._name, content)
+                stored.append(self._cipher.header)
+            stored.append(self._cipher.encrypt(self._number, content[at : at + BLOCK_BYTES]))
+            self._number += 1
+        self._rest = content[end:]
+        return b"".join(stored)

@@ -1,0 +1,290 @@
+"""The binlog files in a directory that is to be imported, known by their content.
+
+Owns finding them, decompressing them and reading their first events. Never writes there, and must
+not know the archive. Every call blocks.
+"""
+
+import gzip
+import os
+import re
+import zlib
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import zstandard
+
+from kingbus.archive.chunks import CHUNK_BYTES
+from kingbus.archive.errors import ArchiveError
+from kingbus.binlog.checksum import is_intact
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.events import FormatDescription, decode_previous_gtids
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import FILE_MAGIC, FIRST_POSITION, FLAG_IN_USE, HEADER_BYTES, EventHeader
+from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
+from kingbus.binlog.mariadb_gtid import Position
+
+HEAD_BYTES_MAX: Final = 17 << 20
+"""The relay takes no list of GTIDs that needs more than one packet."""
+WINDOW_BYTES_MAX: Final = 128 << 20
+"""The memory that a zstd file may ask for, as with the zstd program."""
+TEXT_BYTES_MAX: Final = 16 << 20
+FLAG_RELAY_LOG: Final = 0x0040
+ENCRYPTED_MAGIC: Final = b"\xfdbin"
+PERCONA_START_ENCRYPTION: Final = 159
+ANOTHER_COPY: Final = "replace it with an intact copy"
+
+_FLAGS_AT: Final = FIRST_POSITION + HEADER_BYTES - 2
+_ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")  # or a skippable frame
+_NUMBERED: Final = re.compile(r"(.+?)\.(\d{6,10})(?:[._-].*)?")
+_COMPANIONS: Final = frozenset({".idx", ".json", ".md5", ".sha1", ".sha256", ".meta"})
+
+
+class ImportRefusedError(ArchiveError):
+    """The files cannot be imported as they are."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Head:
+    """What the first events of a file say."""
+
+    header: EventHeader
+    description: FormatDescription
+    listed: GtidSet
+    """What the server had logged before the file."""
+    position: Position | None
+    """The same for MariaDB, whose sets do not show which transaction came last."""
+
+
+@dataclass(slots=True, kw_only=True)
+class FoundFile:
+    """A binlog file, with either a head or a fault. `shown` is its path below the directory."""
+
+    path: Path
+    shown: str
+    head: Head | None = None
+    fault: ImportRefusedError | None = None
+    is_truncated: bool = False
+    """Its gzip stream was found to end early."""
+
+    @property
+    def name(self) -> str:
+        """The server's name for it, going by the stored one; "" if that has no number."""
+        found = _NUMBERED.fullmatch(self.path.name)
+        return f"{found[1]}.{found[2]}" if found else ""
+
+    def chunks(self, size: int = CHUNK_BYTES) -> Iterator[bytes]:
+        """Its bytes as a server sends them: not marked as in use. Raises ImportRefusedError."""
+        try:
+            for at, chunk in enumerate(_evenly(_decompressed(self, size), size)):
+                if not at and len(chunk) > _FLAGS_AT:
+                    chunk[_FLAGS_AT] &= ~FLAG_IN_USE
+                yield bytes(chunk)
+        except (gzip.BadGzipFile, zlib.error, zstandard.ZstdError) as error:
+            raise ImportRefusedError(
+                f"{self.shown} cannot be decompressed: {error}",
+                hint=f"decompress it yourself, or {ANOTHER_COPY}",
+            ) from error
+        except OSError as error:
+            raise ImportRefusedError(
+                f"{self.shown} cannot be read: {error.strerror or error}",
+                hint="make it readable for this user",
+            ) from error
+
+
+@dataclass(slots=True, kw_only=True)
+class Found:
+    """What a directory holds."""
+
+    files: list[FoundFile] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    indexed: set[str] = field(default_factory=set)
+    """The names in the servers' index files."""
+    uuids: dict[Path, str] = field(default_factory=dict)
+    """The uuid in `auto.cnf`, by folder."""
+
+
+def base_of(name: str) -> str:
+    return name.rpartition(".")[0]
+
+
+def number_of(name: str) -> int:
+    return int(name.rpartition(".")[2] or 0)
+
+
+def find_files(directory: Path, *, without: Path | None = None) -> Found:
+    """Look at every file below a directory, except in the folder `without`."""
+    found, others, relay_logs = Found(), [], 0
+    for path in _paths(directory, without, found.notes):
+        file = FoundFile(path=path, shown=str(path.relative_to(directory)))
+        magic = b""
+        try:
+            magic = next(file.chunks(FIRST_POSITION), b"")
+            if magic in {FILE_MAGIC, ENCRYPTED_MAGIC}:
+                file.head = _head(file)
+        except ImportRefusedError as error:
+            file.fault = error
+        if magic not in {FILE_MAGIC, ENCRYPTED_MAGIC}:
+            others.append(file)
+        elif file.head.header.flags & FLAG_RELAY_LOG if file.head else "relay" in path.name:
+            relay_logs += 1
+        else:
+            found.files.append(file)
+    _sort_out(others, found)
+    if relay_logs:
+        found.notes.append(f"left out {relay_logs} relay log{'s' * (relay_logs > 1)}")
+    return found
+
+
+def _paths(directory: Path, without: Path | None, notes: list[str]) -> Iterator[Path]:
+    def note(error: OSError) -> None:
+        notes.append(f"{error.filename} cannot be read: {error.strerror}")
+
+    seen = {without.resolve()} if without is not None else set()
+    for folder, folders, names in os.walk(directory, onerror=note, followlinks=True):
+        if (real := Path(folder).resolve()) in seen:
+            folders.clear()
+            continue
+        seen.add(real)
+        folders.sort()
+        for name in sorted(names):
+            path = Path(folder, name)
+            # Opening a pipe would block. A link that leads nowhere has to be named.
+            if os.path.isfile(path) or not os.path.exists(path):  # noqa: PTH110, PTH113 - never raise
+                yield path
+
+
+def _sort_out(others: Iterable[FoundFile], found: Found) -> None:
+    """A file that is named like one of the sequence counts as one, whatever it contains."""
+    names = {file.name for file in found.files}
+    bases = set(map(base_of, names))
+    unread = []
+    for file in others:
+        is_absent = file.name and file.name not in names and file.path.suffix not in _COMPANIONS
+        if is_absent and (not bases or base_of(file.name) in bases):
+            file.fault = file.fault or ImportRefusedError(
+                f"{file.shown} is empty, or not a binlog file in plain, gzip or zstd form",
+                hint=f"unpack it, or {ANOTHER_COPY}",
+            )
+            found.files.append(file)
+        elif file.fault is not None:
+            unread.append(file.fault)
+        elif file.path.suffix == ".index":
+            found.indexed.update(
+                re.findall(r"([^/\\\n]+\.\d{6,10})\r?$", _text(file), re.MULTILINE)
+            )
+        elif file.path.name == "auto.cnf":
+            for uuid in re.findall(r"server-uuid\s*=\s*([0-9a-f-]{36})", _text(file)):
+                found.uuids[file.path.parent] = uuid
+    if unread:
+        more = f" (and {len(unread) - 1} more)" if len(unread) > 1 else ""
+        found.notes.append(f"left out: {unread[0]}{more}")
+
+
+def _text(file: FoundFile) -> str:
+    with suppress(OSError), file.path.open("rb") as opened:
+        return opened.read(TEXT_BYTES_MAX).decode(errors="replace")
+    return ""
+
+
+def _decompressed(file: FoundFile, size: int) -> Iterator[bytes]:
+    """A truncated stream yields what it has, as a plain file does."""
+    with file.path.open("rb") as opened:
+        magic = opened.read(4)
+        opened.seek(0)
+        if magic.startswith(b"\x1f\x8b"):
+            with gzip.GzipFile(fileobj=opened) as unzipped:
+                try:
+                    yield from iter(lambda: unzipped.read1(size), b"")
+                except EOFError:
+                    file.is_truncated = True
+        elif _ZSTD.fullmatch(magic):
+            zstd = zstandard.ZstdDecompressor(max_window_size=WINDOW_BYTES_MAX)
+            with zstd.stream_reader(opened, read_across_frames=True) as reader:
+                yield from iter(lambda: reader.read(size), b"")
+        else:
+            yield from iter(lambda: opened.read(size), b"")
+
+
+def _evenly(parts: Iterable[bytes], size: int) -> Iterator[bytearray]:
+    held = bytearray()
+    for part in parts:
+        held += part
+        while len(held) >= size:
+            yield held[:size]
+            del held[:size]
+    if held:
+        yield held
+
+
+def longer_by(one: Iterable[bytes], other: Iterable[bytes]) -> int | None:
+    """Above 0 if the first goes on after the other, below 0 if the reverse; None if they differ."""
+    ones, others = _evenly(one, CHUNK_BYTES), _evenly(other, CHUNK_BYTES)
+    while True:
+        left, right = next(ones, bytearray()), next(others, bytearray())
+        if not (left.startswith(right) or right.startswith(left)):
+            return None
+        if not left or len(left) != len(right):
+            return len(left) - len(right)
+
+
+def _head(file: FoundFile) -> Head:
+    chunks, data = file.chunks(4096), bytearray()
+
+    def part(at: int, size: int) -> bytes:
+        while len(data) < min(at + size, HEAD_BYTES_MAX) and (more := next(chunks, b"")):
+            data.extend(more)
+        return bytes(data[at : at + size])
+
+    def event_at(at: int) -> tuple[EventHeader, bytes]:
+        if len(begin := part(at, HEADER_BYTES)) == HEADER_BYTES:
+            header = EventHeader.decode(begin)
+            if len(event := part(at, header.size)) == header.size:
+                return header, event
+        raise ImportRefusedError(f"{file.shown} is cut off in its first events", hint=ANOTHER_COPY)
+
+    def type_at(at: int) -> int | None:
+        """None unless a header is there, in clear text."""
+        if len(begin := part(at, HEADER_BYTES)) < HEADER_BYTES:
+            return None
+        header = EventHeader.decode(begin)
+        return header.type if header.log_pos == at + header.size else None
+
+    if part(0, FIRST_POSITION) == ENCRYPTED_MAGIC:
+        raise _encrypted(file, "mysqlbinlog")
+    try:
+        header, event = event_at(FIRST_POSITION)
+        description = FormatDescription.decode(event)
+        crc_bytes = description.crc_bytes
+        if crc_bytes and not is_intact(event):
+            raise MalformedEventError("the checksum of its first event is wrong")
+        if not header.log_pos and not header.flags & FLAG_RELAY_LOG:
+            raise ImportRefusedError(
+                f"{file.shown} lacks its beginning", hint="fetch it again without --start-position"
+            )
+        at = FIRST_POSITION + header.size
+        if (kind := type_at(at)) in {EventType.START_ENCRYPTION, PERCONA_START_ENCRYPTION}:
+            at += event_at(at)[0].size
+            if type_at(at) is None:  # a copy that the server has sent has the event too
+                is_mariadb = kind == EventType.START_ENCRYPTION
+                raise _encrypted(file, "mariadb-binlog" if is_mariadb else "mysqlbinlog")
+        listed, position = GtidSet(), None
+        if type_at(at) == EventType.PREVIOUS_GTIDS:
+            listed = decode_previous_gtids(event_at(at)[1], crc_bytes=crc_bytes)
+        elif type_at(at) == EventType.GTID_LIST:
+            listed = decode_gtid_list(event_at(at)[1], crc_bytes=crc_bytes)
+            position = position_in_gtid_list(event_at(at)[1], crc_bytes=crc_bytes)
+    except MalformedEventError as error:
+        raise ImportRefusedError(f"{file.shown} is damaged: {error}", hint=ANOTHER_COPY) from error
+    return Head(header=header, description=description, listed=listed, position=position)
+
+
+def _encrypted(file: FoundFile, program: str) -> ImportRefusedError:
+    return ImportRefusedError(
+        f"{file.shown} was encrypted by the server",
+        hint=f"fetch the files into an empty directory with `{program} --read-from-remote-server "
+        "--raw --to-last-log --host=HOST --user=USER -p FIRST_FILE`, and import that",
+    )

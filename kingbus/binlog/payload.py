@@ -1,0 +1,129 @@
+"""Decompresses the events of MySQL's compressed transactions (`binlog_transaction_compression`).
+
+Layout: MySQL's `Transaction_payload_event` and its codecs. The events inside have no checksums.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+import zstandard
+
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.header import EVENT_SIZE_AT, HEADER_BYTES
+from kingbus.binlog.table_map import packed
+
+EVENT_BYTES_MAX: Final = 16 << 20
+"""Of a larger event only this much is returned."""
+_END, _COMPRESSION, _UNPACKED_SIZE = 0, 2, 3
+_ZSTD, _NONE = 0, 255
+_HEADER_BYTES_MAX: Final = 4 << 10
+_STEP_BYTES: Final = 256
+"""The library has no limit for the output of a step, so its input is limited. Four bytes can stand
+for a block of 128 KiB, so a step gives about 8 MiB at most."""
+_WINDOW_BYTES_MAX: Final = 128 << 20
+"""What the highest level of compression needs; the default level needs 2 MiB."""
+
+
+def is_whole(event: bytes) -> bool:
+    """Whether `PayloadReader` returned all of this event, and not only its beginning."""
+    return len(event) == _size(event)
+
+
+def _size(event: bytes | bytearray) -> int:
+    return int.from_bytes(event[EVENT_SIZE_AT : EVENT_SIZE_AT + 4], "little")
+
+
+class PayloadReader:
+    """Accepts the parts of one event and returns the events inside, with one of them in memory."""
+
+    def __init__(self) -> None:
+        self._kept = b""  # the start of the header or of a frame
+        self._unpack: zstandard.ZstdDecompressionObj | None = None
+        self._compression: int | None = None  # known after the header
+        self._left: int | None = None  # of the size that the header states
+        self._events = bytearray()
+        self._skipped = 0  # bytes still to come of an event that is too large
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the parts so far are a whole payload."""
+        is_in_event = bool(self._events or self._skipped)
+        return self._compression is not None and not (self._unpack or self._left or is_in_event)
+
+    def take(self, part: bytes) -> Iterator[bytes]:
+        """The events that are now complete; see `is_whole`. Raises MalformedEventError."""
+        for data in self.unpack(part):
+            yield from self._events_with(data)
+
+    def unpack(self, part: bytes) -> Iterator[bytes]:
+        """In place of `take`: the bytes of the events, in pieces that end anywhere."""
+        if self._compression is None:
+            part = self._opened(self._kept + part)
+        for at in range(0, len(part), _STEP_BYTES):
+            step = part[at : at + _STEP_BYTES]
+            if data := step if self._compression == _NONE else self._unpacked(step):
+                yield data
+
+    def _opened(self, start: bytes) -> bytes:
+        """Read the header; returns the part of the payload after it."""
+        at, fields = HEADER_BYTES, {_COMPRESSION: _ZSTD}
+        while at < len(start):
+            kind, at = packed(start, at)
+            if kind == _END:
+                self._kept, self._compression = b"", fields[_COMPRESSION]
+                if self._compression == _ZSTD:
+                    self._left = fields.get(_UNPACKED_SIZE)
+                elif self._compression != _NONE:
+                    raise MalformedEventError(
+                        f"a transaction with the unsupported compression type {self._compression}"
+                    )
+                return start[at:]
+            size, at = packed(start, at)
+            if kind in {_COMPRESSION, _UNPACKED_SIZE}:
+                fields[kind], _ = packed(start, at)
+            at += size
+            if at > _HEADER_BYTES_MAX:
+                raise MalformedEventError("the header of a compressed transaction has no end")
+        self._kept = start
+        return b""
+
+    def _unpacked(self, step: bytes) -> bytes:
+        """Decompress a step. What follows the last compressed frame is the event's checksum."""
+        unpacked = b""
+        while step:
+            if self._unpack is None:
+                step, self._kept = self._kept + step, b""
+                if len(step) <= CRC_BYTES:
+                    self._kept = step
+                    break
+                unpacker = zstandard.ZstdDecompressor(max_window_size=_WINDOW_BYTES_MAX)
+                self._unpack = unpacker.decompressobj()
+            try:
+                unpacked += self._unpack.decompress(step)
+            except zstandard.ZstdError as error:
+                raise MalformedEventError(f"a compressed transaction: {error}") from error
+            if not self._unpack.eof:
+                break
+            step, self._unpack = self._unpack.unused_data, None
+        if self._left is not None:
+            self._left -= len(unpacked)
+            if self._left < 0:
+                raise MalformedEventError("a compressed transaction is larger than it states")
+        return unpacked
+
+    def _events_with(self, data: bytes) -> Iterator[bytes]:
+        skipped = min(self._skipped, len(data))
+        self._skipped -= skipped
+        events = self._events
+        events += memoryview(data)[skipped:]
+        while len(events) >= HEADER_BYTES:
+            size = _size(events)
+            if size < HEADER_BYTES:
+                raise MalformedEventError(f"an event of {size} bytes in a compressed transaction")
+            if len(events) < min(size, EVENT_BYTES_MAX):
+                break
+            event = bytes(memoryview(events)[: min(size, EVENT_BYTES_MAX)])
+            self._skipped = max(size - len(events), 0)
+            del events[:size]
+            yield event

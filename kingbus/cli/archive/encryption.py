@@ -1,0 +1,165 @@
+"""Performs `kingbus archive decrypt` and `kingbus archive keys`, without a node."""
+
+import hashlib
+import os
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Final, TypedDict
+
+from kingbus.archive.archived_file import CATALOGUE, FILES, ArchivedFile
+from kingbus.archive.backup_lists import list_keys
+from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.chunks import CHUNK_BYTES, SUFFIXES
+from kingbus.archive.directory import DirectoryStore
+from kingbus.archive.encrypting_store import EncryptingStore
+from kingbus.archive.errors import ArchiveError, DamagedError
+from kingbus.archive.pieces import PIECES
+from kingbus.archive.store import Store
+from kingbus.archive.verify import by_name, chain_faults
+from kingbus.cli.archive.verify import store_at
+from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.output import complain, say
+from kingbus.config.credentials import read_archive_keys
+from kingbus.durable_files import sync_directory
+
+HEADERS_AT_ONCE: Final = 8
+
+
+class KeyUse(TypedDict):
+    """One line of `archive keys`; `key` is "none" for clear objects."""
+
+    key: str
+    line: int | None
+    objects: int
+    newest_file: str | None
+    state: str
+
+
+def store_of(source: str | None, config: Path | None, key_file: Path | None) -> EncryptingStore:
+    """The archive that the options name."""
+    if config is not None and key_file is None:
+        return store_at(source, config)
+    if config is not None or source is None or source.startswith("s3://"):
+        raise UsageError("give either --config FILE, or --from DIRECTORY and --key-file FILE")
+    return EncryptingStore(
+        DirectoryStore(Path(source.removeprefix("file://")), owner="reader"),
+        read_archive_keys(key_file) if key_file is not None else None,
+        origin="--key-file",
+    )
+
+
+def key_uses(store: EncryptingStore) -> list[KeyUse]:
+    """Which keys the archive needs, from the header of every object. Raises ArchiveErrors."""
+    names = [name for prefix in (FILES, CATALOGUE, PIECES) for name in store.names(prefix)]
+    names += list_keys(store)[-1:]
+    current, held = store.current_key_id(), store.keys.key_ids if store.keys else []
+    if not names and not current:
+        raise ArchiveError(f"{store.shown} has no archived file")
+    objects: dict[str, list[str]] = defaultdict(list)
+    with ThreadPoolExecutor(HEADERS_AT_ONCE) as threads:
+        for name, found in zip(names, threads.map(store.key_id_of, names), strict=True):
+            if found is not None:
+                objects[found].append(name)
+
+    def state(key_id: str) -> str:
+        if not key_id:
+            return "clear text"
+        if key_id not in held:
+            return "missing"
+        if key_id == current:
+            return "current"
+        if objects[key_id]:
+            return "needed"
+        return "not needed" if key_id in store.used_key_ids() else "not used yet"
+
+    def newest_file(key_id: str) -> str | None:
+        entries = [name for name in objects[key_id] if name.startswith(CATALOGUE)]
+        return entries[-1].partition("-")[2].removesuffix(".json") if entries else None
+
+    return [
+        KeyUse(
+            key=key_id or "none",
+            line=held.index(key_id) + 1 if key_id in held else None,
+            objects=len(objects[key_id]),
+            newest_file=newest_file(key_id),
+            state=state(key_id),
+        )
+        for key_id in dict.fromkeys([*held, *objects, *filter(None, [current])])
+    ]
+
+
+def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
+    """Write these files, or all. Damage spares the other files, and then raises DamagedError."""
+    catalogue = Catalogue(store)
+    catalogue.take(catalogue.load())
+    files, objects = by_name(catalogue.files()), store.names(FILES)
+    contents = {name: (name, _file(store, file)) for name, file in files.items()}
+    for key in objects:
+        stored_as = key.removeprefix(FILES)
+        name = stored_as.removesuffix(SUFFIXES["zstd"])
+        if name not in files or not files[name].row.closed:
+            contents[name] = stored_as, _object(store, key)
+    if unknown := [name for name in names if name not in contents]:
+        raise ArchiveError(f"{store.shown} has no file {unknown[0]}")
+    faults: list[str] = []
+    if not names:
+        faults += catalogue.damaged.values()
+        chain = chain_faults(catalogue.files(), {file.key for file in files.values()})
+        faults += [f"{each.file}: {each.problem}" for each in chain]
+    if not contents and not faults:
+        raise ArchiveError(f"{store.shown} has no archived file")
+    for name in dict.fromkeys(names or contents):
+        try:
+            say(str(_write(directory, *contents[name])))
+        except DamagedError as error:
+            faults.append(str(error))
+    for fault in faults[1:]:
+        complain(fault)
+    if faults:
+        raise DamagedError(f"the archive is damaged: {faults[0]}")
+
+
+def _file(store: Store, file: ArchivedFile) -> Iterator[bytes]:
+    if store.size(file.key) is None:
+        raise DamagedError(f"{file.key} is missing")
+    checksum = hashlib.sha256()
+    for number in range(len(file.chunks)):
+        chunk = file.chunk(store, number)
+        checksum.update(chunk)
+        yield chunk
+    if file.pieces is None and checksum.hexdigest() != file.sha256:
+        raise DamagedError(f"{file.key} does not have the SHA-256 of its entry")
+
+
+def _object(store: Store, key: str) -> Iterator[bytes]:
+    """The content of a file that has no entry; it stays compressed."""
+    at = 0
+    while chunk := store.get(key, at, CHUNK_BYTES):
+        yield chunk
+        at += len(chunk)
+
+
+def _write(directory: Path, name: str, content: Iterator[bytes]) -> Path:
+    """A file gets its name only when all of it has passed the checks."""
+    path = directory / name
+    if path.name != name:
+        raise DamagedError(f"{name!r} is not the name of a file")
+    if os.path.lexists(path):
+        raise ArchiveError(f"{path} exists already", hint="name an empty directory with --to")
+    try:
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with NamedTemporaryFile(dir=directory, suffix=".partial", delete=False) as partial:
+            try:
+                partial.writelines(content)
+                partial.flush()
+                os.fsync(partial.fileno())
+                Path(partial.name).rename(path)
+            finally:
+                Path(partial.name).unlink(missing_ok=True)
+        sync_directory(directory)
+    except OSError as error:
+        raise ArchiveError(f"{path} cannot be written: {error.strerror}") from None
+    return path

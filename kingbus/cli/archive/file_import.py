@@ -1,0 +1,149 @@
+"""Performs `kingbus archive import`, with its store, progress and result."""
+
+import fcntl
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+from kingbus.admin.api.schema import time_text
+from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.import_files import ImportRefusedError, find_files
+from kingbus.archive.import_sequence import Selection, checked_sequence, chosen_files, remarks
+from kingbus.archive.import_writer import ELSEWHERE, ImportWriter
+from kingbus.archive.store import Store
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.cli.archive.verify import store_at
+from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.output import complain
+from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.config.file import load
+from kingbus.cli.storage.restore import REPORT_SECONDS, with_archive
+from kingbus.config import ArchiveSection, Config
+from kingbus.daemon.startup.archive import open_store
+from kingbus.daemon.startup.options import options_of
+from kingbus.durable_files import make_directory
+from kingbus.pb.command_pb2 import ReceiverSession
+from kingbus.source.server_info import POSITION
+
+
+def imported(
+    directory: Path, to: str, file: Path | None, selection: Selection, *, uuid: str, purged: str
+) -> dict[str, Any]:
+    """Import; returns a summary. Nothing is written before all files are checked. Blocks."""
+    uuid, before = _parsed(uuid, purged)
+    archive, store = _opened(to, file)
+    folder = None if archive.is_s3 else Path(archive.to)
+    if not os.path.isdir(directory):  # noqa: PTH112 - never raises
+        raise UsageError(f"{directory} is not a directory")
+    if folder is not None and folder.resolve() == directory.resolve():
+        raise UsageError("--to must name another directory than the one with the files")
+    if folder is None or os.path.lexists(folder):
+        ImportWriter(store, archive.compression)  # wrong keys show before hours of reading
+    found = find_files(directory, without=folder)
+    if not found.files:
+        raise ImportRefusedError(
+            "; ".join([f"{directory} has no binlog files", *found.notes]),
+            hint="SELECT @@log_bin_basename shows where a server keeps them",
+        )
+    files = chosen_files(found, selection)
+    with _progress("checking", len(files)) as begin:
+        scans = checked_sequence(files, selection, begin)
+    last = scans[-1]
+    uuid = uuid or found.uuids.get(last.file.path.parent, "")
+    try:
+        with _claimed(folder), _progress("writing", len(files)) as begin:
+            writer = ImportWriter(store, archive.compression)
+            done = writer.write(scans, uuid=uuid, purged=before, begin=begin)
+    except ConflictError as error:
+        raise ImportRefusedError(str(error), hint=ELSEWHERE) from error
+    except KeyboardInterrupt:
+        complain("interrupted: repeat the command to import the rest")
+        raise
+    return {
+        "archive": archive.to,
+        "files": len(scans),
+        "files_added": done.added,
+        "bytes": sum(scan.size for scan in scans),
+        "first_file": scans[0].row.name,
+        "first_time": time_text(scans[0].row.first_time),
+        "last_file": last.row.name,
+        "last_position": last.size,
+        "last_time": time_text(last.row.last_time),
+        "executed_gtid_set": str(done.executed),
+        "notes": [*found.notes, *remarks(scans, found.indexed), *_about(done.source)],
+    }
+
+
+def _parsed(uuid: str, purged: str) -> tuple[str, GtidSet]:
+    try:
+        return uuid and str(UUID(uuid)), GtidSet.parse(purged)
+    except MalformedGtidSetError as error:
+        raise UsageError(f"--gtid-purged: {error}") from None
+    except ValueError:
+        raise UsageError(f"--server-uuid: {uuid} is not a uuid") from None
+
+
+def _opened(to: str, file: Path | None) -> tuple[ArchiveSection, Store]:
+    if not to:
+        raise UsageError("--to needs a directory or s3://BUCKET/PREFIX")
+    bare = {"name": "import", "peer-url": "http://127.0.0.1:9590", "data-dir": os.devnull}
+    config = with_archive(load(file) if file else Config.model_validate(bare), to, option="--to")
+    assert config.archive is not None
+    return config.archive, store_at(to, file) if file else open_store(options_of(config))
+
+
+def _about(source: ReceiverSession) -> Iterator[str]:
+    if source.mode != POSITION:
+        return
+    yield "the transactions have no GTIDs: the relay needs source.mode: position"
+    if not source.source_uuid:
+        yield (
+            "the files do not show the server's uuid: to pull on from that server, import them to "
+            "an empty place with --server-uuid and the result of SELECT @@server_uuid"
+        )
+
+
+@contextmanager
+def _claimed(folder: Path | None) -> Iterator[None]:
+    """Create the directory, and keep out a second import, which would share unfinished files."""
+    if folder is None:
+        yield
+        return
+    try:
+        folder.parent.stat()  # more than one missing level is a typo, or a missing mount
+        make_directory(folder, mode=0o770)
+        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise StoreError(f"{error.filename}: {error.strerror}") from error
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise ImportRefusedError(f"another import is writing to {folder}") from None
+        except OSError:
+            pass  # some network file systems cannot lock a directory
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def _progress(what: str, total: int) -> Iterator[Callable[[str], None]]:
+    """A bar on a terminal, otherwise regular lines."""
+    done, reported_at = 0, time.monotonic()
+    with progress_bar(what, total=total, counts_bytes=False) as update:
+
+        def begin(name: str) -> None:
+            nonlocal done, reported_at
+            update(completed=done, description=f"{what} {name}")
+            done += 1
+            if not sys.stderr.isatty() and time.monotonic() - reported_at >= REPORT_SECONDS:
+                reported_at = time.monotonic()
+                complain(f"{what} {name}, file {done} of {total}")
+
+        yield begin

@@ -1,0 +1,28 @@
+"""The command that `binlog find` suggests for what it has found."""
+
+import shlex
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+_ROW_KINDS: Final = frozenset({"insert", "update", "delete"})
+
+
+def suggestion(transactions: Sequence[Mapping[str, Any]], options: Mapping[str, object]) -> str:
+    """One line about the last transaction, or "". The command in it changes nothing.
+
+    Those of `options` that are set are repeated, so that it asks the same node and channel.
+    """
+    if not transactions or not transactions[-1]["gtid"]:
+        return ""
+    last = transactions[-1]
+    which = "it" if len(transactions) == 1 else "the last one"
+    has_rows = last["rows"] and _ROW_KINDS.issuperset(last["changes"]) and not last.get("xa")
+    if has_rows and "side" not in last:
+        aim, words = f"To see what undoing {which} would do", ["undo"]
+    elif last.get("side") == "before":
+        aim, words = f"To bring a restored backup up to {which}", ["plan", "--after"]
+    else:
+        aim, words = f"To bring a restored backup to just before {which}", ["plan", "--before"]
+    words += [last["gtid"], "--target", "mysql://USER@HOST:PORT"]
+    words += [word for name, value in options.items() if value for word in (name, str(value))]
+    return f"{aim}: kingbus recover {shlex.join(words)}"

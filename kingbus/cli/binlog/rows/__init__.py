@@ -1,1 +1,0 @@
-"""Row events decoded into values, for `kingbus binlog events --rows`."""

@@ -1,0 +1,271 @@
+"""The course of an undo: read, check, compare, change, verify, and commit once."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import IO, Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import EventHeader
+from kingbus.cli.common.progress_bar import Update
+from kingbus.cli.recover.undo.history import Found, History, check_unaltered, time_of
+from kingbus.cli.recover.undo.reports import Report, rows_text
+from kingbus.cli.recover.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, ServerError, Session
+from kingbus.cli.recover.undo.table_work import TableWork
+from kingbus.errors import KingbusError
+from kingbus.recovery.question import transactions
+from kingbus.recovery.statements import DELETE, Table
+from kingbus.rows.sessions import LAX_MODE
+from kingbus.texts import plain
+from kingbus.undo import hazards
+from kingbus.undo.errors import RefusedError
+from kingbus.undo.logged_tables import LoggedTable
+from kingbus.undo.mistakes import Mistake
+from kingbus.undo.shapes import Catalogue, in_sql, is_granted
+
+_ATTEMPTS_MAX: Final = 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UndoOptions:
+    """`accepted` has the options of `hazards`; `limit` is for the named rows of each table."""
+
+    gtids: Sequence[str]
+    applies: bool
+    skips_changed: bool
+    accepted: frozenset[str]
+    limit: int
+
+
+class Undo:
+    """Fills the report as it goes. After an error the session must be closed, which rolls back."""
+
+    def __init__(self, session: Session, options: UndoOptions, report: Report) -> None:
+        self._session = session
+        self._options = options
+        self._report = report
+        self._tables: list[TableWork] = []
+        self._size = 0
+        self._of_ddl: list[hazards.Hazard] = []
+
+    def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
+        """Read the transactions into `file`, and the definitions of their tables."""
+        session, report = self._session, self._report
+        executed = session.executed()
+        lacking = history.lacking(executed)
+        found = {each["gtid"]: each for each in history.find(self._options.gtids)}
+        report.gtids = list(reversed(found))
+        self._check_server(list(found.values()), executed)
+        mistake = Mistake(file)
+        size = sum(each["size"] for each in found.values())
+        history.read(list(found.values()), mistake, _phase(bar, "reading the log", size))
+        self._size = mistake.size
+        self._check_rows(found, mistake)
+        # Read before the search for DDL, and again under lock, so that no change slips between.
+        catalogue = Catalogue(session.ask, is_mariadb=session.is_mariadb)
+        shapes = list(filter(None, map(catalogue.shape, mistake.uses)))
+        executed = session.executed()
+        lacking = lacking or history.lacking(executed)
+        firsts = {table: found[use.gtids[0]] for table, use in mistake.uses.items()}
+        ddl, unseen = history.later_ddl(found[report.gtids[-1]], executed)
+        check_unaltered(firsts, ddl)
+        schemas = tuple(
+            f"{t.schema}." for t, use in mistake.uses.items() if DELETE in use.cascading
+        )
+        for later in ddl:
+            if any(name.startswith(schemas) for name in later["tables"]):
+                self._of_ddl += hazards.of_later_ddl(later["gtid"], later["statement"] or "")
+        if lacking or unseen:
+            unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
+            report.warnings.append(f"{unseen}, so later DDL may have gone unnoticed")
+        explained = {name for each in ddl for name in each["tables"]}
+        doubted = {t: f for t, f in firsts.items() if unseen or str(t) not in explained}
+        self._check_ages(doubted, mistake, is_log_whole=not unseen)
+        for number, shape in enumerate(reversed(shapes)):
+            logged = LoggedTable(mistake, shape, is_mariadb=session.is_mariadb)
+            self._tables.append(TableWork(session, logged, number))
+            report.triggers += [
+                f"trigger {each.name} on {each.kind.upper()} of {shape.table}"
+                for each in shape.triggers
+            ]
+        keys = (key for shape in shapes for key in (*shape.children, *shape.parents))
+        report.cascades = sorted({str(key) for key in keys if key.on_delete or key.on_update})
+        if not is_granted(catalogue.grants, "SELECT", None):
+            report.warnings.append(
+                "foreign keys of tables that this user cannot see are not checked"
+            )
+
+    def run(self, bar: Update) -> None:
+        """Compare, and with `applies` undo."""
+        session, report, options = self._session, self._report, self._options
+        # At READ COMMITTED, INSERT ... SELECT locks nothing of what it reads.
+        level = "REPEATABLE READ" if options.applies else "READ COMMITTED"
+        session.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
+        if options.applies and self._insert_directly(bar):
+            self._commit()
+            return
+        advance = _phase(bar, "sending rows", self._size)
+        for each in self._tables:
+            each.load(advance)
+        if session.has_lax_values:  # they are copied on, and the result is verified
+            session.run(LAX_MODE)
+        warnings = report.warnings
+        for attempts_left in reversed(range(_ATTEMPTS_MAX)):
+            report.tables, report.warnings, report.applied = [], list(warnings), False
+            try:
+                self._attempt(bar)
+            except ServerError as error:
+                if error.code != DEADLOCK or not attempts_left:
+                    raise
+                session.run("ROLLBACK")  # the temporary tables are as loaded again, too
+            else:
+                return
+
+    def _attempt(self, bar: Update) -> None:
+        session, report, options = self._session, self._report, self._options
+        self._begin()
+        for each in _shown(bar, "comparing", self._tables):
+            report.tables.append(each.compare(locks=options.applies, limit=options.limit))
+        self._judge()
+        if not (options.applies and report.planned):
+            return
+        # No order of tables satisfies keys that form a circle, and none may cascade by accident.
+        session.run("SET foreign_key_checks = 0")
+        # What a trigger does to a row of the mistake is overwritten if that row's turn comes later.
+        ordered = sorted(self._tables, key=lambda each: not each.shape.triggers)
+        for each in _shown(bar, "undoing", ordered):
+            each.apply()
+        for each in _shown(bar, "verifying", ordered):
+            each.verify()
+        self._commit()
+
+    def _check_server(self, found: Sequence[Found], executed: GtidSet) -> None:
+        session = self._session
+        hint = "--target is the server that applications write to"
+        for each in found:
+            if not executed.contains(transactions(each["gtid"])):
+                raise KingbusError(f"{session.address} has not executed {each['gtid']}", hint=hint)
+        read_only, logs, format_, server_id = session.ask(
+            "SELECT @@read_only, @@log_bin AND @@sql_log_bin, @@binlog_format, @@server_id"
+        )[0]
+        wrong = ""
+        if str(read_only) not in {"0", "OFF"}:
+            wrong = "is read-only"
+        elif not logs:
+            wrong = "writes no binary log, so an undo would not replicate"
+        elif found[-1]["server_id"] != server_id and (sources := session.sources()):
+            wrong = f"is set up as a replica of {sources[0]}, which would keep the mistake"
+        if wrong:
+            raise KingbusError(f"{session.address} {wrong}", hint=hint)
+        if format_ != "ROW":
+            try:
+                session.run("SET SESSION binlog_format = ROW")
+            except ServerError as error:
+                error.hint = (
+                    f"binlog_format is {format_}, and an undo must set it to ROW for itself"
+                )
+                raise
+
+    def _check_rows(self, found: Mapping[str, Found], mistake: Mistake) -> None:
+        with_rows = {gtid for use in mistake.uses.values() for gtid in use.gtids}
+        if empty := [gtid for gtid in found if gtid not in with_rows]:
+            text = f"there are no rows in {plain(', '.join(empty), 200)}"
+            hint = "those of an XA COMMIT have the GTID that `kingbus binlog find --table` shows"
+            if not with_rows:
+                raise KingbusError(text, hint=hint)
+            self._report.warnings.append(f"{text} ({hint})")
+
+    def _check_ages(
+        self, firsts: Mapping[Table, Found], mistake: Mistake, *, is_log_whole: bool
+    ) -> None:
+        """The log lacks DDL that ran with sql_log_bin off, so the server is asked too."""
+        uptime = int(self._session.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
+        started = self._session.ask("SELECT UNIX_TIMESTAMP()")[0][0] - uptime - 1
+        for table, first in firsts.items():
+            if self._session.ask(
+                "SELECT 1 FROM information_schema.tables WHERE table_schema = %s"
+                " AND table_name = %s AND UNIX_TIMESTAMP(create_time) > %s",
+                (table.schema, table.name, time_of(first).timestamp() + 1),
+            ):
+                text = f"{table} was created or altered since, and the log does not show how"
+                does = "goes on, if you know that its columns and their order are the same"
+                stamp = EventHeader.decode(next(mistake.events(table))[1]).timestamp
+                if is_log_whole and stamp < started:  # SET timestamp, or a server copied since
+                    self._report.warnings.append(f"by its time, {text}")
+                else:
+                    self._of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED, does))
+
+    def _begin(self) -> None:
+        """Begin the transaction, which keeps DDL away from the tables."""
+        session = self._session
+        session.run("BEGIN")
+        if not self._options.applies:
+            return
+        for each in self._tables:
+            session.ask(f"SELECT 1 FROM {in_sql(each.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
+        catalogue = Catalogue(session.ask, is_mariadb=session.is_mariadb)
+        for each in self._tables:
+            if catalogue.shape(each.shape.table) != each.shape:
+                raise RefusedError(f"{each.shape.table} was altered a moment ago")
+
+    def _insert_directly(self, bar: Update) -> bool:
+        """The short way for a plain DELETE. If anything is in the way, the long one names it."""
+        is_accepted = all(each.option in self._options.accepted for each in self._hazards())
+        if not (is_accepted and all(each.is_plain_delete for each in self._tables)):
+            return False
+        self._begin()
+        advance = _phase(bar, "undoing", self._size)
+        try:
+            tables = [each.insert_directly(advance) for each in self._tables]
+        except ServerError as error:
+            if error.code not in {*DUPLICATE, *NO_PARENT, DEADLOCK}:
+                raise
+        else:
+            if not self._session.warnings:
+                self._report.tables = tables
+                self._report.warnings += [each.text for each in self._hazards()]
+                return True
+        self._session.run("ROLLBACK")
+        return False
+
+    def _hazards(self) -> Iterable[hazards.Hazard]:
+        yield from self._of_ddl
+        tables = [each.shape.table for each in self._tables]
+        for each in self._tables:
+            logged = each.logged
+            yield from hazards.of_cascades(each.shape, logged.use.cascading, logged.updated, tables)
+            yield from hazards.of_triggers(each.shape, each.planned)
+
+    def _judge(self) -> None:
+        report, options = self._report, self._options
+        is_undone = not report.planned and any(
+            each.shape.key and found.undone
+            for each, found in zip(self._tables, report.tables, strict=True)
+        )
+        for each in self._tables:
+            each.check(is_proven_undone=is_undone)
+        report.warnings += [h.text for h in self._hazards() if h.option in options.accepted]
+        against = [h for h in self._hazards() if h.option not in options.accepted]
+        if report.differing and not options.skips_changed:
+            text = f"{rows_text(report.differing)} changed since the mistake"
+            against.append(hazards.Hazard(text, "--skip-changed", "undoes the other rows"))
+        if against:
+            raise RefusedError(
+                "; ".join(h.text for h in against),
+                hint="; ".join(dict.fromkeys(f"{h.option} {h.does}" for h in against)),
+            )
+
+    def _commit(self) -> None:
+        self._report.applied = None
+        self._session.run("COMMIT")
+        self._report.applied = True
+
+
+def _phase(bar: Update, description: str, total: int) -> Callable[[int], None]:
+    bar(description=description, total=total, completed=0)
+    return lambda amount: bar(advance=amount)
+
+
+def _shown(bar: Update, verb: str, tables: Sequence[TableWork]) -> Iterable[TableWork]:
+    for done, each in enumerate(tables):
+        bar(description=f"{verb} {each.shape.table}", total=len(tables), completed=done)
+        yield each

@@ -1,0 +1,1 @@
+"""`kingbus server`: the listeners for replicas."""

@@ -1,0 +1,149 @@
+"""`kingbus server check`: probes all listeners of a channel at once, and reports on each member."""
+
+import threading
+import time
+from pathlib import Path
+from typing import Final, TypedDict
+from urllib.parse import urlsplit
+
+from kingbus.admin.api.client import AdminClient
+from kingbus.api_types import MemberStatusData
+from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.output import of_channel, say, show_table
+from kingbus.cli.server.probe import Login, Probe
+from kingbus.inputs.addresses import Address
+from kingbus.pb.command_pb2 import TlsOptions
+from kingbus.security.secrets import Secret
+from kingbus.source.driver import bare_context
+
+_COLUMNS: Final = {
+    "member": "MEMBER",
+    "listener": "LISTENER",
+    "result": "RESULT",
+    "tls": "TLS",
+    "transaction": "TRANSACTION READ",
+    "behind_bytes": "BYTES BEHIND",
+    "behind_seconds": "SECONDS",
+}
+
+
+class Checked(TypedDict):
+    member: str
+    listener: str | None
+    result: str
+    failed_step: str | None
+    error: str | None
+    tls: str | None
+    transaction: str | None
+    behind_bytes: int | None
+    behind_seconds: int | None
+
+
+class Report(TypedDict):
+    ok: bool
+    channel: str
+    members: list[Checked]
+    errors: list[str]
+    notes: list[str]
+
+
+def login_of(
+    user: str, password: str, *, ca: Path | None, cert: Path | None, key: Path | None
+) -> Login:
+    """Raises UsageError."""
+    if key is not None and cert is None:
+        raise UsageError("--ssl-key needs --ssl-cert")
+    mode = "verify-identity" if ca else "required" if cert else "preferred"
+    tls = TlsOptions(mode=mode, ca=str(ca or ""))
+    context = bare_context(tls)
+    try:
+        if ca is not None:
+            context.load_verify_locations(ca)
+    except OSError as error:
+        raise UsageError(f"--ssl-ca {ca} cannot be used: {error.strerror}") from error
+    try:
+        if cert is not None:
+            context.load_cert_chain(cert, key, password="")
+    except OSError as error:
+        raise UsageError(
+            f"--ssl-cert {cert} or its key cannot be used: {error.strerror}"
+        ) from error
+    return Login(user=user, password=Secret(password), tls=tls, context=context)
+
+
+def check_listeners(api: AdminClient, login: Login, *, channel: str, seconds: float) -> Report:
+    """Raises AdminApiError."""
+    members = api.get_cluster_status()["members"]
+    others = [each["name"] for each in api.get_channels() if each["name"] not in {"", channel}]
+    newest = api.get_binlog_server_newest(channel=channel)
+    probes: dict[str, Probe] = {}
+    nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]
+    if channel and not nodes and _is_bound(api, login.user, channel):
+        nodes = api.get_binlog_server_nodes()["nodes"]
+    for node in nodes:
+        address = Address(host=node["host"], port=node["port"])
+        if address.is_wildcard:  # a node without peers, so the one that was asked
+            address = Address(host=urlsplit(api.url).hostname or "", port=address.port)
+        probes[node["name"]] = Probe(address, login, newest, seconds)
+    _run_all(list(probes.values()), seconds)
+
+    rows = [_checked(member, probes.get(member["name"])) for member in members]
+    errors = [
+        f"{row['member']}: {row['failed_step']}: {row['error']}"
+        for row in rows
+        if row["result"] == "failed"
+    ]
+    if not any(row["listener"] for row in rows):
+        errors.append(
+            f"no node listens for replicas{of_channel(channel)}; see kingbus server start"
+        )
+    if not newest["is_current"]:
+        errors.append("no leader confirms which transaction is the newest; see kingbus status")
+    notes = []
+    if newest["is_current"]:
+        receiver = api.get_binlog_syncer_status(channel=channel)["status"]
+        if receiver != "running":
+            notes.append(f"the source may have newer transactions (receiver: {receiver})")
+    if newest["file"] and newest["end"] is None:
+        notes.append("the log holds no transaction, so only the start of its last file is read")
+    if others and not channel:
+        notes.append(f"check the other channels with --channel: {', '.join(others)}")
+    return Report(ok=not errors, channel=channel, members=rows, errors=errors, notes=notes)
+
+
+def _is_bound(api: AdminClient, user: str, channel: str) -> bool:
+    """Whether the user gets this channel at the default channel's listeners."""
+    users = api.get_users(channel=channel)
+    return any((each["name"], each["channel"]) == (user, channel) for each in users)
+
+
+def _run_all(probes: list[Probe], seconds: float) -> None:
+    """A probe that is not done in time is left behind, and ends with the process."""
+    deadline = time.monotonic() + seconds
+    threads = [threading.Thread(target=probe.run, daemon=True) for probe in probes]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+
+
+def _checked(member: MemberStatusData, probe: Probe | None) -> Checked:
+    error, step = (probe.error, probe.step) if probe else (None, None)
+    if error is None and not member["isUp"]:
+        error, step = member["problem"] or "it is down", "member"
+    return Checked(
+        member=member["name"],
+        listener=str(probe.address) if probe else None,
+        result="failed" if error is not None else "ok" if probe else "no listener",
+        failed_step=None if error is None else step,
+        error=error,
+        tls=probe.tls if probe else None,
+        transaction=probe.transaction if probe else None,
+        behind_bytes=member.get("behind_bytes"),
+        behind_seconds=member.get("behind_seconds"),
+    )
+
+
+def show_report(report: Report) -> None:
+    show_table(report["members"], _COLUMNS)
+    say(*report["errors"], *report["notes"])

@@ -1,0 +1,202 @@
+"""`kingbus server ...`: the replica-facing listener of one node, and a check of all."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from kingbus.api_types import ReplicaData, StartServer
+from kingbus.cli.common.connection import client
+from kingbus.cli.common.descriptions import listener_fields
+from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.option_values import password, seconds_of
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    Admin,
+    Channel,
+    Json,
+    PasswordFile,
+    TokenFile,
+)
+from kingbus.cli.common.output import (
+    complain,
+    of_channel,
+    say,
+    show_fields,
+    show_json,
+    show_table,
+)
+from kingbus.texts import sql_string
+
+if TYPE_CHECKING:
+    from kingbus.admin.api.client import AdminClient
+
+server_group = typer.Typer(
+    name="server", help="The replica-facing listener of a node.", no_args_is_help=True
+)
+
+CHECK_SECONDS_MAX = 3600
+
+_REPLICA_COLUMNS = {
+    "uuid": "REPLICA",
+    "server_id": "ID",
+    "host": "HOST",
+    "state": "STATE",
+    "tls": "TLS",
+    "last_gtid": "LAST GTID",
+    "lag_transactions": "BEHIND",
+    "lag_seconds": "SECONDS",
+    "bytes_until_cut_off": "BYTES TO CUT-OFF",
+}
+
+
+@server_group.command()
+def start(
+    addr: Annotated[str, typer.Option("--addr", help="HOST:PORT to listen on.")],
+    user: Annotated[str, typer.Option("--user", help="The user that replicas log in as.")],
+    password_file: PasswordFile = None,
+    admin_user: Annotated[
+        bool | None,
+        typer.Option(
+            "--admin-user/--no-admin-user",
+            help="Let it also administer by SQL (default: unchanged; no for a new user).",
+        ),
+    ] = None,
+    channel: Channel = "",
+    admin: Admin = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+) -> None:
+    """Listen for replicas (password: --password-file or KINGBUS_SERVER_PASSWORD)."""
+    found = _password(password_file)
+    with client(admin, token_file, asks_others=False) as api:
+        body: StartServer = {"addr": addr, "user": user, "password": found}
+        before = api.get_binlog_server_status(channel=channel)["user"]
+        if admin_user or (admin_user is None and before == user and _administers(api, user)):
+            body["admin"] = True
+        api.put_binlog_server_start(body, channel=channel)
+        say(f"the node at {api.url} listens on {addr} for replicas{of_channel(channel)}")
+        if _is_of_cluster(api, user):
+            complain(
+                f"kingbus: warning: at this listener {user!r} replaces the cluster's user of that "
+                "name: its password, rights, REQUIRE and channel no longer apply here"
+            )
+    if before not in {"", user}:
+        complain(
+            f"kingbus: {before!r} may still log in. "
+            f"When no replica uses it any longer, remove it in SQL: DROP USER {sql_string(before)}"
+        )
+    from kingbus.accounts.users import password_warning
+
+    if warning := password_warning(user, found):
+        complain(f"kingbus: warning: {warning}")
+
+
+def _password(file: Path | None) -> str:
+    found = password(file, "KINGBUS_SERVER_PASSWORD")
+    if found is None:
+        raise UsageError("a password is needed: --password-file or KINGBUS_SERVER_PASSWORD")
+    return found
+
+
+def _is_of_cluster(api: "AdminClient", user: str) -> bool:
+    """Whether the cluster has a user of this name for any host, as far as the API shows."""
+    from kingbus.admin.api.client import AdminApiError
+
+    try:
+        users = api.get_users()
+    except AdminApiError:
+        return False
+    return any(
+        (each["name"], each["host"], each["listener_of"]) == (user, "%", []) for each in users
+    )
+
+
+def _administers(api: "AdminClient", user: str) -> bool:
+    """Whether this node's listener has an administrator of this name, as far as the API shows."""
+    from kingbus.admin.api.client import AdminApiError
+
+    try:
+        node, users = api.get_status()["name"], api.get_users()
+    except AdminApiError:
+        return False
+    return any(
+        each["name"] == user and each["role"] == "admin" and node in each["listener_of"]
+        for each in users
+    )
+
+
+@server_group.command()
+def stop(
+    channel: Channel = "", admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None
+) -> None:
+    """Stop listening for replicas, and end their dumps."""
+    with client(admin, token_file, asks_others=False) as api:
+        api.put_binlog_server_stop(channel=channel)
+    say(f"the node at {api.url} no longer listens for replicas{of_channel(channel)}")
+
+
+@server_group.command()
+def status(
+    channel: Channel = "",
+    admin: Admin = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: Json = False,
+) -> None:
+    """Show the listener and its replicas."""
+    with client(admin, token_file, asks_others=False) as api:
+        reply = api.get_binlog_server_status(channel=channel)
+    if as_json:
+        show_json(reply)
+        return
+    show_fields(listener_fields(reply))
+    if replicas := reply["slaves"]:
+        say("")
+        show_replicas(replicas)
+
+
+@server_group.command()
+def check(
+    user: Annotated[str, typer.Option("--user", help="The user that replicas log in as.")],
+    password_file: PasswordFile = None,
+    timeout: Annotated[
+        str, typer.Option("--timeout", help="How long each listener may take.")
+    ] = "10s",
+    ca: Annotated[
+        Path | None,
+        typer.Option("--ssl-ca", help="Require TLS, and verify the nodes with this authority."),
+    ] = None,
+    cert: Annotated[
+        Path | None, typer.Option("--ssl-cert", help="The user's client certificate.")
+    ] = None,
+    key: Annotated[Path | None, typer.Option("--ssl-key", help="Its private key.")] = None,
+    channel: Channel = "",
+    admin: Admin = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
+) -> None:
+    """Read the newest transaction from every member's listener, as a replica does.
+
+    The password is in --password-file or KINGBUS_SERVER_PASSWORD. Exits with 1 if a listener fails
+    or a member is down.
+    """
+    from kingbus.cli.server.check import check_listeners, login_of, show_report
+
+    seconds = seconds_of("--timeout", timeout)
+    if not 0 < seconds <= CHECK_SECONDS_MAX:
+        raise UsageError(f"--timeout must be above 0 and at most 1h, not {timeout}")
+    if not user:
+        raise UsageError("--user must not be empty")
+    login = login_of(user, _password(password_file), ca=ca, cert=cert, key=key)
+    with client(admin, token_file) as api:
+        report = check_listeners(api, login, channel=channel, seconds=seconds)
+    if as_json:
+        show_json(report)
+    else:
+        show_report(report)
+    if not report["ok"]:
+        raise typer.Exit(1)
+
+
+def show_replicas(replicas: list[ReplicaData]) -> None:
+    """Attached replicas as a table."""
+    show_table(replicas, _REPLICA_COLUMNS)

@@ -1,0 +1,191 @@
+"""Reads one transaction from one listener, with pymysqlreplication.
+
+That library shares no code with the binlog server, so it is a second opinion. The dump has server
+id 0, no uuid, and does not wait for more: it replaces no replica, and is not remembered as one.
+"""
+
+import logging
+import socket
+import ssl
+import time
+from contextlib import ExitStack
+from dataclasses import dataclass
+from typing import Any, Final, cast
+
+import pymysql
+from pymysql.constants import CR
+from pymysqlreplication import BinLogStreamReader, event, row_event
+
+from kingbus.api_types import NewestData
+from kingbus.binlog.event_types import EventType
+from kingbus.errors import KingbusError
+from kingbus.inputs.addresses import Address
+from kingbus.pb.command_pb2 import TlsOptions
+from kingbus.security.secrets import Secret
+from kingbus.source.driver import GuardedConnection, Parts, set_tls
+
+RETRY_SECONDS: Final = 0.2
+"""Between dumps from a node that has yet to receive the transaction."""
+_POSITIONS: Final = 1 << 32
+"""The position in an event wraps around."""
+_BEGINS: Final = frozenset(
+    {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
+)
+_EVENTS: Final = (
+    event.FormatDescriptionEvent,
+    event.RotateEvent,
+    event.GtidEvent,
+    event.MariadbGtidEvent,
+    event.XidEvent,
+    event.NotImplementedEvent,
+    row_event.WriteRowsEvent,
+    row_event.UpdateRowsEvent,
+    row_event.DeleteRowsEvent,
+)
+"""Statements and columns are not decoded: a type that the library lacks is no fault of a node."""
+
+
+class ProbeError(KingbusError):
+    """The listener did not send what it should."""
+
+
+def _raise_errors(record: logging.LogRecord) -> bool:
+    """The library only logs a wrong checksum. Its warnings are about decoding rows."""
+    if record.levelno >= logging.ERROR:
+        raise ProbeError(record.getMessage())
+    return False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Login:
+    user: str
+    password: Secret
+    tls: TlsOptions
+    context: ssl.SSLContext
+
+
+class Probe:
+    """One listener's check. Other threads may read its public fields while it runs."""
+
+    def __init__(self, address: Address, login: Login, newest: NewestData, seconds: float) -> None:
+        self.address = address
+        self.step = "port"
+        """The last one begun: port, tls, login or stream."""
+        self.error: str | None = f"not finished within {seconds:g} s"
+        """None once it has succeeded."""
+        self.tls: str | None = None
+        self.transaction: str | None = None
+        self._login = login
+        self._newest = newest
+        self._seconds = seconds
+        self._deadline = time.monotonic() + seconds
+        self._connections = 0
+        self._open = ExitStack()
+
+    def run(self) -> None:
+        """Blocks, possibly for longer than its time."""
+        logging.getLogger("pymysqlreplication").addFilter(_raise_errors)
+        try:
+            while not self._dump():
+                self.error = "the stream ends before the cluster's newest transaction does"
+                if time.monotonic() + RETRY_SECONDS > self._deadline:
+                    return
+                time.sleep(RETRY_SECONDS)
+        except Exception as error:  # noqa: BLE001 - a parser fails in any way on a wrong stream
+            if self.step == "login" and _is_of_tls(error):
+                self.step = "tls"
+            self.error = _text_of(error)
+        else:
+            self.error = None
+
+    def _dump(self) -> bool:
+        """Whether the whole transaction was read; for a log without one, the start of a file."""
+        self._connections = 0
+        stream = BinLogStreamReader(
+            connection_settings={},
+            pymysql_wrapper=self._connect,
+            server_id=0,
+            log_file=self._newest["file"] or "",
+            log_pos=self._newest["position"],
+            resume_stream=True,
+            only_events=_EVENTS,
+            filter_non_implemented_events=False,
+            only_tables=(),
+            verify_checksum=True,
+            enable_logging=False,
+        )
+        with self._open:
+            if (end := self._newest["end"]) is not None:
+                self.transaction = self._read_transaction(stream, end % _POSITIONS)
+                return self.transaction is not None
+            if not any(isinstance(each, event.FormatDescriptionEvent) for each in stream):
+                raise ProbeError("the relay has no binlog file yet; see kingbus source status")
+        return True
+
+    def _read_transaction(self, stream: Any, end: int) -> str | None:
+        """Its GTID, else its position. None if the stream ends early."""
+        newest = self._newest
+        found: str | None = None
+        for each in stream:
+            if found is not None:
+                if each.event_type in _BEGINS or stream.log_pos == end:
+                    return found
+                if each.event_type == EventType.ROTATE:
+                    return found
+            elif each.event_type in _BEGINS:
+                place = f"{newest['file']}:{newest['position']}"
+                found = getattr(each, "gtid", place)  # the library cannot read a tagged GTID
+                if found not in {place, newest["gtid"]}:
+                    raise ProbeError(f"it sent {found} at {place}, in place of {newest['gtid']}")
+        return found if stream.log_pos == end else None
+
+    def _connect(self, **settings: Any) -> GuardedConnection:
+        """The library opens one connection for the dump and one for statements."""
+        self._connections += 1
+        if self._connections > 2:  # it would connect again without end
+            raise ProbeError("the connection was lost during the dump")
+        login, address = self._login, self.address
+        # Longer than the check waits, so that a silent node is always reported in the same words.
+        seconds = self._seconds + 1
+        self.step = "port"
+        plain = socket.create_connection((address.host, address.port), seconds)
+        self._open.enter_context(plain)
+        self.step = "login"
+        connection = GuardedConnection(
+            is_trusted=True,  # the cluster has named this address
+            tls_mode=login.tls.mode,
+            host=address.host,
+            port=address.port,
+            user=login.user,
+            password=login.password.reveal().encode(),
+            cursorclass=settings.get("cursorclass", pymysql.cursors.Cursor),
+            autocommit=None,
+            read_timeout=seconds,
+            write_timeout=seconds,
+            program_name="kingbus",
+            ssl_disabled=True,  # `set_tls` enables it
+            defer_connect=True,
+        )
+        parts = cast("Parts", connection)
+        self._open.callback(parts._force_close)  # noqa: SLF001
+        set_tls(parts, login.tls, login.context)
+        parts.connect(plain)
+        secured = parts._sock  # noqa: SLF001
+        self.tls = secured.version() if isinstance(secured, ssl.SSLSocket) else "none"
+        self.step = "stream"
+        return connection
+
+
+def _is_of_tls(error: Exception) -> bool:
+    is_not_offered = error.args[:1] == (CR.CR_SSL_CONNECTION_ERROR,)
+    return is_not_offered or isinstance(error.__context__, ssl.SSLError)
+
+
+def _text_of(error: Exception) -> str:
+    if isinstance(error.__context__, ssl.SSLCertVerificationError):
+        return f"the certificate is refused: {error.__context__.verify_message}"
+    if isinstance(error, pymysql.MySQLError) and len(error.args) == 2:
+        return f"{error.args[1]} (error {error.args[0]})"
+    if isinstance(error, OSError):
+        return error.strerror or str(error)
+    return str(error) if isinstance(error, KingbusError) else f"unreadable answer: {error!r}"

@@ -1,0 +1,36 @@
+"""What the filter does with each type of event. A type that is not listed ends the dump."""
+
+from typing import Final
+
+from kingbus.binlog.event_types import ROWS_TYPES, EventType
+from kingbus.binlog.events import TABLE_ID_BYTES
+from kingbus.binlog.header import HEADER_BYTES
+
+# Plain numbers, because numpy compares with them several times as fast as with an enum.
+UNKNOWN, GTID, END, QUERY, MAP, ROWS, DROPPED, FILE, CONTEXT, PAYLOAD, INCIDENT = range(11)
+
+_TYPES: Final = {
+    GTID: "GTID ANONYMOUS_GTID GTID_TAGGED GTID_MARIADB",
+    END: "XID XA_PREPARE",
+    QUERY: "QUERY QUERY_COMPRESSED EXECUTE_LOAD_QUERY",
+    MAP: "TABLE_MAP",
+    ROWS: " ".join(
+        each.name for each in EventType if each in ROWS_TYPES or "ROWS_COMPRESSED" in each.name
+    ),
+    # The text of a statement can quote any table, also if it changes only those of the user.
+    DROPPED: "ROWS_QUERY ANNOTATE_ROWS BEGIN_LOAD_QUERY APPEND_BLOCK DELETE_FILE IGNORABLE"
+    " TRANSACTION_CONTEXT VIEW_CHANGE",
+    FILE: "FORMAT_DESCRIPTION PREVIOUS_GTIDS ROTATE STOP GTID_LIST BINLOG_CHECKPOINT"
+    " START_ENCRYPTION",
+    CONTEXT: "INTVAR RAND USER_VAR",
+    PAYLOAD: "TRANSACTION_PAYLOAD",
+    INCIDENT: "INCIDENT",
+}
+_KINDS: Final = {
+    int(EventType[name]): kind for kind, names in _TYPES.items() for name in names.split()
+}
+OF_TYPE: Final = bytes(_KINDS.get(number, UNKNOWN) for number in range(256))
+
+ROWS_FLAGS_AT: Final = HEADER_BYTES + TABLE_ID_BYTES
+STATEMENT_END: Final = 0x01
+"""The flag of a statement's last row event, at which a replica closes the statement's tables."""

@@ -1,0 +1,211 @@
+"""Makes packets of the events that pass the filter, and keeps the client's position right.
+
+An event keeps the `log_pos` of the stored file. Most clients take their position from that; a MySQL
+replica adds up lengths instead. See docs/decisions/0056-filtered-dumps.md.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import accumulate
+from struct import Struct
+from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from kingbus.binlog.artificial import build_event
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.header import EVENT_SIZE_AT, HEADER_BYTES, BytesLike
+from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX
+from kingbus.crc import crc32
+from kingbus.errors import KingbusError
+
+CHUNK_BYTES: Final = 512 << 10
+_U32: Final = Struct("<I")
+_SERVER_ID_AT, _LOG_POS_AT = 5, 13
+_IGNORABLE: Final = 0x80
+
+
+class UnfilterableError(KingbusError):
+    """A transaction can neither be sent nor left out. The text has nothing of its content."""
+
+
+class NeedsGtidsError(UnfilterableError):
+    """A transaction gets longer, after which a replica by position would resume at a wrong one."""
+
+
+class WrongTablesError(UnfilterableError):
+    """Skipping the transaction would hide later changes. The text says how to change the list."""
+
+
+class NoEventThereError(KingbusError):
+    """The dump of a replica that adds up lengths starts where no event can have ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class Packets:
+    """Whole packets without sequence numbers. After them the client is at the position `end`."""
+
+    data: memoryview
+    offsets: NDArray[np.int64]
+    end: int
+    begins_in_event: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Overrun:
+    """A transaction that ends here got longer, so a replica has counted too far."""
+
+    position: int
+
+
+def filler(size: int, end: int, *, server_id: int, crc: bool) -> bytes:
+    """An event that MySQL ignores, of this size or of the smallest possible one."""
+    body = bytes(max(0, size - HEADER_BYTES - CRC_BYTES * crc))
+    return build_event(
+        EventType.IGNORABLE, body, server_id=server_id, crc=crc, log_pos=end, flags=_IGNORABLE
+    )
+
+
+class Outbox:
+    """Collects events until they are taken. Those that end at or before `start` are left out.
+
+    With `pads`, fillers take the place of what is missing. With `stamps`, each event gets its
+    position, which MariaDB does not always write.
+    """
+
+    def __init__(self) -> None:
+        self.crc_bytes = 0
+        self.pads = False
+        self.stamps = False
+        self.is_for_mysql = False
+        """A MySQL replica applies a transaction without changes only as BEGIN and COMMIT."""
+        self.start = 0
+        self.position = 0
+        """The end of the last event that was added."""
+        self.has_grown = False
+        """More bytes may have been added than the positions account for."""
+        self.size = 0
+        """Bytes that wait to be taken, without fillers."""
+        self._items: list[tuple[bytearray, int] | range | Packets | Overrun] = []
+        self._whole = 0  # items of complete transactions
+        self._server_id = 0
+        # An event that is added in parts.
+        self._packet = bytearray()
+        self._left = self._crc = self._end = 0
+        self._is_continued = False
+
+    def add(self, event: BytesLike, end: int, log_pos: int | None = None) -> None:
+        """Add an event without its checksum, which stands for the stored one that ends at `end`."""
+        self.begin(event, len(event), end, log_pos)
+
+    def add_unchanged(self, event: BytesLike, end: int) -> None:
+        """Add an event with the checksum that it has."""
+        crc_bytes, self.crc_bytes = self.crc_bytes, 0
+        self.add(event, end, _U32.unpack_from(event, _LOG_POS_AT)[0])
+        self.crc_bytes = crc_bytes
+
+    def begin(self, part: BytesLike, size: int, end: int, log_pos: int | None = None) -> None:
+        """Like `add`, with the first part of an event of `size` bytes."""
+        if end <= self.start:
+            return
+        if self.pads:
+            self._server_id = _U32.unpack_from(part, _SERVER_ID_AT)[0]
+            self._pad_to(end - size - self.crc_bytes)
+        head = bytearray(part[:HEADER_BYTES])
+        _U32.pack_into(head, EVENT_SIZE_AT, size + self.crc_bytes)
+        if log_pos is not None or self.stamps:
+            _U32.pack_into(head, _LOG_POS_AT, (end if log_pos is None else log_pos) & 0xFFFF_FFFF)
+        self._packet = bytearray(PACKET_HEADER + 1) + head
+        self._left, self._crc, self._end = size - HEADER_BYTES, crc32(head), end
+        self._is_continued = False
+        self.more(memoryview(part)[HEADER_BYTES:])
+
+    def more(self, part: memoryview) -> None:
+        """The next part of an event, if it was begun. What follows its end is ignored."""
+        if not self._packet:
+            return
+        part = part[: self._left]
+        self._left -= len(part)
+        self._crc = crc32(part, self._crc)
+        self._write(part)
+        if not self._left:
+            self._write(_U32.pack(self._crc)[: self.crc_bytes])
+            self.position = self._end
+            self._close_packet()
+
+    def _write(self, part: bytes | memoryview) -> None:
+        while len(part) >= (room := PACKET_HEADER + PACKET_LENGTH_MAX - len(self._packet)):
+            self._packet += part[:room]
+            self._close_packet()
+            self._packet, self._is_continued, part = bytearray(PACKET_HEADER), True, part[room:]
+        self._packet += part
+
+    def _close_packet(self) -> None:
+        packet, self._packet = self._packet, bytearray()
+        _U32.pack_into(packet, 0, len(packet) - PACKET_HEADER)
+        self.size += len(packet)
+        if self._is_continued or len(packet) > CHUNK_BYTES:
+            offsets = np.zeros(1, np.int64)
+            self._items.append(
+                Packets(memoryview(packet), offsets, self.position, self._is_continued)
+            )
+        else:
+            self._items.append((packet, self.position))
+
+    def _pad_to(self, position: int) -> None:
+        gap = range(max(self.position, self.start), position)
+        if len(gap) >= HEADER_BYTES + self.crc_bytes:
+            self._items.append(gap)
+        elif gap.start != position and self.position < self.start:
+            raise NoEventThereError("no event starts at this position")
+
+    def overrun(self) -> None:
+        """The transaction that has just ended got longer."""
+        if self.position > self.start:
+            self._items.append(Overrun(self.position))
+
+    def mark_whole(self) -> None:
+        """No transaction is open."""
+        self._whole = len(self._items)
+
+    def withdraw(self) -> None:
+        """Forget what is still here of the open transaction."""
+        del self._items[self._whole :]
+        self._packet = bytearray()
+
+    def take(self) -> Iterator[Packets | Overrun]:
+        """All that was added."""
+        run: list[bytearray] = []
+        size = end = 0
+        for item in self._with_fillers():
+            if run and (size > CHUNK_BYTES or not isinstance(item, tuple)):
+                yield _joined(run, end)
+                run, size = [], 0
+            if isinstance(item, tuple):
+                packet, end = item
+                run.append(packet)
+                size += len(packet)
+            else:
+                yield item
+        if run:
+            yield _joined(run, end)
+
+    def _with_fillers(self) -> Iterator[tuple[bytearray, int] | Packets | Overrun]:
+        items, self._items, self._whole, self.size = self._items, [], 0, 0
+        for item in items:
+            if not isinstance(item, range):
+                yield item
+                continue
+            at = item.start
+            while left := item.stop - at:
+                size = left if left < 2 * CHUNK_BYTES else CHUNK_BYTES
+                at += size
+                event = filler(size, at, server_id=self._server_id, crc=bool(self.crc_bytes))
+                yield bytearray(_U32.pack(size + 1) + b"\0" + event), at
+
+
+def _joined(packets: list[bytearray], end: int) -> Packets:
+    offsets = np.fromiter(accumulate(map(len, packets), initial=0), np.int64, len(packets))
+    return Packets(memoryview(b"".join(packets)), offsets, end)

@@ -1,0 +1,157 @@
+"""Takes QUERY events apart, and puts them together without the names of other databases.
+
+All events here are without their checksum.
+"""
+
+import re
+import zlib
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final
+
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.events import (
+    LOAD_BYTES,
+    QUERY_POST_HEADER,
+    QUERY_SCHEMA_LENGTH,
+    QUERY_STATUS_LENGTH,
+    status_places,
+)
+from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, BytesLike
+from kingbus.binlog.table_map import TRUNCATED, uncompressed
+
+TEXT_BYTES_MAX: Final = 16 << 20
+_SQL_MODE, _CHARSETS, _INVOKER, _DATABASES = 1, 4, 11, 12
+_ANY_DATABASE: Final = bytes((_DATABASES, 254))
+"""In place of a list of databases: a parallel replica applies the statement alone."""
+_NO_VARIABLE: Final = b"\xff"
+"""A server reads no status variables after one that it does not know."""
+
+
+class Frame(IntEnum):
+    """What a statement means for its transaction."""
+
+    NONE = 0
+    BEGINS = 1
+    INSIDE = 2
+    ENDS = 3
+
+
+_XID: Final = rb" X'[0-9a-fA-F]*',X'[0-9a-fA-F]*',-?\d+"
+_COMPLETION: Final = re.compile(rb"XA (?:COMMIT|ROLLBACK)(%b)" % _XID)
+# Servers write these themselves, so there are no comments in them.
+_FRAMES: Final = re.compile(
+    rb"(BEGIN|XA START%b)|(XA END%b)"
+    rb"|(COMMIT|ROLLBACK|XA (?:COMMIT|ROLLBACK)%b(?: ONE PHASE)?)" % (_XID, _XID, _XID)
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """A QUERY, QUERY_COMPRESSED or EXECUTE_LOAD_QUERY event; the last can only be read."""
+
+    head: bytes
+    status: bytes
+    database: bytes
+    stored_text: bytes
+
+    @classmethod
+    def decode(cls, event: BytesLike) -> "Query":
+        """Raises MalformedEventError."""
+        if len(event) <= QUERY_POST_HEADER:
+            raise MalformedEventError(TRUNCATED)
+        is_load = event[EVENT_TYPE_AT] == EventType.EXECUTE_LOAD_QUERY
+        status = QUERY_POST_HEADER + (LOAD_BYTES if is_load else 0)
+        database = status + int.from_bytes(event[QUERY_STATUS_LENGTH:QUERY_POST_HEADER], "little")
+        text = database + event[QUERY_SCHEMA_LENGTH] + 1
+        if text > len(event):
+            raise MalformedEventError(TRUNCATED)
+        parts = event[:status], event[status:database], event[database : text - 1], event[text:]
+        return cls(*map(bytes, parts))
+
+    @property
+    def _is_compressed(self) -> bool:
+        return self.head[EVENT_TYPE_AT] == EventType.QUERY_COMPRESSED
+
+    def text(self) -> bytes:
+        """The statement. Raises MalformedEventError."""
+        if self._is_compressed:
+            return uncompressed(self.stored_text, 0, bytes_max=TEXT_BYTES_MAX, strict=True)
+        return self.stored_text
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it was logged with an error, which a replica expects to get too."""
+        return any(self.head[QUERY_SCHEMA_LENGTH + 1 : QUERY_STATUS_LENGTH])
+
+    @property
+    def sql_mode(self) -> int:
+        return self._number(_SQL_MODE, 8)
+
+    @property
+    def charset(self) -> int:
+        """The number of the client's collation; 0 if unknown."""
+        return self._number(_CHARSETS, 2)
+
+    def _number(self, variable: int, size: int) -> int:
+        at = status_places(self.status).get(variable)
+        return 0 if at is None else int.from_bytes(self.status[at : at + size], "little")
+
+    def as_frame(self, *, pads: bool) -> bytes:
+        """The event without any name of a database or account. With `pads` it keeps its length."""
+        status = _replaced(_replaced(self.status, _DATABASES, b""), _INVOKER, b"")
+        return self._encode(status, b"", self.stored_text, pads=pads)
+
+    def as_statement(self, text: bytes | None, *, database: bytes, pads: bool) -> bytes:
+        """The event with another text, if there is one. With `pads` it gets no shorter."""
+        if text is None:
+            text = self.stored_text
+        elif self._is_compressed:
+            text = b"\x84" + len(text).to_bytes(4) + zlib.compress(text)
+        status = _replaced(_replaced(self.status, _DATABASES, _ANY_DATABASE), _INVOKER, b"")
+        return self._encode(status, database, text, pads=pads)
+
+    def _encode(self, status: bytes, database: bytes, text: bytes, *, pads: bool) -> bytes:
+        if pads:
+            text = text.ljust(len(self.stored_text))
+            room = len(self.status) + len(self.database) + len(self.stored_text)
+            status = status.ljust(room - len(database) - len(text), _NO_VARIABLE)
+        head = bytearray(self.head)
+        head[QUERY_SCHEMA_LENGTH] = len(database)
+        head[QUERY_STATUS_LENGTH:] = len(status).to_bytes(2, "little")
+        return b"".join((head, status, database, b"\0", text))
+
+
+def frame_of(text: bytes) -> Frame:
+    """What this statement means for its transaction."""
+    found = _FRAMES.fullmatch(text)
+    return Frame(found.lastindex or 0) if found else Frame.NONE
+
+
+def completed_xid(text: bytes) -> bytes:
+    """The id of the prepared XA transaction that this statement ends; empty for all others."""
+    found = _COMPLETION.fullmatch(text)
+    return found[1] if found else b""
+
+
+def bare_query(text: bytes, size: int = 0) -> bytes:
+    """What follows the header of a QUERY event with only this text, padded to `size` bytes."""
+    head = bytes(QUERY_STATUS_LENGTH - HEADER_BYTES)
+    status = _NO_VARIABLE * (size - len(head) - len(text) - 3)
+    return head + len(status).to_bytes(2, "little") + status + b"\0" + text
+
+
+def _replaced(status: bytes, variable: int, by: bytes) -> bytes:
+    """Replace one of the two status variables that contain names."""
+    start = status_places(status).get(variable) if variable in status else None
+    if start is None:
+        return status
+    end = start + 1
+    if variable == _INVOKER:
+        end += status[start]
+        end += 1 + status[end]
+    elif status[start] != _ANY_DATABASE[1]:
+        for _ in range(status[start]):
+            end = status.index(0, end) + 1
+    return status[: start - 1] + by + status[end:]

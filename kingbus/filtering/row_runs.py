@@ -1,0 +1,255 @@
+"""Filters many ordinary row transactions at once with numpy, exactly as `event_filter` would."""
+
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from kingbus.binlog.boundary import Indexes
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.events import QUERY_SCHEMA_LENGTH
+from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT, HEADER_BYTES
+from kingbus.binlog.receive_buffer import PACKET_HEADER
+from kingbus.binlog.table_map import BODY_AT
+from kingbus.crc import crc32
+from kingbus.filtering import kinds
+from kingbus.filtering.event_filter import COMMIT, SUPPRESS_USE, is_wanted
+from kingbus.filtering.kinds import ROWS_FLAGS_AT, STATEMENT_END
+from kingbus.filtering.outbox import Packets, UnfilterableError
+from kingbus.filtering.query_events import Frame, Query, frame_of
+from kingbus.inputs.table_patterns import TablePatterns
+
+EVENT_AT: Final = PACKET_HEADER + 1
+_KINDS: Final = np.frombuffer(kinds.OF_TYPE, np.uint8)
+_TAIL_AT: Final = EVENT_AT + QUERY_SCHEMA_LENGTH
+"""From here on the BEGINs of sessions with the same settings are equal."""
+_FRAME_BYTES_MAX: Final = 512
+_SLICE_BYTES: Final = 256
+"""Copying a slice costs as much as masking this many bytes."""
+
+Bytes = NDArray[np.uint8]
+Flags = NDArray[np.bool_]
+
+
+class RowRuns:
+    """Packets with one whole event each. `offsets` also has the end of the last one."""
+
+    def __init__(
+        self, data: memoryview, offsets: Indexes, patterns: TablePatterns, crc_bytes: int
+    ) -> None:
+        self._data = np.frombuffer(data, np.uint8)
+        self._offsets = offsets
+        self._patterns = patterns
+        self._crc_bytes = crc_bytes
+        self._sizes = np.diff(offsets)
+        types = self._data[offsets[:-1] + (EVENT_AT + EVENT_TYPE_AT)]
+        self._kinds = kind = _KINDS.take(types)
+        is_odd = (kind == kinds.UNKNOWN) | (kind > kinds.DROPPED) | (kind == kinds.QUERY)
+        is_odd |= (self._sizes <= EVENT_AT + BODY_AT + crc_bytes) & (kind != kinds.END)
+        is_odd |= types == int(EventType.XA_PREPARE)
+        self.is_empty = False
+        """As in `EventFilter`, before and after `filtered`."""
+        self.ends_transaction = kind == kinds.END
+        self._tails: list[bytes] = []
+        self._tail_of = np.full(len(kind), -1)
+        is_short = (self._sizes < _FRAME_BYTES_MAX) & (self._sizes > _TAIL_AT + crc_bytes)
+        queries = np.flatnonzero((types == int(EventType.QUERY)) & is_short)
+        frames = self._read_frames(queries)
+        is_odd[queries] = frames == int(Frame.NONE)
+        self.ends_transaction[queries] = frames == int(Frame.ENDS)
+        rows = np.flatnonzero((kind == kinds.ROWS) & ~is_odd)
+        self._is_last = np.zeros(len(kind), np.bool_)
+        self._is_last[rows] = self._data[offsets[rows] + (EVENT_AT + ROWS_FLAGS_AT)] & STATEMENT_END
+        self._odd = np.append(np.flatnonzero(is_odd), len(kind))
+
+    def _read_frames(self, queries: Indexes) -> Indexes:
+        """What each of these statements is. Notes the new tail of those that change."""
+        sizes = self._sizes[queries] - (_TAIL_AT + self._crc_bytes)
+        tails, which = _distinct(self._data, self._offsets[queries] + _TAIL_AT, sizes)
+        read = [_frame(tail) for tail in tails]
+        self._tails = [tail for _, tail in read]
+        changes = np.array([new != old for new, old in zip(self._tails, tails, strict=True)], bool)
+        self._tails.append(COMMIT[QUERY_SCHEMA_LENGTH - HEADER_BYTES :])
+        self._tail_of[queries] = np.where(changes[which], which, -1)
+        return np.array([frame for frame, _ in read], np.int64)[which]
+
+    def run_from(self, first: int) -> tuple[int, int]:
+        """Where a run from this event ends, and the next event that no run can have.
+
+        It ends with a transaction, or with a statement of one that goes on in the next batch.
+        """
+        odd = int(self._odd[self._odd.searchsorted(first)])
+        ends = self.ends_transaction[first:odd]
+        if odd == len(self._kinds):
+            ends = ends | self._is_last[first:]
+        return (odd - int(ends[::-1].argmax()) if ends.any() else first), odd
+
+    def filtered(
+        self, first: int, last: int, position: int, *, is_for_mysql: bool
+    ) -> Packets | None:
+        """What is sent of a run that starts at `position`; None if it is not as usual."""
+        kind, is_last = self._kinds[first:last], self._is_last[first:last]
+        offsets, sizes = self._offsets[first:last], self._sizes[first:last]
+        keep = kind <= kinds.QUERY
+        maps, rows = np.flatnonzero(kind == kinds.MAP), np.flatnonzero(kind == kinds.ROWS)
+        statement: Indexes = np.cumsum(is_last | keep) - is_last
+        new_last = rows
+        if len(rows):
+            found = self._wanted(offsets, sizes, maps, rows, statement)
+            if found is None or not is_last[rows[_last_of_each(statement[rows])]].all():
+                return None
+            rows = rows[found[1]]
+            has_rows = np.zeros(statement[-1] + 1, np.bool_)
+            has_rows[statement[rows]] = keep[rows] = True
+            keep[maps] = found[0] & has_rows[statement[maps]]
+            new_last = rows[_last_of_each(statement[rows]) & ~is_last[rows]]
+        kept = np.flatnonzero(keep)
+        if not len(kept):
+            return Packets(memoryview(b""), kept, position)
+        lengths, tails = sizes[kept], self._tail_of[first:last][kept]
+        is_begin = (kind[kept] == kinds.QUERY) & ~self.ends_transaction[first:last][kept]
+        commits = kept[:0]
+        if is_for_mysql:
+            is_empty = np.append(self.is_empty, is_begin[:-1])
+            commits = np.flatnonzero(is_empty & (kind[kept] == kinds.END))
+            if keep[np.maximum(kept[commits] - 1, 0)].any():
+                return None  # COMMIT is longer than an XID, and takes the room of the event before
+            tails[commits] = len(self._tails) - 1
+        self.is_empty = bool(is_begin[-1])
+        changed = np.flatnonzero(tails >= 0)
+        tail_sizes = np.array([len(tail) for tail in self._tails], np.int64)
+        lengths[changed] = tail_sizes[tails[changed]] + (_TAIL_AT + self._crc_bytes)
+        starts = offsets[kept]
+        starts[commits] += sizes[kept[commits]] - lengths[commits]
+        out, places = _gathered(self._data, starts, lengths), np.cumsum(lengths) - lengths
+        if len(commits):
+            self._write_commits(out, places[commits], offsets[kept[commits]])
+        self._write_tails(out, places[changed], lengths[changed], tails[changed])
+        flagged = kept.searchsorted(new_last)
+        out[places[flagged] + (EVENT_AT + ROWS_FLAGS_AT)] |= STATEMENT_END
+        if self._crc_bytes:
+            changed = np.concatenate((changed, flagged))
+            _write_checksums(out, places[changed] + EVENT_AT, lengths[changed] - EVENT_AT)
+        count = int(kept[-1]) + 1
+        end = position + int(self._offsets[first + count] - offsets[0]) - count * EVENT_AT
+        return Packets(out.data, places, end)
+
+    def _wanted(
+        self, offsets: Indexes, sizes: Indexes, maps: Indexes, rows: Indexes, statement: Indexes
+    ) -> tuple[Flags, Flags] | None:
+        """For each table map and each row event, whether its table is one of the user's."""
+        if not len(maps) or statement[-1] >> 16:
+            return None
+        data, names_at = self._data, offsets[maps] + (EVENT_AT + BODY_AT)
+        lengths = data[names_at].astype(np.int64) + 3
+        lengths += data.take(names_at + lengths - 1, mode="clip")
+        if (lengths > sizes[maps] - (EVENT_AT + BODY_AT + self._crc_bytes)).any():
+            return None
+        names, which = _distinct(data, names_at, lengths)
+        try:
+            wanted = np.array([is_wanted(self._patterns, bytes(BODY_AT) + each) for each in names])
+        except UnfilterableError:
+            return None
+        # A table's id has 48 bits and is valid for one statement.
+        words = _unaligned(data, "<u8")
+        map_keys, row_keys = (
+            words[offsets[each] + (EVENT_AT + ROWS_FLAGS_AT - 8)] >> np.uint64(16)
+            | statement[each].astype(np.uint64) << np.uint64(48)
+            for each in (maps, rows)
+        )
+        if np.array_equal(map_keys, row_keys) and (map_keys[1:] > map_keys[:-1]).all():
+            own = np.arange(len(maps))
+        else:
+            order = map_keys.argsort(kind="stable")
+            own = order[map_keys[order].searchsorted(row_keys, side="right") - 1]
+        if (map_keys[own] != row_keys).any() or (maps[own] > rows).any():
+            return None
+        return wanted[which], wanted[which[own]]
+
+    def _write_commits(self, out: Bytes, places: Indexes, xids: Indexes) -> None:
+        """Each COMMIT up to its tail, with the header of the XID that it replaces."""
+        size = EVENT_AT + HEADER_BYTES - len(SUPPRESS_USE)
+        _unaligned(out, f"V{size}")[places] = _unaligned(self._data, f"V{size}")[xids]
+        _unaligned(out, f"S{_TAIL_AT - size}")[places + size] = SUPPRESS_USE
+        out[places + (EVENT_AT + EVENT_TYPE_AT)] = EventType.QUERY
+
+    def _write_tails(self, out: Bytes, places: Indexes, lengths: Indexes, tails: Indexes) -> None:
+        words = _unaligned(out, "<u4")
+        words[places] = lengths - PACKET_HEADER
+        words[places + (EVENT_AT + EVENT_SIZE_AT)] = lengths - EVENT_AT
+        for size, group in _groups(lengths - (_TAIL_AT + self._crc_bytes)):
+            table = np.array(self._tails, f"S{size}")
+            _unaligned(out, f"S{size}")[places[group] + _TAIL_AT] = table[tails[group]]
+
+
+@lru_cache(maxsize=1024)
+def _frame(tail: bytes) -> tuple[int, bytes]:
+    """The `Frame` of a QUERY event with this tail, and the tail that it is sent with."""
+    try:
+        query = Query.decode(bytes(QUERY_SCHEMA_LENGTH) + tail)
+    except MalformedEventError:
+        return Frame.NONE, tail
+    frame = Frame.NONE if query.text().startswith(b"XA") else frame_of(query.text())
+    return frame, query.as_frame(pads=False)[QUERY_SCHEMA_LENGTH:] if frame else tail
+
+
+def _unaligned(data: Bytes, dtype: str) -> NDArray[Any]:
+    """A value of this type at each byte."""
+    return np.ndarray((len(data) - np.dtype(dtype).itemsize + 1,), dtype, data.data, strides=(1,))
+
+
+def _last_of_each(numbers: Indexes) -> Flags:
+    is_last = np.ones(len(numbers), np.bool_)
+    is_last[:-1] = numbers[1:] != numbers[:-1]
+    return is_last
+
+
+def _groups(numbers: Indexes) -> Iterator[tuple[int, Indexes]]:
+    """Each number that occurs, and where."""
+    order = numbers.argsort(kind="stable")
+    start = 0
+    for last in np.flatnonzero(_last_of_each(numbers[order])).tolist():
+        yield int(numbers[order[last]]), order[start : last + 1]
+        start = last + 1
+
+
+def _distinct(data: Bytes, places: Indexes, sizes: Indexes) -> tuple[list[bytes], Indexes]:
+    """The different strings at these places, and which of them each place has."""
+    found: list[bytes] = []
+    which = np.empty(len(places), np.int64)
+    for size, group in _groups(sizes):
+        strings = _unaligned(data, f"V{size}")[places[group]]
+        joined = strings.tobytes()
+        if joined[size:] == joined[:-size]:
+            which[group] = len(found)
+            found.append(joined[:size])
+            continue
+        listed = strings.tolist()
+        numbers = {each: at for at, each in enumerate(dict.fromkeys(listed), len(found))}
+        which[group] = np.fromiter(map(numbers.__getitem__, listed), np.int64, len(listed))
+        found += numbers
+    return found, which
+
+
+def _gathered(data: Bytes, starts: Indexes, lengths: Indexes) -> Bytes:
+    """These parts of the data, one after the other."""
+    ends = starts + lengths
+    breaks = np.flatnonzero(starts[1:] != ends[:-1])
+    starts, ends = starts[np.append(0, breaks + 1)], ends[np.append(breaks, -1)]
+    if len(starts) * _SLICE_BYTES < ends[-1] - starts[0]:
+        parts = map(data.data.__getitem__, map(slice, starts.tolist(), ends.tolist()))
+        return np.frombuffer(bytearray().join(parts), np.uint8)
+    counts = np.diff(np.column_stack((starts, ends)).ravel())
+    kept: Bytes = data[starts[0] : ends[-1]][np.repeat(np.arange(len(counts)) & 1 == 0, counts)]
+    return kept
+
+
+def _write_checksums(out: Bytes, events: Indexes, sizes: Indexes) -> None:
+    words = _unaligned(out, "<u4")
+    for size, group in _groups(sizes - CRC_BYTES):
+        bodies = _unaligned(out, f"V{size}")[events[group]].tolist()
+        words[events[group] + size] = np.fromiter(map(crc32, bodies), np.uint32, len(bodies))

@@ -1,0 +1,237 @@
+"""Reads a logged statement as the source did: in its character set and with its `sql_mode`.
+
+The other readers of SQL work on decoded text, and may guess. This one keeps the positions of bytes,
+so that parts can be cut out, and gives up wherever it is unsure.
+"""
+
+import functools
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from kingbus.binlog import charsets
+from kingbus.errors import KingbusError
+
+ANSI_QUOTES: Final = 1 << 2
+NO_BACKSLASH_ESCAPES: Final = 1 << 20
+UTF8: Final = 45
+
+TOKENS_MAX: Final = 150_000
+"""Comments included. Enough for a table with 8192 partitions."""
+
+_DOUBLE_BYTE: Final = re.compile(rb"(?:[\x81-\xfe][\x40-\x7e\x80-\xfe])++")
+_SHIFT_JIS: Final = re.compile(rb"(?:[\x81-\x9f\xe0-\xfc][\x40-\x7e\x80-\xfc])++")
+_WIDE_CHARACTERS: Final = {
+    "big5": re.compile(rb"(?:[\xa1-\xf9][\x40-\x7e\xa1-\xfe])++"),
+    "gbk": _DOUBLE_BYTE,
+    "gb18030": _DOUBLE_BYTE,
+    "shift_jis": _SHIFT_JIS,
+    "cp932": _SHIFT_JIS,
+}
+"""In these character sets, a second byte can look like a backslash or a backtick."""
+
+# A source that skips a versioned comment logs it with a space for the "!", so all others were run.
+_TOKEN: Final = r"""
+    \s*+ (?:
+    (?P<unsure> /\*M?[ ]\d{5} (?:(?!\*/).)*? /\* )      # skipped comments nest, others do not
+  | (?P<opening> /\* EXECUTED (?:\d{5,6})? )
+  | (?P<comment> \#[^\n]*+ | --(?![!-~\x80-\xff])[^\n]*+ | /\*.*?\*/ | \Z )
+  | (?P<closing> \*/(?!\*) )
+  | (?P<quoted> `(?:[^`]++|``)*+` | DOUBLE )
+  | (?P<value> SINGLE | \\N | (?<![LETTER`".]) (?: (?:\d++\.\d*+|\.\d++) (?:POWER)? | \d++POWER ) )
+  | (?P<name> (?<=\.)(?<![^LETTER]\d\.) [LETTER]++ | [LETTER]++ (?=\.[LETTER]) )  # never a keyword
+  | (?P<word> [LETTER]++ )
+  | (?P<unclosed> ['"`\[] | /\* )
+  | (?P<sign> . )
+    )
+"""
+
+
+class RefusedStatementError(KingbusError):
+    """A statement can be neither sent nor left out. The message quotes nothing of other tables."""
+
+
+def unreadable() -> RefusedStatementError:
+    return RefusedStatementError("it has a statement whose tables kingbus cannot tell")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dialect:
+    """What decides how a text falls into tokens."""
+
+    sql_mode: int
+    charset: int
+    is_mariadb: bool = True
+
+
+class Token(NamedTuple):
+    """`key` is a sign, or a possible keyword in upper case; otherwise it is empty."""
+
+    kind: str
+    key: str
+    start: int
+    end: int
+
+
+class Name(NamedTuple):
+    """A table's name, and the bytes of its one or two parts."""
+
+    db: str
+    table: str
+    parts: tuple[bytes, ...]
+
+    @property
+    def written(self) -> bytes:
+        return b".".join(self.parts)
+
+
+@functools.cache
+def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
+    literal, escaping = "Q(?:[^Q]++|QQ)*+Q", r"Q(?:[^Q\\]++|\\.|QQ)*+Q"
+    parts = {
+        "SINGLE": (literal if sql_mode & NO_BACKSLASH_ESCAPES else escaping).replace("Q", "'"),
+        "DOUBLE": (literal if sql_mode else escaping).replace("Q", '"'),
+        "EXECUTED": "M?!" if is_mariadb else "!",
+        "LETTER": r"\w$\x80-\xff",
+        "POWER": r"[eE][+-]?\d++",
+    }
+    pattern = re.sub("|".join(parts), lambda found: parts[found[0]], _TOKEN)
+    return re.compile(pattern.encode(), re.VERBOSE | re.DOTALL)
+
+
+def _tokens(text: bytes, dialect: Dialect) -> Iterator[Token]:
+    if wide := _WIDE_CHARACTERS.get(charsets.codec_of(dialect.charset)):
+        text = wide.sub(lambda found: b"\x80" * len(found[0]), text)
+    mode = dialect.sql_mode & (ANSI_QUOTES | NO_BACKSLASH_ESCAPES)
+    is_in_comment = has_ended = False
+    for count, found in enumerate(_token_pattern(mode, dialect.is_mariadb).finditer(text)):
+        kind = found.lastgroup or ""
+        if count > TOKENS_MAX or kind in {"unsure", "unclosed"}:
+            raise unreadable()
+        if kind in {"opening", "closing"}:
+            if kind == "closing" and not is_in_comment:
+                raise unreadable()
+            is_in_comment = kind == "opening"
+        elif found[kind] == b";":
+            has_ended = True
+        elif kind != "comment":
+            if has_ended:
+                raise unreadable()
+            key = found[kind].upper().decode("latin-1") if kind in {"word", "sign"} else ""
+            yield Token(kind, key, *found.span(kind))
+
+
+class StatementReader:
+    """Reads no more tokens than are asked for. Any method may raise RefusedStatementError."""
+
+    def __init__(self, text: bytes, database: str, dialect: Dialect) -> None:
+        self.database = database
+        self.index = 0
+        """The number of the next token."""
+        self._text = text
+        self._charset = dialect.charset
+        self._unread = _tokens(text, dialect)
+        self._tokens: list[Token] = []
+
+    def _token(self, index: int) -> Token | None:
+        while index >= len(self._tokens):
+            token = next(self._unread, None)
+            if token is None:
+                return None
+            # Some character sets have a space above ASCII, which would hide a keyword.
+            if not token.key.isascii() and re.search(r"\s", self._decoded(token)):
+                raise unreadable()
+            self._tokens.append(token)
+        return self._tokens[index]
+
+    def _decoded(self, token: Token) -> str:
+        data = self._text[token.start : token.end]
+        text = data.decode() if data.isascii() else charsets.decode(data, self._charset)
+        if text is None:
+            raise unreadable()
+        return text
+
+    @property
+    def has_more(self) -> bool:
+        return self._token(self.index) is not None
+
+    def key(self, ahead: int = 0) -> str:
+        """The key of the next token, or of one that far from it."""
+        token = self._token(self.index + ahead)
+        return token.key if token else ""
+
+    def advance(self) -> str:
+        """Take the next token, which must exist; returns its key."""
+        token = self._token(self.index)
+        if token is None:
+            raise unreadable()
+        self.index += 1
+        return token.key
+
+    def take(self, *keys: str) -> str:
+        """Take the next token if it is one of these; "" if not."""
+        return self.advance() if self.key() in keys else ""
+
+    def take_all(self, *keys: str) -> bool:
+        """Take these tokens if all of them are next, in order."""
+        if any(self.key(ahead) != key for ahead, key in enumerate(keys)):
+            return False
+        self.index += len(keys)
+        return True
+
+    def expect(self, *keys: str) -> None:
+        if not self.take(*keys):
+            raise unreadable()
+
+    def skip_past(self, key: str) -> None:
+        """Take everything up to and including this token, outside of parentheses."""
+        depth = 0
+        while (taken := self.advance()) != key or depth:
+            depth += (taken == "(") - (taken == ")")
+
+    def condition(self) -> bool:
+        """Take IF EXISTS or IF NOT EXISTS."""
+        return self.take_all("IF", "EXISTS") or self.take_all("IF", "NOT", "EXISTS")
+
+    def identifier(self) -> str:
+        token = self._token(self.index)
+        if token is None or token.kind not in {"word", "name", "quoted"}:
+            raise unreadable()
+        self.index += 1
+        text = self._decoded(token)
+        return text[1:-1].replace(text[0] * 2, text[0]) if token.kind == "quoted" else text
+
+    def name(self, database: str = "") -> Name:
+        """Take a table's name; `database` replaces the statement's default one."""
+        self.take(".")  # older servers accept `.table`
+        start = self.index
+        db, table = database or self.database, self.identifier()
+        if self.take("."):
+            db, table = table, self.identifier()
+        if not db or self.key() == ".":
+            raise unreadable()
+        return Name(db, table, tuple(self.text(at, at + 1) for at in range(start, self.index, 2)))
+
+    def names(self) -> list[Name]:
+        """Take names that are separated by commas."""
+        names = [self.name()]
+        while self.take(","):
+            names.append(self.name())
+        return names
+
+    def finish(self) -> None:
+        """Take all remaining tokens."""
+        while self.has_more:
+            self.index += 1
+
+    def text(self, start: int, end: int) -> bytes:
+        """The tokens with these numbers, which must have been read, without comments."""
+        pieces: list[bytes] = []
+        position = 0
+        for token in self._tokens[start:end]:
+            if pieces and token.start > position:
+                pieces.append(b" ")
+            pieces.append(self._text[token.start : token.end])
+            position = token.end
+        return b"".join(pieces)

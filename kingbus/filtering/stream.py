@@ -1,0 +1,234 @@
+"""Filters the packets of one dump, in steps that are short and hold little memory.
+
+Runs of ordinary row transactions go to `row_runs`, all else to `event_filter`. Large events are
+never joined, and compressed transactions are unpacked piece by piece.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+import numpy as np
+
+from kingbus.binlog.boundary import Indexes
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT, HEADER_BYTES, BytesLike
+from kingbus.binlog.payload import PayloadReader
+from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX
+from kingbus.filtering import kinds
+from kingbus.filtering.event_filter import EventFilter
+from kingbus.filtering.outbox import CHUNK_BYTES, Outbox, Overrun, Packets, UnfilterableError
+from kingbus.filtering.query_events import Query, completed_xid
+from kingbus.filtering.row_runs import EVENT_AT, RowRuns
+from kingbus.inputs.table_patterns import TablePatterns
+
+RUN_EVENTS_MIN: Final = 40
+"""Fewer events are filtered faster one by one."""
+STEP_EVENTS: Final = 256
+"""Events that are filtered one by one between two pauses: a millisecond or two."""
+_EVENT_BYTES: Final = 4 << 10
+"""Unpacking this much counts as an event."""
+_STATEMENT_BYTES: Final = 16
+"""And so does reading this much of a statement."""
+_PAUSES_MAX: Final = 16
+"""So long the start of a transaction is held back, in case that the rest is refused."""
+_LONG_STATEMENT_BYTES: Final = 8 << 10
+
+
+class Pause(Enum):
+    """Other work should be done now."""
+
+    SHORT = "the next step is short"
+    LONG = "the next step may take long"
+
+
+@dataclass(frozen=True, slots=True)
+class UnknownXid:
+    """The event at `position` ends an XA transaction, which should now be put into `emptied`."""
+
+    xid: bytes
+    position: int
+
+
+Step = Packets | Overrun | Pause | UnknownXid
+
+
+class FilteredStream:
+    """Takes a dump's stored packets in order, from the start of a transaction or file on."""
+
+    def __init__(self, patterns: TablePatterns, *, run_events_min: int = RUN_EVENTS_MIN) -> None:
+        self.out = Outbox()
+        self.position = 0
+        """The end of the last event that was read, or is being read."""
+        self.packet = 0
+        """The packet that is being read."""
+        self._start = 0  # of the event that is being read
+        self._patterns = patterns
+        self._run_events_min = run_events_min
+        self._events = EventFilter(patterns, self.out)
+        self._is_in_event = False
+        self._work = self._pauses = 0
+        self._payload: PayloadReader | None = None
+        self._unpacked = bytearray()
+        self._unpacked_left = 0  # of a large event in a payload
+
+    @property
+    def is_in_transaction(self) -> bool:
+        """Whether what was returned so far is known to end inside a transaction."""
+        return self._events.is_begun and not (self.out.size or self._events.withholds)
+
+    @property
+    def is_before_transaction(self) -> bool:
+        """Whether all before the current transaction was returned, and nothing of it."""
+        return self._events.withholds and not self.out.size
+
+    @property
+    def emptied(self) -> dict[bytes, bool]:
+        """See `EventFilter`."""
+        return self._events.emptied
+
+    def abandon(self) -> None:
+        """Forget a refused transaction, to go on with the next."""
+        emptied, self._events = self.emptied, EventFilter(self._patterns, self.out)
+        self._events.emptied = emptied
+        self._is_in_event, self._payload = False, None
+        self._unpacked, self._unpacked_left = bytearray(), 0
+
+    def move_to(self, position: int) -> None:
+        """The next event starts here. The client is told by others if something was skipped."""
+        if position != self.position:
+            self.position = self.out.position = position
+            self.emptied.clear()  # ids are used again
+
+    def take(self, data: memoryview, offsets: Indexes, first: int, last: int) -> Iterator[Step]:
+        """What to send for packets `first` to `last` - 1.
+
+        Raises UnfilterableError after the transactions before that one, and NoEventThereError.
+        """
+        self.packet = first
+        sizes = np.diff(offsets[first : last + 1])
+        full = first + np.flatnonzero(sizes == PACKET_HEADER + PACKET_LENGTH_MAX)
+        try:
+            for stop in (*full.tolist(), last):
+                if self._is_in_event and self.packet < stop:
+                    yield from self._take_packet(data, offsets)
+                yield from self._take_events(data, offsets, stop)
+                if stop < last:
+                    yield from self._take_packet(data, offsets)
+        except (UnfilterableError, MalformedEventError) as error:
+            self.out.withdraw()
+            yield from self.out.take()
+            if isinstance(error, UnfilterableError):
+                raise
+            raise UnfilterableError(f"an event cannot be read: {error}") from error
+        yield from self.out.take()
+
+    def _take_events(self, data: memoryview, offsets: Indexes, stop: int) -> Iterator[Step]:
+        """The packets before `stop`, each of which is a whole event."""
+        out, base, runs = self.out, self.packet, None
+        if stop - base >= self._run_events_min and not out.stamps:
+            runs = RowRuns(data, offsets[base : stop + 1], self._patterns, out.crc_bytes)
+        odd = -1
+        while self.packet < stop:
+            first = self.packet - base
+            if runs and first > odd and self._events.is_at_rest and self.position >= out.start:
+                last, odd = runs.run_from(first)
+                runs.is_empty = self._events.is_empty
+                if last - first >= self._run_events_min and (
+                    packets := runs.filtered(
+                        first, last, self.position, is_for_mysql=out.is_for_mysql
+                    )
+                ):
+                    yield from out.take()
+                    size = int(offsets[base + last] - offsets[self.packet])
+                    self.position += size - (last - first) * EVENT_AT
+                    self.packet = base + last
+                    ends = runs.ends_transaction[first:last]
+                    self._events.note_run(
+                        ends_any=bool(ends.any()), is_begun=not ends[-1], is_empty=runs.is_empty
+                    )
+                    if len(packets.offsets):
+                        out.position = packets.end
+                        yield packets
+                    yield Pause.SHORT
+                    continue
+            yield from self._take_packet(data, offsets)
+
+    def _take_packet(self, data: memoryview, offsets: Indexes) -> Iterator[Step]:
+        part = data[offsets.item(self.packet) + PACKET_HEADER : offsets.item(self.packet + 1)]
+        continues, self._is_in_event = self._is_in_event, len(part) == PACKET_LENGTH_MAX
+        if not continues:
+            part = part[1:]
+            size, kind = _size(part), kinds.OF_TYPE[part[EVENT_TYPE_AT]]
+            self._start, self.position = self.position, self.position + size
+            if kind == kinds.FILE:
+                self.out.add_unchanged(part, self.position)
+                self.out.mark_whole()
+            elif kind == kinds.PAYLOAD:
+                self._events.enter_payload(self._start, self.position)
+                self._payload = PayloadReader()
+            else:
+                size -= self.out.crc_bytes
+                yield from self._take_event(part[:size], size)
+        elif self._payload is None:
+            self.out.more(part)
+        if self._payload is not None:
+            yield from self._unpack(self._payload, part)
+        self.packet += 1
+
+    def _take_event(self, event: BytesLike, size: int) -> Iterator[Step]:
+        type_ = event[EVENT_TYPE_AT]
+        if kinds.OF_TYPE[type_] == kinds.QUERY:
+            self._work += size // _STATEMENT_BYTES
+            if size > _LONG_STATEMENT_BYTES or type_ == EventType.QUERY_COMPRESSED:
+                self._work = STEP_EVENTS
+                yield Pause.LONG
+            elif self.out.is_for_mysql and not self._events.is_begun:
+                xid = completed_xid(Query.decode(event).stored_text)
+                if xid and xid not in self.emptied:
+                    yield from self.out.take()
+                    yield UnknownXid(xid, self._start)
+        self._events.take(event, size, self.position)
+        self._work += 1
+        if self._work >= STEP_EVENTS:
+            yield from self._pause()
+
+    def _pause(self) -> Iterator[Step]:
+        self._work, self._pauses = 0, self._pauses + 1
+        if self.out.size > CHUNK_BYTES or self._pauses > _PAUSES_MAX or not self._events.is_begun:
+            self._pauses = 0
+            yield from self.out.take()
+        yield Pause.SHORT
+
+    def _unpack(self, payload: PayloadReader, part: memoryview) -> Iterator[Step]:
+        unpacked = self._unpacked
+        for data in payload.unpack(bytes(part)):
+            rest = min(self._unpacked_left, len(data))
+            if rest:
+                self._unpacked_left -= rest
+                self.out.more(memoryview(data)[:rest])
+            unpacked += memoryview(data)[rest:]
+            while len(unpacked) >= HEADER_BYTES:
+                size = _size(unpacked)
+                if len(unpacked) < min(size, PACKET_LENGTH_MAX):
+                    break
+                event = unpacked[:size]
+                del unpacked[:size]
+                self._unpacked_left = size - len(event)
+                yield from self._take_event(event, size)
+            self._work += 1 + len(data) // _EVENT_BYTES
+            if self._work >= STEP_EVENTS:
+                yield from self._pause()
+        if not self._is_in_event:
+            self._payload = None
+            if unpacked or self._unpacked_left or self._events.is_begun:
+                raise MalformedEventError("a compressed transaction is incomplete")
+
+
+def _size(event: BytesLike) -> int:
+    size = int.from_bytes(event[EVENT_SIZE_AT : EVENT_SIZE_AT + 4], "little")
+    if size < HEADER_BYTES:
+        raise MalformedEventError(f"an event of {size} bytes")
+    return size

@@ -1,0 +1,106 @@
+"""Finds the other tables that a CREATE TABLE or an ALTER TABLE involves."""
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus.filtering.statement_reader import Name, StatementReader
+
+_SEQUENCE_FUNCTIONS: Final = frozenset({"NEXTVAL", "LASTVAL", "SETVAL"})
+
+
+@dataclass(frozen=True, slots=True)
+class ForeignKey:
+    """`start` and `end` are the numbers of the tokens to cut out to be rid of it."""
+
+    parent: Name
+    changes_rows: bool
+    is_numbered: bool
+    """Its name is the server's choice, or looks like it, and so affects those of later keys."""
+    start: int
+    end: int
+
+
+@dataclass(slots=True)
+class Definition:
+    """What follows the table's name."""
+
+    needs: list[Name] = field(default_factory=list)
+    """The model of LIKE, and the sequences of default values."""
+    shares_rows: list[Name] = field(default_factory=list)
+    """Tables that are exchanged with, made of or turned into a partition, or merged."""
+    foreign_keys: list[ForeignKey] = field(default_factory=list)
+    new_names: list[Name] = field(default_factory=list)
+    has_query: bool = False
+
+
+def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> Definition:
+    """Reads to the end of the statement, or to the query that fills the table."""
+    found = Definition()
+    if reader.take("LIKE") or reader.take_all("(", "LIKE"):
+        found.needs.append(reader.name())
+    while reader.has_more and not found.has_query:
+        match reader.advance():
+            case "SELECT":
+                found.has_query = True
+            case "VALUES" | "TABLE" if is_new:
+                found.has_query = reader.key(-1) == "TABLE" or reader.key() not in {"LESS", "IN"}
+            case "TABLE":
+                found.shares_rows.append(reader.name())
+            case "UNION":
+                reader.take("=")
+                reader.expect("(")
+                found.shares_rows += [] if reader.take(")") else reader.names()
+            case "RENAME" if reader.key() not in {"COLUMN", "INDEX", "KEY"}:
+                reader.take("TO", "AS", "=")
+                found.new_names.append(reader.name())
+            case "FOREIGN" | "REFERENCES" if reader.key(-2) != "DROP":
+                found.foreign_keys.append(_foreign_key(reader, table))
+            case key if _begins_sequence(reader, key):
+                found.needs.append(reader.name())
+    return found
+
+
+def _begins_sequence(reader: StatementReader, key: str) -> bool:
+    if key in _SEQUENCE_FUNCTIONS:
+        # An index may have such a name too, and so may a column of which a prefix is indexed.
+        is_index = reader.key(-2) in {"KEY", "INDEX", "UNIQUE"} or reader.key(1).isdigit()
+        return not is_index and bool(reader.take("("))
+    return key in {"NEXT", "PREVIOUS"} and reader.take_all("VALUE", "FOR")
+
+
+def _foreign_key(reader: StatementReader, table: Name) -> ForeignKey:
+    """After FOREIGN, or after REFERENCES in a column's definition."""
+    back = next((each for each in (2, 3) if reader.key(-each) == "CONSTRAINT"), 1)
+    start = reader.index - back - (reader.key(-back - 1) == "ADD")
+    name = reader.text(reader.index - back + 1, reader.index - 1).strip(b'`"').lower()
+    is_numbered = not name or name.isdigit() or b"_ibfk_" in name
+    if reader.key(-1) == "FOREIGN":
+        reader.skip_past("REFERENCES")
+    parent = reader.name(table.db)
+    if reader.take("("):
+        reader.skip_past(")")
+    if reader.take("MATCH"):
+        reader.advance()
+    changes_rows = False
+    while reader.take_all("ON", "DELETE") or reader.take_all("ON", "UPDATE"):
+        changes_rows |= reader.key() not in {"RESTRICT", "NO"}
+        reader.take("SET", "NO")
+        reader.advance()
+    return ForeignKey(parent, changes_rows, is_numbered, start, reader.index)
+
+
+def text_without(reader: StatementReader, keys: list[ForeignKey], body: int) -> bytes:
+    """The statement without these foreign keys; b"" if it has nothing else.
+
+    `body` is the number of the first token after the table's name.
+    """
+    starts = [body, *(key.end for key in keys)]
+    ends = [*(key.start for key in keys), reader.index]
+    pieces: list[bytes] = []
+    for start, end in zip(starts, ends, strict=True):
+        piece = reader.text(start, end)
+        if not pieces or pieces[-1].endswith(b"("):
+            piece = piece.removeprefix(b",")
+        if piece := piece.removesuffix(b",").strip():
+            pieces.append(piece)
+    return b" ".join([reader.text(0, body), *pieces]) if pieces else b""

@@ -1,0 +1,105 @@
+"""Reads the statements of a recovery beforehand, to see what a table filter will make of them.
+
+Rows are passed over, and so are MySQL's compressed transactions, which have only rows. The dump's
+own filter still decides; this lets a recovery refuse early, and name what it leaves out.
+"""
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.gtid import GtidSet, format_gtid
+from kingbus.filtering.programs import program_of
+from kingbus.filtering.query_events import Query
+from kingbus.filtering.statements import Action, Verdict, judge
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.recovery.criteria import Criteria
+from kingbus.recovery.dependents import read_from
+from kingbus.recovery.descriptions import query_of
+from kingbus.recovery.plan_statements import LEFT_OUT_MAX
+from kingbus.recovery.prefilter import Relevant
+from kingbus.recovery.scanner import events_in
+from kingbus.recovery.statements import ALL_TABLES, read_statement
+from kingbus.relay.log_end import LogEnd
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_rows import Readable, Row
+
+REFUSED_MAX: Final = LEFT_OUT_MAX + 1
+"""So many cannot be left out, so the recovery is impossible whatever follows."""
+DEFINITIONS_MAX: Final = 1000
+
+
+@dataclass(slots=True, kw_only=True)
+class Survey:
+    """Transactions are named by their GTIDs, in the order of the log."""
+
+    unseen: set[str]
+    """The patterns whose tables no CREATE, ALTER or RENAME names."""
+    refused: dict[str, Verdict] = field(default_factory=dict)
+    definitions: dict[str, str] = field(default_factory=dict)
+    """What is not applied, such as `view shop.totals`, and the last transaction that changes it."""
+
+
+async def survey_filter(
+    log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
+) -> Survey:
+    """About these transactions. Raises PurgedWhileReadingError, InstallingError and StoreError."""
+    reader = _Reader(patterns, gtids)
+    await read_from(log, gtids, end, reader.take)
+    return reader.found
+
+
+class _Reader:
+    """Only computes, so it runs in a thread."""
+
+    def __init__(self, patterns: TablePatterns, gtids: GtidSet) -> None:
+        self.found = Survey(unseen=set(patterns.unmatched(())))
+        self._patterns = patterns
+        self._gtids = gtids
+        self._last: tuple[bytes, str, int] | None = None  # of the batch before
+
+    def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
+        crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
+        relevant = Relevant(Criteria(), crc_bytes=crc_bytes)
+        for row, batch in parts:
+            for packet in relevant.statements(batch, row.row.packets).tolist():
+                if len(self.found.refused) >= REFUSED_MAX:
+                    return
+                time.sleep(0)  # otherwise the event loop waits 5 ms for the interpreter
+                gtid = batch.transaction_before(packet + 1) or self._last
+                event, _, is_whole = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
+                if is_whole and gtid and gtid[0] and self._gtids.contains_gtid(*gtid):
+                    with suppress(MalformedEventError):  # the dump ends at it
+                        self._statement(format_gtid(*gtid), event)
+            self._last = batch.transaction_before(row.row.packets) or self._last
+
+    def _statement(self, gtid: str, event: bytes) -> None:
+        decoded, database = query_of(event)
+        statement = read_statement(decoded, database)
+        if not statement.kind:
+            return
+        query, patterns = Query.decode(event), self._patterns
+        text, mode, charset = query.text(), query.sql_mode, query.charset
+        verdict = judge(text, database=database, patterns=patterns, sql_mode=mode, charset=charset)
+        names = [(each.schema, each.name) for each in statement.tables if each.name != ALL_TABLES]
+        own = [name for name in names if patterns.matches(*name)]
+        if verdict.action is Action.REFUSE:
+            self.found.refused.setdefault(gtid, verdict)
+        elif program := program_of(text, database=database, sql_mode=mode, charset=charset):
+            kind, name = program
+            if verdict.action is Action.DROP and patterns.has_any_of(name.db):
+                self._note(f"{kind} {name.db}.{name.table}", gtid)
+        elif own:
+            if verdict.loses_keys:
+                self._note(f"a foreign key of {'.'.join(own[0])}", gtid)
+            if not decoded.startswith("DROP"):  # which is logged for a missing table too
+                self.found.unseen.intersection_update(patterns.unmatched(own))
+
+    def _note(self, what: str, gtid: str) -> None:
+        if what in self.found.definitions or len(self.found.definitions) < DEFINITIONS_MAX:
+            self.found.definitions[what] = gtid

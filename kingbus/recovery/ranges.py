@@ -1,0 +1,46 @@
+"""Reads the bytes of chosen transactions of one file, from log or archive."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+from kingbus.errors import KingbusError
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.recovery.walk import FileWalk
+from kingbus.relay.served_batch import event_bytes
+from kingbus.relay.served_rows import Readable, clipped
+
+
+class RangeError(KingbusError):
+    """A part of a file that is not held."""
+
+
+async def read_ranges(
+    log: Readable,
+    file: FileRow,
+    ranges: Sequence[tuple[int, int]],
+    take: Callable[[bytes], Awaitable[None]],
+) -> None:
+    """Pass on the bytes between each pair of rising positions; an event begins at the first.
+
+    Raises RangeError, and what reading raises.
+    """
+    walk = FileWalk(log, file)
+    data, data_at = b"", 0
+    with log.reading():
+        for start, stop in ranges:
+            at = start
+            while at < stop:
+                if data_at <= at < data_at + len(data):
+                    part = data[at - data_at : stop - data_at]
+                    at += len(part)
+                    await take(part)
+                    continue
+                row = await walk.next_row()
+                if row is None or data_at > at:
+                    raise RangeError(f"position {at} of {file.served_name} is not held")
+                if at == start and row.row.end_position < start:
+                    continue
+                batch = await walk.batch(row)
+                data_at = batch.first_byte if batch.begins_event.any() else data_at + len(data)
+                packets = clipped(row, log.state.visible).row.packets
+                data = await log.in_thread(partial(event_bytes, batch, packets))

@@ -1,0 +1,38 @@
+"""Finds the newest visible transaction, backwards from the end of the log."""
+
+from dataclasses import dataclass
+
+from kingbus.binlog.gtid import format_gtid
+from kingbus.relay.served_rows import Readable
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Newest:
+    """It begins at `position`, and no other begins before `end`. `gtid` is "" if it has none."""
+
+    file: str
+    position: int
+    end: int
+    gtid: str
+
+
+async def newest_transaction(log: Readable) -> Newest | None:
+    """None if the log holds no transaction. Raises PurgedWhileReadingError."""
+    for file in log.state.files[::-1]:
+        row = await log.find_row(file, file.end_position)
+        end = 0 if row is None else row.row.end_position
+        while row is not None and row.row.first_transaction >= row.row.packets:
+            row = await log.find_row(file, row.row.start_position - 1)
+        if row is None:
+            continue
+        batch = (await log.read_batches(row.index, row.index))[row.index]
+        starts = batch.transaction_packets
+        packet = int(starts[starts < row.row.packets][-1])
+        gtid = batch.transaction_before(packet + 1)
+        return Newest(
+            file=file.served_name,
+            position=batch.position_of(packet),
+            end=max(end, row.row.end_position),
+            gtid=format_gtid(*gtid) if gtid is not None and gtid[0] else "",
+        )
+    return None

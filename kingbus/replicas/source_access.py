@@ -1,0 +1,174 @@
+"""How any node logs in to a channel's present source for a user whose statements pass through."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from kingbus.accounts.users import SourceAccount
+from kingbus.errors import KingbusError
+from kingbus.mysql.errors import source_refuses_account, source_unavailable
+from kingbus.pb.command_pb2 import Sealed, SourceConfig
+from kingbus.security.secrets import Secret
+from kingbus.source.connection import SourceConnection
+from kingbus.source.driver import ClientTraits
+from kingbus.source.server_info import ANSWER_SECONDS, SourceLoginError, SourceUnreachableError
+from kingbus.source.statement_link import StatementLink
+from kingbus.source.tls import SourceContexts
+from kingbus.state.relay_state import RelayState
+
+LOGIN_SECONDS_MAX: Final = 15.0
+"""Unless the source has a `connect-timeout`. Connectors give up after 30 s, without a reason."""
+_LOGINS_MAX: Final = 16
+"""At once. Each has a thread, and a silent source must not take those that the receiver needs."""
+_NAMES_SECONDS_MAX: Final = 5.0
+_CHECK_SECONDS: Final = 0.1
+
+
+@dataclass(frozen=True, slots=True)
+class SourceServer:
+    """The server that the log names as the source."""
+
+    address: str
+    uuid: str
+
+
+def source_of(state: RelayState) -> SourceServer | None:
+    """None without a source, and until a server has answered at its address."""
+    config, choice, session = state.source_config, state.choice, state.source
+    if config is None or not config.addresses:
+        return None
+    if choice is not None:
+        return SourceServer(choice.address, choice.server_uuid) if choice.server_uuid else None
+    if session is None or session.source_address not in config.addresses:
+        return None
+    return SourceServer(session.source_address, session.source_uuid.lower())
+
+
+class SourceAccess:
+    """For one channel. Its methods raise MySQLError.
+
+    `changed` gives an event that is set when configuration is next applied, and `shown_name` the
+    name under which connectors see a file of the source that was last pulled from.
+    """
+
+    def __init__(
+        self,
+        *,
+        state: Callable[[], RelayState],
+        changed: Callable[[], trio.Event],
+        unseal: Callable[[Sealed], Awaitable[str]],
+        shown_name: Callable[[str], str],
+        contexts: SourceContexts,
+    ) -> None:
+        self._state = state
+        self.changed = changed
+        self._unseal = unseal
+        self._shown_name = shown_name
+        self._contexts = contexts
+        self._logins = trio.CapacityLimiter(_LOGINS_MAX)
+
+    def present(self) -> SourceServer:
+        """The source now."""
+        server = source_of(self._state())
+        if server is None:
+            raise source_unavailable("the relay has no source, or has not reached it yet")
+        if not self.is_present(server):
+            raise source_unavailable(f"the history of {server.address} differs from the relay's")
+        return server
+
+    def is_present(self, server: SourceServer) -> bool:
+        """Whether the relay's log still continues a snapshot of this server."""
+        state = self._state()
+        return source_of(state) == server and state.differing.against(server.uuid) is None
+
+    async def open(
+        self, server: SourceServer, account: SourceAccount, traits: ClientTraits, seconds: float = 0
+    ) -> StatementLink:
+        """Log in, within `seconds` if they are given."""
+        config = self._state().source_config
+        if config is None or source_of(self._state()) != server:
+            raise source_unavailable(f"{server.address} is no longer the source")
+        if account.user == config.user:
+            raise source_refuses_account(account.user, "it is the receiver's own account")
+        seconds = seconds or config.connect_timeout or LOGIN_SECONDS_MAX
+        try:
+            with trio.move_on_after(seconds):
+                async with self._logins:
+                    try:
+                        return await self._log_in(server, config, account, traits)
+                    except SourceUnreachableError:
+                        # A cancelled login fails as if the source had closed.
+                        await trio.lowlevel.checkpoint_if_cancelled()
+                        raise
+        except SourceLoginError as error:
+            raise source_refuses_account(account.user, str(error)) from error
+        except KingbusError as error:
+            raise source_unavailable(str(error)) from error
+        raise source_unavailable(f"{server.address}: no login within {seconds:.0f} s")
+
+    async def _log_in(
+        self,
+        server: SourceServer,
+        config: SourceConfig,
+        account: SourceAccount,
+        traits: ClientTraits,
+    ) -> StatementLink:
+        seconds = config.connect_timeout or ANSWER_SECONDS
+        connection = await SourceConnection.open(
+            server.address,
+            user=account.user,
+            password=Secret(await self._unseal(account.sealed_password)),
+            tls=config.tls,
+            is_trusted=True,  # it is the stored source
+            seconds=seconds,
+            contexts=self._contexts,
+            traits=traits,
+        )
+        try:
+            _check_server(server, await connection.server_uuid())
+            return StatementLink(connection, seconds=seconds)
+        except BaseException:
+            connection.close()
+            raise
+
+    async def kill(
+        self, server: SourceServer, account: SourceAccount, victim: StatementLink, what: str
+    ) -> None:
+        """KILL QUERY or KILL CONNECTION, unless the source has restarted and reuses the id."""
+        link = await self.open(server, account, ClientTraits())
+        try:
+            age = trio.current_time() - victim.opened_at
+            uptime = await link.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")
+            if uptime is not None and any(int(str(row[-1])) + 1 >= age for row in uptime.rows):
+                await link.ask(f"KILL {what} {victim.thread_id}")
+        except SourceUnreachableError as error:
+            raise source_unavailable(str(error)) from error
+        finally:
+            link.close()
+
+    async def served_names(self, server: SourceServer) -> Callable[[str], str]:
+        """What names this server's files. That is decided when the receiver first pulls from it."""
+        with trio.move_on_after(_NAMES_SECONDS_MAX):
+            while not self._has_pulled(server):
+                with trio.move_on_after(_CHECK_SECONDS):
+                    await self.changed().wait()
+            return self._shown_name
+        raise source_unavailable(
+            f"the relay has not begun to pull from {server.address}, so it cannot name a position"
+        )
+
+    def _has_pulled(self, server: SourceServer) -> bool:
+        state = self._state()
+        session = state.source
+        if session is None or not session.member_id:
+            return False
+        return session.source_uuid.lower() == server.uuid
+
+
+def _check_server(server: SourceServer, uuid: str) -> None:
+    if uuid != server.uuid:
+        raise SourceUnreachableError(
+            f"{server.address} answers as server {uuid}, and the source is {server.uuid}"
+        )

@@ -1,0 +1,134 @@
+"""Whether a table is still defined as a table map describes it.
+
+Everything that the map says is compared. Names and members are only in it with
+`binlog_row_metadata=FULL`, signs and character sets with `MINIMAL` too.
+"""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.binlog import charsets
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import AlteredError, InexactError
+from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column, Table
+
+FIXED_BINARY: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
+"""MariaDB's types that are logged as BINARY of this length."""
+
+_BLOBS: Final = {
+    size + kind: prefix
+    for prefix, size in enumerate(("tiny", "", "medium", "long"), 1)
+    for kind in ("blob", "text")
+}
+_SHAPES: Final = (
+    "geometry point linestring polygon multipoint multilinestring multipolygon"
+    " geometrycollection geomcollection"
+)
+_LOGGED_AS: Final[dict[str, tuple[int, ...]]] = {
+    "tinyint": (FIELD_TYPE.TINY,),
+    "smallint": (FIELD_TYPE.SHORT,),
+    "mediumint": (FIELD_TYPE.INT24,),
+    "int": (FIELD_TYPE.LONG,),
+    "bigint": (FIELD_TYPE.LONGLONG,),
+    "float": (FIELD_TYPE.FLOAT,),
+    "double": (FIELD_TYPE.DOUBLE,),
+    "decimal": (FIELD_TYPE.NEWDECIMAL,),
+    "bit": (FIELD_TYPE.BIT,),
+    "year": (FIELD_TYPE.YEAR,),
+    "date": (FIELD_TYPE.DATE, FIELD_TYPE.NEWDATE),
+    "time": (FIELD_TYPE.TIME, FIELD_TYPE.TIME2),
+    "datetime": (FIELD_TYPE.DATETIME, FIELD_TYPE.DATETIME2),
+    "timestamp": (FIELD_TYPE.TIMESTAMP, FIELD_TYPE.TIMESTAMP2),
+    "enum": (FIELD_TYPE.ENUM,),
+    "set": (FIELD_TYPE.SET,),
+    "json": (FIELD_TYPE.JSON,),
+    "vector": (VECTOR, FIELD_TYPE.VARCHAR),
+    **dict.fromkeys(("char", "binary", *FIXED_BINARY), (FIELD_TYPE.STRING,)),
+    **dict.fromkeys(("varchar", "varbinary"), (FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED)),
+    **dict.fromkeys(_BLOBS, (FIELD_TYPE.BLOB, BLOB_COMPRESSED)),
+    **dict.fromkeys(_SHAPES.split(), (FIELD_TYPE.GEOMETRY,)),
+}
+_MEMBER: Final = re.compile(r"'((?:[^']|'')*)'")
+_ESCAPE: Final = re.compile(r"''|\\[\\0nr]")
+_ESCAPED: Final = {"''": "'", "\\\\": "\\", "\\0": "\0", "\\n": "\n", "\\r": "\r"}
+
+
+def check_agreement(table: Table, defined: Sequence[Definition]) -> None:
+    """Raises AlteredError, or InexactError for a column whose type is not supported."""
+    name = f"{table.schema}.{table.name}"
+    visible = [each for each in defined if not each.is_hidden]
+    if not visible:
+        raise AlteredError(f"the table {name} does not exist, or this user may not see it")
+    if len(table.columns) not in {len(visible), len(defined)}:
+        raise AlteredError(
+            f"{name} was altered: it had {len(table.columns)} columns and now has {len(visible)}"
+        )
+    for column, now in zip(table.columns, visible, strict=False):
+        # SQL shows and compares YEAR(2) without the century that it stores.
+        if now.type not in _LOGGED_AS or now.declared == "year(2)":
+            raise InexactError(
+                f"column {now.name} of {name} has the type {now.declared},"
+                " whose values cannot be written back exactly"
+            )
+        if difference := _difference(column, now):
+            raise AlteredError(f"{name} was altered: column {now.name} {difference}")
+
+
+def _difference(column: Column, now: Definition) -> str:
+    if column.is_named and column.name.lower() != now.name.lower():
+        return f"stands where {column.name} was"
+    if column.type not in _LOGGED_AS[now.type]:
+        return f"had another type than {now.type}"
+    if column.collation is not None and column.collation not in now.collations:
+        return f"had another character set than {now.charset}"
+    if not _has_same_size(column, now):
+        return f"had another size than {now.declared}"
+    if now.type != "year" and column.is_unsigned not in {None, now.is_unsigned}:
+        return "was unsigned" if column.is_unsigned else "was signed"
+    if column.is_nullable != now.is_nullable:
+        return "allowed NULL" if column.is_nullable else "did not allow NULL"
+    return "" if _has_same_members(column, now) else "had other members"
+
+
+def _has_same_size(column: Column, now: Definition) -> bool:
+    high, low = divmod(column.metadata, 256)
+    match column.type:
+        case FIELD_TYPE.NEWDECIMAL:
+            return (low, high) == (now.precision, now.scale)
+        case FIELD_TYPE.BIT:
+            return 8 * high + low == now.precision
+        case FIELD_TYPE.TIME2 | FIELD_TYPE.DATETIME2 | FIELD_TYPE.TIMESTAMP2:
+            return low == now.precision
+        case FIELD_TYPE.TIME | FIELD_TYPE.DATETIME | FIELD_TYPE.TIMESTAMP:
+            return not now.precision or "mariadb-5.3" in now.declared
+        case FIELD_TYPE.STRING:
+            return column.char_bytes == FIXED_BINARY.get(now.type, now.octets)
+    if now.type in {"varchar", "varbinary"}:
+        return column.metadata - (column.type == VARCHAR_COMPRESSED) == now.octets
+    return _BLOBS.get(now.type, low) == low
+
+
+def _has_same_members(column: Column, now: Definition) -> bool:
+    """Members added at the end leave the numbers of the others as they were."""
+    members = [
+        _ESCAPE.sub(lambda found: _ESCAPED[found[0]], each)
+        for each in _MEMBER.findall(now.declared)
+    ]
+    if len(members) < len(column.members):
+        return False
+    is_unicode = now.charset.startswith(("utf", "ucs", "latin1"))
+    for logged, member in zip(column.members, members, strict=False):
+        text = charsets.decode(logged, column.collation or 0)
+        # Python and the server map a few characters of the other sets differently.
+        if text is None or not (is_unicode or text.isalnum()):
+            continue
+        # information_schema shows question marks for characters beyond U+FFFF.
+        pattern = "".join(
+            re.escape(each) if each <= "\uffff" else rf"(?:{each}|\?|\?{{4}})" for each in text
+        )
+        if not re.fullmatch(pattern, member):
+            return False
+    return True

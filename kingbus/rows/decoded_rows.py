@@ -1,0 +1,126 @@
+"""Decodes the rows of row events, for display only.
+
+Keeps a file's table maps and knows the layout of row events; `row_values` decodes values. An event
+that cannot be decoded is shown with the reason, and the others are still decoded.
+"""
+
+from typing import Any, Final
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import ROWS_TYPES, EventType
+from kingbus.binlog.events import table_id
+from kingbus.binlog.payload import PayloadReader, is_whole
+from kingbus.rows.json_values import decode_changes
+from kingbus.rows.row_values import decode_value
+from kingbus.rows.rows_events import COMPRESSED, PARTIAL_JSON, decode_rows_event
+from kingbus.rows.table_maps import Bytes, Table, decode_table_map
+
+ROWS_MAX: Final = 1000
+"""Rows shown per event, which can have millions."""
+_UNPACKED_BYTES_MAX: Final = 64 << 20
+_CHECKSUM: Final = 4
+
+Decoded = list[dict[str, Any]]
+
+
+class RowDecoder:
+    """Takes a file's events in order and keeps the table maps that row events refer to."""
+
+    def __init__(self, *, crc: bool, is_mariadb: bool = False) -> None:
+        self._crc = crc
+        self._is_mariadb = is_mariadb
+        self._tables: dict[int, Table] = {}
+
+    def decode(self, event: bytes) -> Decoded | None:
+        """The changes of a row event; `{"error": ...}` if undecodable, None for another event."""
+        body = memoryview(event)[: len(event) - _CHECKSUM * self._crc]
+        if event[4] == EventType.TRANSACTION_PAYLOAD:
+            return self._decode_transaction(bytes(body))
+        return self._decode(body)
+
+    def _decode_transaction(self, payload: bytes) -> Decoded:
+        """The changes of a compressed transaction, up to the limits of a single event."""
+        reader, size = PayloadReader(), 0
+        shown: Decoded = []
+        try:
+            for event in reader.take(payload):
+                size += len(event)
+                has_rows = event[4] in ROWS_TYPES
+                if size > _UNPACKED_BYTES_MAX or (has_rows and len(shown) >= ROWS_MAX):
+                    return [*shown, {"error": "the rest of the transaction is not shown"}]
+                if is_whole(event):
+                    shown += self._decode(memoryview(event)) or ()
+                elif has_rows:
+                    shown.append({"error": "an event of the transaction is too large to be shown"})
+        except MalformedEventError as error:
+            return [*shown, {"error": f"the compressed transaction cannot be read: {error}"}]
+        if not reader.is_complete:
+            shown.append({"error": "the compressed transaction is truncated"})
+        return shown
+
+    def _decode(self, body: memoryview) -> Decoded | None:
+        type_ = body[4]
+        try:
+            if type_ == EventType.TABLE_MAP:
+                table = decode_table_map(body, is_mariadb=self._is_mariadb)
+                self._tables[table_id(body)] = table
+                return None
+            if type_ not in ROWS_TYPES and type_ not in COMPRESSED:
+                return None
+            described = self._tables.get(table_id(body))
+            if described is None:
+                lost = "the event that describes its table is before the first one shown"
+                return [{"error": lost}]
+            return _changes(body, described)
+        except MalformedEventError as error:
+            return [{"error": str(error)}]
+
+
+def _changes(event: memoryview, table: Table) -> Decoded:
+    kind, is_partial, images, data = decode_rows_event(
+        event, len(table.columns), bytes_max=_UNPACKED_BYTES_MAX
+    )
+    body = Bytes(memoryview(data))
+    has_columns = any(map(any, images))
+    shown: Decoded = []
+    left_out = 0
+    # A row of defaults, in a minimal row image, has no columns and no bytes.
+    while body.left or not (has_columns or shown):
+        change: dict[str, Any] = {"change": kind, "schema": table.schema, "table": table.name}
+        if kind == "update":
+            change["before"] = _image(body, table, images[0])
+            change["after"] = _image(body, table, images[1], may_be_partial=is_partial)
+        else:
+            change["values"] = _image(body, table, images[0])
+        if len(shown) < ROWS_MAX:
+            shown.append(change)
+        else:
+            left_out += 1
+    if left_out:
+        shown.append({"error": f"{left_out} more rows are not shown"})
+    return shown
+
+
+def _image(
+    body: Bytes, table: Table, present: list[bool], *, may_be_partial: bool = False
+) -> dict[str, Any]:
+    """The columns of a row image; with `binlog_row_image=MINIMAL` not all of them."""
+    changed_in_part: list[bool] = []
+    if may_be_partial and body.packed() & PARTIAL_JSON:
+        changed_in_part = body.bits(sum(each.type == FIELD_TYPE.JSON for each in table.columns))
+    nulls = iter(body.bits(sum(present)))
+    in_part = iter(changed_in_part)
+    values: dict[str, Any] = {}
+    for column, is_present in zip(table.columns, present, strict=True):
+        is_changes = column.type == FIELD_TYPE.JSON and next(in_part, False)
+        if not is_present:
+            continue
+        if next(nulls):
+            values[column.name] = None
+        elif is_changes:
+            values[column.name] = decode_changes(body.take(body.number(4)))
+        else:
+            values[column.name] = decode_value(column, body)
+    return values

@@ -1,0 +1,104 @@
+"""A table's columns as a server defines them now, from `information_schema`."""
+# ruff: noqa: S608 - the statements are made of constants
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from kingbus.rows.errors import InexactError
+
+Ask = Callable[[str, tuple[str, ...]], Iterable[Sequence[Any]]]
+"""Runs a statement with `%s` for its arguments, and returns the rows."""
+
+_OF_TABLE: Final = "WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s"
+_TABLE: Final = f"SELECT TABLE_TYPE, ENGINE, VERSION() FROM information_schema.TABLES {_OF_TABLE}"
+_COLUMNS: Final = (
+    "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, IS_NULLABLE, EXTRA, CHARACTER_SET_NAME,"
+    " CHARACTER_OCTET_LENGTH, COALESCE(DATETIME_PRECISION, NUMERIC_PRECISION), NUMERIC_SCALE"
+    f" FROM information_schema.COLUMNS {_OF_TABLE} ORDER BY ORDINAL_POSITION"
+)
+_EXPRESSIONS: Final = (
+    f"SELECT INDEX_NAME FROM information_schema.STATISTICS {_OF_TABLE} AND COLUMN_NAME IS NULL"
+)
+_HASHES: Final = (
+    f"SELECT DISTINCT INDEX_NAME FROM information_schema.STATISTICS {_OF_TABLE}"
+    " AND INDEX_TYPE = 'HASH' AND NON_UNIQUE = 0"
+)
+# From MariaDB 10.10 on, COLLATIONS lacks the numbers of those that several character sets share.
+_COLLATIONS: Final = (
+    "SELECT ID, CHARACTER_SET_NAME FROM information_schema.COLLATIONS /*M!101001 UNION SELECT ID,"
+    " CHARACTER_SET_NAME FROM information_schema.COLLATION_CHARACTER_SET_APPLICABILITY */"
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Definition:
+    """One column. `type` is a word such as `int`; `declared` is all of `int(10) unsigned`."""
+
+    name: str
+    type: str
+    declared: str = ""
+    is_nullable: bool = True
+    is_generated: bool = False
+    is_hidden: bool = False
+    """Kept by the server for an index. SQL cannot name it, but row images may have it."""
+    updates_itself: bool = False
+    charset: str = "binary"
+    collations: frozenset[int] = frozenset()
+    """The numbers of all collations of the character set."""
+    octets: int = 0
+    precision: int = 0
+    scale: int | None = None
+    mysql_version: tuple[int, ...] = ()
+    """The server's, which decides what SQL can write. Empty for MariaDB."""
+    has_bit_literals: bool = False
+    """Whether a hexadecimal literal is a BIT inside JSON, as it is in MySQL 5.7."""
+
+    @property
+    def is_unsigned(self) -> bool:
+        return "unsigned" in self.declared.rpartition(")")[2]
+
+
+def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[Definition]:
+    """The columns in order, hidden ones last; none without such a table. Raises InexactError."""
+
+    def rows(statement: str, *arguments: str) -> list[list[Any]]:
+        return [
+            [each.decode(errors="replace") if isinstance(each, bytes) else each for each in row]
+            for row in ask(statement, arguments)
+        ]
+
+    tables = rows(_TABLE, schema, name)
+    if not tables:
+        return []
+    kind, engine, version = tables[0]
+    if kind != "BASE TABLE":
+        raise InexactError(f"{schema}.{name} is not an ordinary table: its type is {kind}")
+    collations = rows(_COLLATIONS)
+    found = []
+    for row in rows(_COLUMNS, schema, name):
+        column, type_, declared, nullable, extra, charset, octets, precision, scale = row
+        charset = charset or "binary"
+        words = (extra or "").upper().replace(",", " ").split()
+        sample = rows("SELECT CAST(X'00' AS JSON)")[0][0] if type_ == "json" else ""
+        found.append(
+            Definition(
+                name=column,
+                type=type_.lower(),
+                declared=declared,
+                is_nullable=nullable == "YES",
+                is_generated=not {"VIRTUAL", "STORED", "PERSISTENT"}.isdisjoint(words),
+                updates_itself="UPDATE" in words,
+                has_bit_literals="type16" in sample,
+                charset=charset,
+                collations=frozenset(int(number) for number, of in collations if of == charset),
+                octets=int(octets or 0),
+                precision=int(precision or 0),
+                scale=None if scale is None else int(scale),
+                mysql_version=() if is_mariadb else tuple(map(int, version.split(".")[:2])),
+            )
+        )
+    if engine != "MEMORY":  # whose hash indexes need no column
+        hidden = rows(_HASHES if is_mariadb else _EXPRESSIONS, schema, name)
+        found += [Definition(name=index, type="", is_hidden=True) for (index,) in hidden]
+    return found

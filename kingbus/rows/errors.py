@@ -1,0 +1,11 @@
+"""Why logged rows cannot be turned into exact SQL."""
+
+from kingbus.errors import KingbusError
+
+
+class InexactError(KingbusError):
+    """A value or table that SQL cannot reproduce exactly."""
+
+
+class AlteredError(InexactError):
+    """The table is not defined as it was when its rows were logged."""

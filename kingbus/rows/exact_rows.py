@@ -1,0 +1,151 @@
+"""The rows of row events as SQL literals that store the same values again.
+
+An event is first cut into values, which are then written a column at a time: that keeps the work
+for each value small. The literals need the settings of `sessions`.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.header import BytesLike
+from kingbus.binlog.table_map import TRUNCATED
+from kingbus.rows.agreement import check_agreement
+from kingbus.rows.comparisons import ExactColumn
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import InexactError
+from kingbus.rows.json_literals import json_literal
+from kingbus.rows.literals import VALUE_BYTES_MAX, format_of
+from kingbus.rows.rows_events import PARTIAL_JSON, RowsEvent, decode_rows_event
+from kingbus.rows.table_maps import Table
+
+ABSENT: Final = ""
+Image = list[str]
+"""A literal for each column, or ABSENT. The same stored value always has the same literal."""
+
+_Values = list[bytes | None]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rows:
+    """An event's rows in order. An insert has nothing `before`, a delete nothing `after`."""
+
+    kind: str
+    before: list[Image]
+    after: list[Image]
+
+
+class ExactTable:
+    """A table whose map agrees with its definition."""
+
+    def __init__(self, table: Table, defined: Sequence[Definition]) -> None:
+        """Raises AlteredError or InexactError."""
+        check_agreement(table, defined)
+        self.columns = [ExactColumn(each) for each in defined if not each.is_hidden]
+        self._name = f"{table.schema}.{table.name}"
+        self._defined = defined
+        self._formats = list(map(format_of, table.columns, defined))
+        self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
+
+    def decode(self, event: BytesLike) -> Rows:
+        """`event` has no checksum. Raises MalformedEventError or InexactError."""
+        rows = decode_rows_event(memoryview(event), len(self._formats), bytes_max=VALUE_BYTES_MAX)
+        try:
+            count, sides, partial = self._cut(rows)
+        except IndexError:
+            raise MalformedEventError(TRUNCATED) from None
+        width = len(self.columns)
+        patched = self._take_patched(sides[0], sides[-1], partial)
+        images = []
+        for side in sides:
+            columns = [
+                self._literals(at, side[at]) if at in side else [ABSENT] * count
+                for at in range(width)
+            ]
+            images.append(list(map(list, zip(*columns, strict=True))))
+        for row, at, literal in patched:
+            images[-1][row][at] = literal
+        has_before, has_after = rows.kind != "insert", rows.kind != "delete"
+        return Rows(
+            kind=rows.kind,
+            before=images[0] if has_before else [],
+            after=images[-1] if has_after else [],
+        )
+
+    def _cut(self, rows: RowsEvent) -> tuple[int, list[dict[int, _Values]], dict[int, int]]:
+        """The number of rows, each image's values by column, and by row its partial JSON bits."""
+        sides: list[dict[int, _Values]] = [
+            {at: [] for at, is_there in enumerate(present) if is_there} for present in rows.present
+        ]
+        plans = [
+            (
+                rows.is_partial and side is sides[-1],
+                (len(side) + 7) // 8,
+                [(1 << n, *self._formats[at][:2], side[at].append) for n, at in enumerate(side)],
+            )
+            for side in sides
+        ]
+        data, at, number = rows.data, 0, int.from_bytes
+        count = 0 if any(sides) else 1  # a minimal image of defaults has no columns and no bytes
+        partial: dict[int, int] = {}
+        while at < len(data):
+            for has_options, null_bytes, steps in plans:
+                if has_options:
+                    partial[count], at = self._partial_bits(data, at)
+                nulls = (
+                    data[at] if null_bytes == 1 else number(data[at : at + null_bytes], "little")
+                )
+                at += null_bytes
+                for bit, size, prefix, keep in steps:
+                    if nulls & bit:
+                        keep(None)
+                    elif prefix:
+                        length = (
+                            data[at] if prefix == 1 else number(data[at : at + prefix], "little")
+                        )
+                        keep(data[at + prefix : (at := at + prefix + length)])
+                    else:
+                        keep(data[at : (at := at + size)])
+            count += 1
+        if at > len(data):
+            raise MalformedEventError(TRUNCATED)
+        return count, sides, partial
+
+    def _partial_bits(self, data: bytes, at: int) -> tuple[int, int]:
+        """A bit for each JSON column that holds changes instead of a value, and the next offset."""
+        options = int.from_bytes(data[at : at + 1])
+        if options & ~PARTIAL_JSON:
+            raise MalformedEventError(f"a row has the unknown options {options}")
+        end = at + 1 + ((len(self._json) + 7) // 8 if options else 0)
+        return int.from_bytes(data[at + 1 : end], "little"), end
+
+    def _take_patched(
+        self, before: dict[int, _Values], after: dict[int, _Values], partial: dict[int, int]
+    ) -> list[tuple[int, int, str]]:
+        """Take partial updates out of `after`; returns row, column and whole value of each."""
+        patched = []
+        for row, bits in partial.items():
+            for bit, at in enumerate(self._json):
+                if not bits >> bit & 1 or at not in after or (changes := after[at][row]) is None:
+                    continue
+                if at not in before or (former := before[at][row]) is None:
+                    lack = "a partial JSON update whose row image lacks the former value"
+                    raise self._inexact(at, lack)
+                try:
+                    patched.append((row, at, json_literal(former, self._defined[at], changes)))
+                except InexactError as error:
+                    raise self._inexact(at, str(error)) from error
+                after[at][row] = None
+        return patched
+
+    def _literals(self, at: int, values: _Values) -> list[str]:
+        try:
+            return self._formats[at].write_all(values)
+        except InexactError as error:
+            raise self._inexact(at, str(error)) from error
+
+    def _inexact(self, at: int, what: str) -> InexactError:
+        return InexactError(f"column {self._defined[at].name} of {self._name} has {what}")

@@ -1,0 +1,152 @@
+"""SQL that builds a MySQL JSON document again, with the types of the values in it.
+
+JSON text cannot say that a value is a decimal or a date, and the server's parser misses the last
+bit of some doubles. The parts of a document that hold such values are built with functions.
+"""
+
+import json
+import math
+import re
+from typing import Any, Final
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import InexactError
+from kingbus.rows.json_values import Opaque, Unsigned, decode_changes, decode_json, opaque_text
+
+_PARSED_AS_UNSIGNED: Final = 1 << 32
+_is_short: Final = re.compile(r"(?!-0\.0$)-?[0-9.]{1,16}").fullmatch
+"""Up to 15 digits without an exponent are parsed with a single, exact division."""
+_is_plain: Final = re.compile(r'[ !"#$&()+-\[\]-~]*').fullmatch
+_to_text: Final = json.JSONEncoder(ensure_ascii=False, sort_keys=True, separators=(",", ":")).encode
+_STEP: Final = re.compile(r'\.("(?:[^"\\]|\\.)*")|\.([^.\["]+)|\[(\d+)\]|\[last(?:-(\d+))?\]')
+_CASTS: Final = {
+    FIELD_TYPE.DATE: "DATE",
+    FIELD_TYPE.DATETIME: "DATETIME(6)",
+    FIELD_TYPE.TIME: "TIME(6)",
+}
+_COLUMN_TYPES: Final = {
+    FIELD_TYPE.TIMESTAMP: "TIMESTAMP(6)",
+    FIELD_TYPE.BIT: "BIT({bits})",
+    FIELD_TYPE.STRING: "BINARY({size})",
+    FIELD_TYPE.TINY_BLOB: "TINYBLOB",
+    FIELD_TYPE.BLOB: "BLOB",
+    FIELD_TYPE.MEDIUM_BLOB: "MEDIUMBLOB",
+    FIELD_TYPE.LONG_BLOB: "LONGBLOB",
+}
+"""No cast makes these, only a column, which `JSON_TABLE` supplies."""
+
+
+def double_literal(value: float) -> str:
+    """With an exponent, or the server would read a decimal. Raises InexactError."""
+    if not math.isfinite(value):
+        raise InexactError(f"the number {value}, which SQL cannot write")
+    text = repr(value)
+    return text if "e" in text else text + "e0"
+
+
+def json_literal(raw: bytes, defined: Definition, changes: bytes = b"") -> str:
+    """The document after the changes of a partial update, if any. Raises InexactError."""
+    document = decode_json(raw, is_typed=True)
+    for change in decode_changes(changes, is_typed=True) if changes else ():
+        try:
+            document = _changed(document, change)
+        except (LookupError, ValueError) as error:
+            raise InexactError(
+                f"a partial JSON update at {change['path']} that does not fit the former value"
+            ) from error
+    built = _built(document, defined)
+    return f"CAST({built} AS JSON)" if built else _parsed(document)
+
+
+def _string(text: str) -> str:
+    return f"'{text}'" if _is_plain(text) else f"_utf8mb4 X'{text.encode().hex()}'"
+
+
+def _parsed(value: Any) -> str:
+    return f"CAST({_string(_to_text(value))} AS JSON)"
+
+
+def _built(value: Any, defined: Definition) -> str:
+    """An expression for the value, or "" if JSON text says it exactly."""
+    match value:
+        case dict() | list():
+            return _container(value, defined)
+        case Unsigned():
+            return "" if value >= _PARSED_AS_UNSIGNED else f"CAST({value} AS UNSIGNED)"
+        case int():
+            return "" if value < _PARSED_AS_UNSIGNED else f"CAST({value} AS SIGNED)"
+        case float():
+            return "" if _is_short(repr(value)) else double_literal(value)
+        case Opaque():
+            return _opaque(value, defined)
+    return ""
+
+
+def _container(value: dict[str, Any] | list[Any], defined: Definition) -> str:
+    keys = sorted(value) if isinstance(value, dict) else []
+    members = [value[key] for key in keys] if isinstance(value, dict) else value
+    parts = [_built(each, defined) for each in members]
+    if not any(parts):
+        return ""
+    parts = [part or _parsed(each) for part, each in zip(parts, members, strict=True)]
+    if not keys:
+        return f"JSON_ARRAY({','.join(parts)})"
+    pairs = (f"{_string(key)},{part}" for key, part in zip(keys, parts, strict=True))
+    return f"JSON_OBJECT({','.join(pairs)})"
+
+
+def _opaque(value: Opaque, defined: Definition) -> str:
+    text, binary = opaque_text(value), f"_binary X'{value.data.hex()}'"
+    if value.type == FIELD_TYPE.VARCHAR:
+        return binary
+    if value.type == FIELD_TYPE.BIT and defined.has_bit_literals:
+        return f"X'{value.data.hex()}'"
+    if value.type == FIELD_TYPE.NEWDECIMAL:
+        return text if "." in text else f"CAST({text} AS DECIMAL(65))"
+    # Older servers change times of 32 hours and more on their way into JSON.
+    is_long = value.type == FIELD_TYPE.TIME and abs(int(text.partition(":")[0])) >= 32
+    if value.type in _CASTS and not (is_long and defined.mysql_version < (9, 7)):
+        return f"CAST('{text}' AS {_CASTS[value.type]})"
+    if value.type in _COLUMN_TYPES and defined.mysql_version >= (8,):
+        declared = _COLUMN_TYPES[value.type].format(size=len(value.data), bits=8 * len(value.data))
+        given = f"'{text}'" if value.type == FIELD_TYPE.TIMESTAMP else binary
+        if value.type == FIELD_TYPE.BIT:
+            given = str(int.from_bytes(value.data))
+        return (
+            f"(SELECT CAST(v AS JSON) FROM JSON_TABLE(JSON_ARRAY({given}), '$[0]'"  # noqa: S608
+            f" COLUMNS (v {declared} PATH '$' ERROR ON ERROR)) AS j)"
+        )
+    raise InexactError(f"JSON with a value that this server's SQL cannot write: {text[:40]}")
+
+
+def _changed(document: Any, change: dict[str, Any]) -> Any:
+    """Raises LookupError or ValueError if the change does not fit."""
+    root = [document]
+    parent: Any = root
+    place: Any = 0
+    path, at = change["path"], len("$")
+    while at < len(path):
+        step = _STEP.match(path, at)
+        if step is None:
+            raise ValueError(path)
+        quoted, word, index, from_end = step.groups()
+        parent, at = parent[place], step.end()
+        if not isinstance(parent, dict if quoted or word else list):
+            raise KeyError(path)
+        if quoted or word:
+            place = word or json.loads(quoted, strict=False)
+        else:
+            place = int(index) if index else max(0, len(parent) - 1 - int(from_end or 0))
+    match change["op"]:
+        case "remove":
+            del parent[place]
+        case "insert" if isinstance(parent, list):
+            parent.insert(place, change["value"])
+        case "insert" | "replace":
+            parent[place] = change["value"]
+        case _:
+            raise ValueError(change["op"])
+    (document,) = root
+    return document

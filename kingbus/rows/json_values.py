@@ -1,0 +1,149 @@
+"""Decodes MySQL's binary JSON, and the changes in partial updates.
+
+Layout: MySQL's `sql-common/json_binary.h` and `json_diff.h`. As at a server, times and decimals are
+shown as text, and other types that JSON does not have as `base64:typeN:...`.
+"""
+
+import base64
+import struct
+from typing import Any, Final, NamedTuple
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.rows.table_maps import Bytes
+from kingbus.rows.times import clock_text, datetime_text, decode_decimal
+
+_DEPTH_MAX: Final = 100  # the server's own limit
+_SMALL_OBJECT, _LARGE_OBJECT, _SMALL_ARRAY, _LARGE_ARRAY, _LITERAL = range(5)
+_INTEGERS: Final = {
+    5: (2, True),
+    6: (2, False),
+    7: (4, True),
+    8: (4, False),
+    9: (8, True),
+    10: (8, False),
+}
+_DOUBLE, _STRING, _OPAQUE = 11, 12, 15
+_LITERALS: Final = {0: None, 1: True, 2: False}
+_OPERATIONS: Final = {0: "replace", 1: "insert", 2: "remove"}
+
+
+class Unsigned(int):
+    """An integer that the document marks as unsigned."""
+
+
+class Opaque(NamedTuple):
+    """A value of a column type that JSON does not have."""
+
+    type: int
+    data: bytes
+
+
+def decode_json(data: bytes, *, is_typed: bool = False) -> Any:
+    """With `is_typed`, values may be `Unsigned` or `Opaque`. Raises MalformedEventError."""
+    if not data:
+        return None  # what an UPDATE IGNORE may leave
+    try:
+        return _value(data[0], memoryview(data)[1:], _DEPTH_MAX, is_typed=is_typed)
+    except (IndexError, struct.error, ValueError, KeyError) as error:
+        raise MalformedEventError(f"a JSON value that cannot be read: {error}") from error
+
+
+def decode_changes(data: bytes, *, is_typed: bool = False) -> list[dict[str, Any]]:
+    """The changes of a partial update, in order: `op`, `path`, and maybe `value`."""
+    changes = []
+    parts = Bytes(memoryview(data))
+    while parts.left:
+        operation = parts.number(1)
+        change: dict[str, Any] = {
+            "op": _OPERATIONS.get(operation, str(operation)),
+            "path": parts.take(parts.packed()).decode(errors="replace"),
+        }
+        if change["op"] != "remove":
+            change["value"] = decode_json(parts.take(parts.packed()), is_typed=is_typed)
+        changes.append(change)
+    return changes
+
+
+def _value(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
+    if not depth:
+        raise ValueError(f"more than {_DEPTH_MAX} levels")
+    if type_ <= _LARGE_ARRAY:
+        return _container(type_, data, depth, is_typed=is_typed)
+    if type_ == _LITERAL:
+        return _LITERALS[data[0]]
+    if type_ in _INTEGERS:
+        size, is_signed = _INTEGERS[type_]
+        number = int.from_bytes(data[:size], "little", signed=is_signed)
+        return Unsigned(number) if is_typed and not is_signed else number
+    if type_ == _DOUBLE:
+        return struct.unpack_from("<d", data)[0]
+    if type_ == _STRING:
+        return str(_counted(data), "utf-8")
+    if type_ == _OPAQUE:
+        opaque = Opaque(data[0], bytes(_counted(data[1:])))
+        text = opaque_text(opaque)
+        is_number = opaque.type == FIELD_TYPE.NEWDECIMAL and str(float(text)) == text
+        return opaque if is_typed else float(text) if is_number else text
+    raise ValueError(f"type {type_}")
+
+
+def _counted(data: memoryview) -> memoryview:
+    """Bytes with their length before them, which has seven bits per byte."""
+    size = shift = at = 0
+    while True:
+        size |= (data[at] & 0x7F) << shift
+        at, shift = at + 1, shift + 7
+        if not data[at - 1] & 0x80:
+            break
+    if at + size > len(data):
+        raise ValueError("it is longer than the data")
+    return data[at : at + size]
+
+
+def _container(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
+    """An object or array: count and size, the keys' offsets, and the values' types and offsets."""
+    is_small = type_ in {_SMALL_OBJECT, _SMALL_ARRAY}
+    is_object = type_ in {_SMALL_OBJECT, _LARGE_OBJECT}
+    width = 2 if is_small else 4
+
+    def number(at: int, size: int = width) -> int:
+        if at + size > len(data):
+            raise ValueError("it is longer than the data")
+        return int.from_bytes(data[at : at + size], "little")
+
+    count, at = number(0), 2 * width
+    keys = []
+    for _ in range(count if is_object else 0):
+        start, size = number(at), number(at + width, 2)
+        keys.append(str(data[start : start + size], "utf-8"))
+        at += width + 2
+    values = []
+    for _ in range(count):
+        inner = number(at, 1)
+        # Small values are in the entry itself.
+        is_here = inner == _LITERAL or _INTEGERS.get(inner, (9, False))[0] <= width
+        start = at + 1 if is_here else number(at + 1)
+        values.append(_value(inner, data[start:], depth - 1, is_typed=is_typed))
+        at += 1 + width
+    return dict(zip(keys, values, strict=True)) if is_object else values
+
+
+def opaque_text(value: Opaque) -> str:
+    """The value as a server prints it."""
+    type_, data = value
+    match type_:
+        case FIELD_TYPE.NEWDECIMAL:
+            return decode_decimal(data[0], data[1], Bytes(memoryview(data)[2:]))
+        case FIELD_TYPE.DATE:
+            return datetime_text(int.from_bytes(data, "little") >> 24)[:10]
+        case FIELD_TYPE.DATETIME | FIELD_TYPE.TIMESTAMP:
+            whole, fraction = divmod(int.from_bytes(data, "little"), 1 << 24)
+            return f"{datetime_text(whole)}.{fraction:06d}"
+        case FIELD_TYPE.TIME:
+            packed = int.from_bytes(data, "little", signed=True)
+            whole, fraction = divmod(abs(packed), 1 << 24)
+            return f"{'-' if packed < 0 else ''}{clock_text(whole)}.{fraction:06d}"
+        case _:
+            return f"base64:type{type_}:{base64.b64encode(data).decode()}"

@@ -1,0 +1,166 @@
+"""For each type of column, how long its values are and which SQL stores the same bytes again.
+
+Text is never decoded: unless it is plain ASCII it is written in hexadecimal, which the server
+copies into a column of any character set. ENUMs and SETs are written as their numbers.
+"""
+
+import math
+import re
+import struct
+import zlib
+from typing import Any, Final, NamedTuple
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import InexactError
+from kingbus.rows.json_literals import double_literal, json_literal
+from kingbus.rows.sessions import FLOAT_MINUS_ZERO, LAX_MARK, NULL
+from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column
+from kingbus.rows.time_literals import TIME_BYTES, Write, time_writer
+from kingbus.rows.times import decimal_layout
+
+VALUE_BYTES_MAX: Final = 1 << 30
+"""The largest `max_allowed_packet`."""
+
+_INTEGER_BYTES: Final = {
+    FIELD_TYPE.TINY: 1,
+    FIELD_TYPE.SHORT: 2,
+    FIELD_TYPE.INT24: 3,
+    FIELD_TYPE.LONG: 4,
+    FIELD_TYPE.LONGLONG: 8,
+}
+_ALWAYS_HEX: Final = frozenset({"binary", "ucs2", "utf16", "utf16le", "utf32", "swe7"})
+_is_plain: Final = re.compile(rb'[ !"#$&()+-\[\]-}]*').fullmatch
+_number: Final = int.from_bytes  # looking it up costs as much as calling it
+_ZLIB: Final = 8
+
+
+class Format(NamedTuple):
+    """A value has `size` bytes, or follows its length, which has `prefix` bytes."""
+
+    size: int
+    prefix: int
+    write: Write
+    code: str = ""
+    """For integers that `struct` can read, their letter."""
+
+    def write_all(self, values: list[Any]) -> list[str]:
+        """The literals of values that are bytes or None."""
+        if self.code and all(values):
+            return list(map(repr, struct.unpack(f"<{len(values)}{self.code}", b"".join(values))))
+        write = self.write
+        return [NULL if raw is None else write(raw) for raw in values]
+
+
+def format_of(column: Column, defined: Definition) -> Format:
+    """Raises InexactError, and so may the result's `write`."""
+    high, low = divmod(column.metadata, 256)
+    if size := _INTEGER_BYTES.get(column.type):
+        code = {1: "b", 2: "h", 4: "i", 8: "q"}.get(size, "")
+        if defined.is_unsigned:
+            return Format(size, 0, _unsigned, code.upper())
+        return Format(size, 0, _signed, code)
+    if sizes := TIME_BYTES.get(column.type):
+        digits = low or defined.precision
+        return Format(sizes[digits], 0, time_writer(column, digits))
+    match column.type:
+        case FIELD_TYPE.FLOAT | FIELD_TYPE.DOUBLE:
+            layout = struct.Struct("<f" if column.type == FIELD_TYPE.FLOAT else "<d")
+            return Format(layout.size, 0, _real(layout, defined))
+        case FIELD_TYPE.NEWDECIMAL:
+            size, write = decimal_layout(low, high)
+            return Format(size, 0, write)
+        case FIELD_TYPE.BIT:
+            return Format(high + bool(low), 0, lambda raw: str(_number(raw)))
+        case FIELD_TYPE.YEAR:
+            return Format(1, 0, lambda raw: str(raw[0] and raw[0] + 1900))
+        case FIELD_TYPE.ENUM | FIELD_TYPE.SET:
+            return Format(high, 0, _enum if column.type == FIELD_TYPE.ENUM else _unsigned)
+    return _counted(column, defined)
+
+
+def _counted(column: Column, defined: Definition) -> Format:
+    write = _hex if defined.charset in _ALWAYS_HEX else _text
+    if column.type == FIELD_TYPE.JSON:
+        return Format(0, column.metadata, lambda raw: json_literal(raw, defined))
+    if column.type == FIELD_TYPE.STRING:
+        size = column.char_bytes
+        if defined.charset == "binary":  # logged without its trailing zeros
+            return Format(0, 1, lambda raw: _hex(raw.ljust(size, b"\0")))
+        return Format(0, 1 + (size > 0xFF), write)
+    if column.type in {FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED}:
+        prefix = 1 + (column.metadata > 0xFF)
+    elif column.type in {FIELD_TYPE.BLOB, FIELD_TYPE.GEOMETRY, VECTOR, BLOB_COMPRESSED}:
+        prefix = column.metadata
+    else:
+        raise InexactError(f"column {defined.name} is of the unknown type {column.type}")
+    if column.type in {VARCHAR_COMPRESSED, BLOB_COMPRESSED}:
+        return Format(0, prefix, lambda raw: write(_uncompressed(raw)))
+    return Format(0, prefix, write)
+
+
+def _signed(raw: bytes) -> str:
+    return str(_number(raw, "little", signed=True))
+
+
+def _unsigned(raw: bytes) -> str:
+    return str(_number(raw, "little"))
+
+
+def _enum(raw: bytes) -> str:
+    return _unsigned(raw) if any(raw) else "0" + LAX_MARK
+
+
+def _hex(raw: bytes) -> str:
+    return f"X'{raw.hex()}'"
+
+
+def _text(raw: bytes) -> str:
+    return f"'{raw.decode()}'" if _is_plain(raw) else f"X'{raw.hex()}'"
+
+
+def _real(layout: struct.Struct, defined: Definition) -> Write:
+    """A FLOAT is written as the double that it equals, so that nothing is rounded twice."""
+    minus_zero = layout.pack(-0.0)
+
+    def unrounded(raw: bytes) -> str:
+        if raw != minus_zero or defined.mysql_version:
+            return double_literal(layout.unpack(raw)[0])
+        if defined.type == "float":
+            return FLOAT_MINUS_ZERO
+        raise InexactError("the number -0, which MariaDB would store as 0")
+
+    if defined.scale is None:
+        return unrounded
+    unit = float(10**defined.scale)
+    largest = float(10 ** (defined.precision - defined.scale)) - 1 / unit
+
+    def write(raw: bytes) -> str:
+        # With (M,D) the server rounds and clips whatever it is given, even what it stored itself.
+        (value,) = layout.unpack(raw)
+        literal, whole = double_literal(value), math.floor(value)
+        rounded = whole + round((value - whole) * unit) / unit
+        if layout.pack(max(-largest, min(rounded, largest))) != raw:
+            raise InexactError(f"the number {value!r}, which the server would round")
+        return literal + LAX_MARK if abs(rounded) > largest else literal
+
+    return write
+
+
+def _uncompressed(raw: bytes) -> bytes:
+    """The first byte has the method, whether zlib's header is left out, and the size's length."""
+    if not raw or not raw[0]:
+        return raw[1:]
+    begin = 1 + (raw[0] & 7)
+    size = _number(raw[1:begin])
+    if raw[0] >> 4 != _ZLIB or size > VALUE_BYTES_MAX:
+        raise InexactError("a compressed value that is too large or not made by zlib")
+    try:
+        window = -zlib.MAX_WBITS if raw[0] & 8 else zlib.MAX_WBITS
+        plain = zlib.decompressobj(window).decompress(raw[begin:], size + 1)
+    except zlib.error as error:
+        raise InexactError(f"a value that cannot be decompressed ({error})") from error
+    if len(plain) != size:
+        raise InexactError(f"a compressed value that does not have {size} bytes as announced")
+    return plain

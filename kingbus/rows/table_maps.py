@@ -1,0 +1,208 @@
+"""The columns of a table, for decoding the values in its row events.
+
+Adds the optional metadata (`binlog_row_metadata`) to what `binlog.table_map` reads. Layout: MySQL's
+`libs/mysql/binlog/event/rows_event.h`, which MariaDB also uses.
+"""
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Final
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.table_map import (
+    METADATA_BYTES,
+    TRUNCATED,
+    TableMap,
+    packed,
+)
+
+VECTOR: Final = 242
+BLOB_COMPRESSED: Final = 140  # MariaDB's compressed columns
+VARCHAR_COMPRESSED: Final = 141
+
+_NUMERIC: Final = frozenset(
+    {
+        FIELD_TYPE.TINY,
+        FIELD_TYPE.SHORT,
+        FIELD_TYPE.INT24,
+        FIELD_TYPE.LONG,
+        FIELD_TYPE.LONGLONG,
+        FIELD_TYPE.NEWDECIMAL,
+        FIELD_TYPE.FLOAT,
+        FIELD_TYPE.DOUBLE,
+        FIELD_TYPE.YEAR,
+    }
+)
+_TEXTS: Final = frozenset(
+    {
+        FIELD_TYPE.VARCHAR,
+        FIELD_TYPE.VAR_STRING,
+        FIELD_TYPE.STRING,
+        FIELD_TYPE.BLOB,
+        VARCHAR_COMPRESSED,
+        BLOB_COMPRESSED,
+    }
+)
+_MEMBERS: Final = frozenset({FIELD_TYPE.ENUM, FIELD_TYPE.SET})
+
+
+class _Optional(IntEnum):
+    """Kinds of optional metadata."""
+
+    SIGNEDNESS = 1
+    DEFAULT_CHARSET = 2
+    COLUMN_CHARSET = 3
+    COLUMN_NAME = 4
+    SET_MEMBERS = 5
+    ENUM_MEMBERS = 6
+    MEMBERS_DEFAULT_CHARSET = 10
+    MEMBERS_COLUMN_CHARSET = 11
+
+
+@dataclass(slots=True, kw_only=True)
+class Column:
+    """A column. `metadata` depends on its type and is a little-endian number; unknown is None."""
+
+    type: int
+    metadata: int
+    name: str
+    is_named: bool = False
+    is_nullable: bool = True
+    is_unsigned: bool | None = None
+    collation: int | None = None
+    members: list[bytes] = field(default_factory=list)
+    """The members of an ENUM or SET, in its character set; empty if the source does not log
+    them."""
+
+    @property
+    def char_bytes(self) -> int:
+        """The size of a CHAR or BINARY. Its two highest bits are inverted in those of the type."""
+        return ((self.metadata & 0x30) << 4 ^ 0x300) | self.metadata >> 8
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Table:
+    """A table as of one event. Its number changes with its definition."""
+
+    schema: str
+    name: str
+    columns: list[Column]
+
+
+class Bytes:
+    """Reads fields in order; raises MalformedEventError after the end."""
+
+    def __init__(self, data: memoryview) -> None:
+        self._data = data
+        self._at = 0
+
+    @property
+    def left(self) -> int:
+        return len(self._data) - self._at
+
+    def take(self, size: int) -> bytes:
+        """The next `size` bytes."""
+        if not 0 <= size <= self.left:
+            raise MalformedEventError(TRUNCATED)
+        self._at += size
+        return bytes(self._data[self._at - size : self._at])
+
+    def part(self, size: int) -> "Bytes":
+        """A reader for the next `size` bytes."""
+        return Bytes(memoryview(self.take(size)))
+
+    def number(self, size: int) -> int:
+        """An unsigned little-endian integer."""
+        return int.from_bytes(self.take(size), "little")
+
+    def bits(self, count: int) -> list[bool]:
+        """A bitmap, lowest bit first."""
+        bits = self.take((count + 7) // 8)
+        return [bool(bits[number // 8] & 1 << number % 8) for number in range(count)]
+
+    def packed(self) -> int:
+        """A length-encoded integer, as in the protocol."""
+        number, end = packed(self._data, self._at)
+        self.take(end - self._at)
+        return number
+
+    def all_packed(self) -> Iterator[int]:
+        """Length-encoded integers up to the end."""
+        while self.left:
+            yield self.packed()
+
+
+def decode_table_map(event: memoryview, *, is_mariadb: bool) -> Table:
+    """`event` has no checksum. Raises MalformedEventError."""
+    table = TableMap.decode(bytes(event))
+    metadata_bytes = sum(METADATA_BYTES.get(type_, 0) for type_ in table.types)
+    if table.metadata_at + metadata_bytes > table.metadata_end:
+        raise MalformedEventError(TRUNCATED)
+    columns = []
+    for number, (type_, metadata) in enumerate(table.columns()):
+        if type_ == FIELD_TYPE.STRING and metadata & 0xFF in _MEMBERS:
+            type_ = metadata & 0xFF  # noqa: PLW2901 - such columns hide behind strings
+        columns.append(Column(type=type_, metadata=metadata, name=f"UNKNOWN_COL{number}"))
+    body = Bytes(event)
+    body.take(table.metadata_end)
+    for column, is_nullable in zip(columns, body.bits(len(columns)), strict=True):
+        column.is_nullable = is_nullable
+    while body.left:
+        kind = body.number(1)
+        _apply_optional(columns, kind, body.part(body.packed()), is_mariadb=is_mariadb)
+    schema, name = table.schema.decode(errors="replace"), table.name.decode(errors="replace")
+    return Table(schema=schema, name=name, columns=columns)
+
+
+def _apply_optional(columns: list[Column], kind: int, values: Bytes, *, is_mariadb: bool) -> None:
+    """Add one kind of optional metadata to the columns that it applies to.
+
+    Each kind only counts columns of certain types. MySQL 9 counts vectors as text, and MariaDB
+    counts geometries as text.
+    """
+    match kind:
+        case _Optional.SIGNEDNESS:
+            numeric = _of(columns, _NUMERIC)
+            bits = values.take((len(numeric) + 7) // 8)
+            for number, column in enumerate(numeric):
+                column.is_unsigned = bool(bits[number // 8] & 0x80 >> number % 8)
+        case _Optional.DEFAULT_CHARSET | _Optional.COLUMN_CHARSET:
+            texts = _TEXTS | {FIELD_TYPE.GEOMETRY if is_mariadb else VECTOR}
+            _set_collations(
+                _of(columns, texts), values, by_default=kind == _Optional.DEFAULT_CHARSET
+            )
+        case _Optional.MEMBERS_DEFAULT_CHARSET | _Optional.MEMBERS_COLUMN_CHARSET:
+            by_default = kind == _Optional.MEMBERS_DEFAULT_CHARSET
+            _set_collations(_of(columns, _MEMBERS), values, by_default=by_default)
+        case _Optional.COLUMN_NAME:
+            for column in columns:
+                column.is_named = True
+                column.name = values.take(values.packed()).decode(errors="replace")
+        case _Optional.SET_MEMBERS | _Optional.ENUM_MEMBERS:
+            type_ = FIELD_TYPE.SET if kind == _Optional.SET_MEMBERS else FIELD_TYPE.ENUM
+            for column in _of(columns, {type_}):
+                column.members = [values.take(values.packed()) for _ in range(values.packed())]
+
+
+def _of(columns: list[Column], types: Collection[int]) -> list[Column]:
+    return [each for each in columns if each.type in types]
+
+
+def _set_collations(columns: list[Column], values: Bytes, *, by_default: bool) -> None:
+    """A collation per column, or a default and pairs of a column's index and its collation."""
+    if by_default:
+        default = values.packed()
+        others = dict(_pairs(values.all_packed()))
+        for number, column in enumerate(columns):
+            column.collation = others.get(number, default)
+    else:
+        for column in columns:
+            column.collation = values.packed()
+
+
+def _pairs(numbers: Iterable[int]) -> Iterator[tuple[int, int]]:
+    each = iter(numbers)
+    return zip(each, each, strict=False)

@@ -1,0 +1,107 @@
+"""SQL literals for dates and times, with as many digits as the server prints."""
+
+import functools
+from collections.abc import Callable
+from typing import Final
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.rows.row_values import decode_value, moment_text
+from kingbus.rows.table_maps import Bytes, Column
+from kingbus.rows.times import clock_text, datetime_text
+
+Write = Callable[[bytes], str]
+
+TIME_BYTES: Final[dict[int, tuple[int, ...]]] = {
+    FIELD_TYPE.DATE: (3,),
+    FIELD_TYPE.NEWDATE: (3,),
+    FIELD_TYPE.TIME2: (3, 4, 4, 5, 5, 6, 6),
+    FIELD_TYPE.DATETIME2: (5, 6, 6, 7, 7, 8, 8),
+    FIELD_TYPE.TIMESTAMP2: (4, 5, 5, 6, 6, 7, 7),
+    FIELD_TYPE.TIME: (3, 4, 4, 5, 5, 5, 6),
+    FIELD_TYPE.DATETIME: (8, 6, 6, 7, 7, 7, 8),
+    FIELD_TYPE.TIMESTAMP: (4, 5, 5, 6, 6, 7, 7),
+}
+"""By type and digits of the fraction. The old types have a fraction only in MariaDB 5.3's format,
+and the table map does not show it."""
+
+_number: Final = int.from_bytes  # looking it up costs as much as calling it
+_DAY: Final = 86400
+_DAYS_KEPT: Final = 1 << 14
+_OLD_TIME_ZERO: Final = 839 * 3600
+_MINUTES: Final = [clock_text(packed << 6)[:-2] for packed in range(32 * 64)]
+_SECONDS: Final = [f"{seconds:02d}" for seconds in range(64)]
+
+
+def time_writer(column: Column, digits: int) -> Write:
+    """What turns the column's bytes into a literal. Timestamps are in UTC."""
+    match column.type:
+        case FIELD_TYPE.DATETIME2:
+            return _datetime(digits)
+        case FIELD_TYPE.TIMESTAMP2:
+            return _timestamp(digits, digits + digits % 2)
+        case FIELD_TYPE.TIMESTAMP if digits:
+            return _timestamp(digits, digits)
+        case FIELD_TYPE.DATETIME if digits:
+            return functools.partial(_old_datetime, digits)
+        case FIELD_TYPE.TIME if digits:
+            return functools.partial(_old_time, digits)
+    return functools.partial(_displayed, column.type, column.metadata)
+
+
+@functools.lru_cache(_DAYS_KEPT)
+def _displayed(type_: int, metadata: int, raw: bytes) -> str:
+    column = Column(type=type_, metadata=metadata, name="")
+    return f"'{decode_value(column, Bytes(memoryview(raw)))}'"
+
+
+@functools.lru_cache(_DAYS_KEPT)
+def _packed_day(packed: int) -> str:
+    return datetime_text(packed << 17)[:10]
+
+
+@functools.lru_cache(_DAYS_KEPT)
+def _epoch_day(days: int) -> str:
+    return moment_text(days * _DAY + 1)[:10]
+
+
+def _packed_clock(packed: int) -> str:
+    return _MINUTES[packed >> 6] + _SECONDS[packed & 63]
+
+
+def _clock(seconds: int) -> str:
+    return _packed_clock(seconds // 3600 << 12 | seconds // 60 % 60 << 6 | seconds % 60)
+
+
+def _fraction(raw: bytes, digits: int, stored: int) -> str:
+    return "." + str(_number(raw)).zfill(stored)[:digits]
+
+
+def _datetime(digits: int) -> Write:
+    def write(raw: bytes) -> str:
+        packed = _number(raw[:5])
+        rest = _fraction(raw[5:], digits, digits + digits % 2) if digits else ""
+        return f"'{_packed_day(packed >> 17 & 0x3FFFFF)} {_packed_clock(packed & 0x1FFFF)}{rest}'"
+
+    return write
+
+
+def _timestamp(digits: int, stored: int) -> Write:
+    def write(raw: bytes) -> str:
+        days, seconds = divmod(_number(raw[:4]), _DAY)
+        day = _epoch_day(days) if any(raw) else "0000-00-00"
+        return f"'{day} {_clock(seconds)}{_fraction(raw[4:], digits, stored) if digits else ''}'"
+
+    return write
+
+
+def _old_datetime(digits: int, raw: bytes) -> str:
+    seconds, fraction = divmod(_number(raw), 10**digits)
+    return f"'{_packed_day(seconds // _DAY)} {_clock(seconds % _DAY)}.{fraction:0{digits}d}'"
+
+
+def _old_time(digits: int, raw: bytes) -> str:
+    units = _number(raw) - _OLD_TIME_ZERO * 10**digits
+    seconds, fraction = divmod(abs(units), 10**digits)
+    clock = f"{seconds // 3600:02d}{_clock(seconds % 3600)[2:]}"
+    return f"'{'-' if units < 0 else ''}{clock}.{fraction:0{digits}d}'"

@@ -1,0 +1,55 @@
+"""Decodes the packed decimals and times that columns and JSON share, as text."""
+
+import functools
+from collections.abc import Callable
+from typing import Final
+
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.rows.table_maps import Bytes
+
+_DIGITS_BYTES: Final = (0, 1, 1, 2, 2, 3, 3, 4, 4, 4)
+"""Bytes for this many decimal digits; nine take four bytes."""
+
+
+def decode_decimal(precision: int, scale: int, data: Bytes) -> str:
+    """The next decimal. Raises MalformedEventError."""
+    size, text = decimal_layout(precision, scale)
+    return text(data.take(size))
+
+
+@functools.lru_cache(256)
+def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], str]]:
+    """The size of such decimals, and what turns one into text.
+
+    They are groups of nine digits, counted from the point. The first bit is the inverted sign.
+    """
+    whole = precision - scale
+    if whole < 0 or not precision:
+        raise MalformedEventError(f"a decimal of {precision} digits, {scale} of them a fraction")
+    groups, bits, weight = [], 0, 1
+    for digits in filter(None, [scale % 9, *[9] * (scale // 9 + whole // 9), whole % 9]):
+        width = 8 * _DIGITS_BYTES[digits]
+        groups.append((bits, (1 << width) - 1, weight))
+        bits, weight = bits + width, weight * 10**digits
+    first = 1 << bits - 1
+
+    def text(raw: bytes) -> str:
+        packed, number = int.from_bytes(raw) ^ first, 0
+        sign, packed = ("-", ~packed) if packed & first else ("", packed)
+        for shift, mask, factor in groups:
+            number += (packed >> shift & mask) * factor
+        shown = str(number).zfill(scale + 1)
+        return f"{sign}{shown[:-scale]}.{shown[-scale:]}" if scale else sign + shown
+
+    return bits // 8, text
+
+
+def datetime_text(packed: int) -> str:
+    """A date and time without a fraction."""
+    months, days = divmod(packed >> 17, 32)
+    return f"{months // 13:04d}-{months % 13:02d}-{days:02d} {clock_text(packed & 0x1FFFF)}"
+
+
+def clock_text(packed: int) -> str:
+    """Hours (up to hundreds), minutes and seconds."""
+    return f"{packed >> 12:02d}:{packed >> 6 & 63:02d}:{packed & 63:02d}"

@@ -1,0 +1,126 @@
+"""A connection to the source that carries one client's statements, after the login."""
+
+import socket
+import ssl
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from kingbus.mysql.answers import AnswerReader, query_command
+from kingbus.mysql.constants import Command, ServerStatus
+from kingbus.mysql.errors import MySQLError, ProtocolError
+from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.resultset import ResultSet
+from kingbus.source.connection import SourceConnection
+from kingbus.source.server_info import SourceUnreachableError
+
+BLOCK_BYTES: Final = 512 << 10
+"""Read at once, and all that a session holds of a result."""
+_PIECE_BYTES: Final = 64 << 10
+_SEND_SECONDS_MAX: Final = 3600.0
+"""A source does not read while it works on an earlier statement."""
+
+
+def probe_often(connection: socket.socket | trio.socket.SocketType) -> None:
+    """Notice within half a minute that the other machine is gone, and not after two hours."""
+    for name, value in (("TCP_KEEPIDLE", 10), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
+        with suppress(OSError, AttributeError):
+            connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+class StatementLink:
+    """One task may send while another one receives. Both raise SourceUnreachableError.
+
+    The source has `seconds` for an answer that the relay reads itself.
+    """
+
+    def __init__(self, connection: SourceConnection, *, seconds: float) -> None:
+        self._connection = connection
+        self.thread_id, self.version = connection.greeting
+        self._socket = connection.take_socket()
+        self._is_sending = False
+        self.is_asking = False
+        """Whether the source owes an answer that the relay reads itself."""
+        self.address = connection.address
+        self.seconds = seconds
+        self.opened_at = trio.current_time()
+        self.status = ServerStatus.AUTOCOMMIT
+        """As of the last answer that the relay has read."""
+        probe_often(self._socket)
+
+    def _lost(self, reason: object) -> SourceUnreachableError:
+        return SourceUnreachableError(f"{self.address}: connection lost ({reason})")
+
+    async def send(self, command: bytes) -> None:
+        """Send the payload of a command."""
+        rest = memoryview(encode_payload(command, 0)[0])
+        self._is_sending = True
+        with trio.move_on_after(_SEND_SECONDS_MAX):
+            while True:
+                try:
+                    rest = rest[self._socket.send(rest[:BLOCK_BYTES]) :]
+                except (BlockingIOError, ssl.SSLWantWriteError):
+                    pass
+                except OSError as error:
+                    raise self._lost(error) from error
+                if not rest:
+                    self._is_sending = False
+                    return
+                await trio.lowlevel.wait_writable(self._socket)
+        raise self._lost("it accepts no data")
+
+    async def receive(self) -> bytes:
+        """What has arrived, up to about a block. The caller limits the wait."""
+        await trio.lowlevel.wait_readable(self._socket)
+        while not (block := self._arrived()):
+            await trio.lowlevel.wait_readable(self._socket)
+        return block
+
+    def _arrived(self) -> bytes:
+        """A piece is larger than a record, so TLS keeps nothing that the socket does not show."""
+        pieces: list[bytes] = []
+        size, reason = 0, "the source has closed it"
+        try:
+            while size < BLOCK_BYTES and (piece := self._socket.recv(_PIECE_BYTES)):
+                pieces.append(piece)
+                size += len(piece)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            reason = ""
+        except OSError as error:
+            reason = str(error)
+        if reason and not pieces:
+            raise self._lost(reason)
+        return b"".join(pieces)
+
+    async def ask(self, command: bytes | str) -> ResultSet | None:
+        """The small answer to a command or a statement. Raises the source's MySQLError."""
+        await self.send(query_command(command) if isinstance(command, str) else command)
+        return await self.answer()
+
+    async def answer(self, data: bytes = b"") -> ResultSet | None:
+        """The answer that begins with these bytes."""
+        reader, self.is_asking = AnswerReader(), True
+        with trio.move_on_after(self.seconds):
+            try:
+                while not reader.feed(data):
+                    data = await self.receive()
+            except ProtocolError as error:
+                raise self._lost(error.message) from error
+            except MySQLError:
+                self.is_asking = False
+                raise
+            self.status, self.is_asking = reader.status, False
+            return reader.result
+        raise self.too_slow()
+
+    def too_slow(self) -> SourceUnreachableError:
+        """The error after `seconds`."""
+        return SourceUnreachableError(f"{self.address}: no answer within {self.seconds:.0f} s")
+
+    def close(self, *, is_idle: bool = True) -> None:
+        """Never waits. A busy source takes unread data for a sign of life, so it gets no QUIT."""
+        if is_idle and not self._is_sending:
+            with suppress(OSError):
+                self._socket.send(encode_payload(bytes((Command.QUIT,)), 0)[0])
+        self._connection.close()

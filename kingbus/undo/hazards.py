@@ -1,0 +1,98 @@
+"""What would keep an undo from being exact: triggers, cascading keys, and later DDL."""
+
+import re
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus.recovery.statements import DELETE, UPDATE, Table
+from kingbus.undo.shapes import ForeignKey, Shape, in_sql
+
+RUN_TRIGGERS: Final = "--run-triggers"
+ACCEPT_CASCADES: Final = "--accept-cascades"
+ASSUME_UNALTERED: Final = "--assume-unaltered"
+
+_COMMENT: Final = re.compile(r"/\*M?!\d*|/\*.*?\*/|\*/", re.DOTALL)
+_HARMLESS: Final = re.compile(
+    r"\s*(ANALYZE|OPTIMIZE|DROP\s+(TRIGGER|INDEX|VIEW|TEMPORARY)|ALTER\s+(DATABASE|SCHEMA)"
+    r"|CREATE(?!\s+OR\s+REPLACE\s+(TABLE|DATABASE|SCHEMA)))\b",
+    re.IGNORECASE,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Hazard:
+    """A reason to refuse, unless the operator accepts it with `option`, which then `does` this."""
+
+    text: str
+    option: str
+    does: str
+
+
+def may_alter(statement: str) -> bool:
+    """Whether DDL that names a table may have changed its columns or rows."""
+    return not _HARMLESS.match(_COMMENT.sub(" ", statement))
+
+
+def of_triggers(shape: Shape, kinds: Collection[str]) -> Iterator[Hazard]:
+    """`kinds` are the changes that the undo makes."""
+    does = "lets triggers run, and keeps what they write to other rows"
+    if kinds and not shape.shows_triggers:
+        grant = f"GRANT TRIGGER ON {in_sql(shape.table)}"
+        text = f"this user cannot see whether {shape.table} has triggers, which takes {grant}"
+        yield Hazard(text, RUN_TRIGGERS, does)
+    for each in shape.triggers:
+        if each.kind in kinds and each.may_write:
+            text = f"trigger {each.name} on {shape.table} would run, and may change other rows"
+            yield Hazard(text, RUN_TRIGGERS, does)
+
+
+def moved_keys(shape: Shape, kinds: Collection[str], updated: Collection[str]) -> list[ForeignKey]:
+    """The keys that have passed an update of these columns on to their children."""
+    return [
+        key
+        for key in shape.children
+        if UPDATE in kinds and key.on_update and set(key.referenced) & set(updated)
+    ]
+
+
+def of_cascades(
+    shape: Shape, kinds: Collection[str], updated: Mapping[str, bool], tables: Collection[Table]
+) -> Iterator[Hazard]:
+    """`kinds` and `updated` are as in `LoggedTable`; `tables` are all that the mistake changed.
+
+    An update cascades back if each child still has exactly one parent, and is not itself put back.
+    """
+    lossy = [key for key in shape.children if DELETE in kinds and key.on_delete]
+    for key in moved_keys(shape, kinds, updated):
+        is_unique = any(set(each) <= set(key.referenced) for each in shape.unique)
+        if not is_unique or any(map(updated.get, key.referenced)):
+            lossy.append(key)
+        reached = _reached(key, shape.descendants)
+        lossy += [each for each in reached if each.on_update != "CASCADE" or each.child in tables]
+    for key in dict.fromkeys(lossy):
+        yield _unlogged(f"{key} may have changed rows of {key.child} that are not in the log")
+
+
+def of_later_ddl(gtid: str, statement: str) -> Iterator[Hazard]:
+    """For DDL in the schema of deleted rows: nothing shows any more what a dropped key did."""
+    if re.search(r"\bDROP\s+(FOREIGN|CONSTRAINT)\b", statement, re.IGNORECASE):
+        yield _unlogged(
+            f"{gtid} has dropped a constraint, which may have changed rows that are not in the log"
+        )
+
+
+def _unlogged(text: str) -> Hazard:
+    return Hazard(text, ACCEPT_CASCADES, "undoes the logged rows only")
+
+
+def _reached(first: ForeignKey, keys: Collection[ForeignKey]) -> list[ForeignKey]:
+    """The keys that pass an update on, from this one down."""
+    reached: list[ForeignKey] = []
+    ahead = [first]
+    while ahead:
+        if (key := ahead.pop()).on_update and key not in reached:
+            reached.append(key)
+            below = (each for each in keys if each.parent == key.child)
+            ahead += [each for each in below if set(each.referenced) & set(key.columns)]
+    return reached

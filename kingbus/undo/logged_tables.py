@@ -1,0 +1,100 @@
+"""The mistake's rows of one table, as SQL literals for the columns that the server has now."""
+
+from collections.abc import Callable, Iterator
+from itertools import zip_longest
+
+from kingbus.recovery.statements import DELETE, INSERT
+from kingbus.rows.exact_rows import ExactTable
+from kingbus.rows.sessions import NULL
+from kingbus.rows.table_maps import decode_table_map
+from kingbus.undo.changes import Change, Image, KeyedRows, Step, keyless_changes
+from kingbus.undo.errors import RefusedError
+from kingbus.undo.mistakes import Mistake
+from kingbus.undo.shapes import Shape
+
+
+class LoggedTable:
+    """Raises RefusedError, InexactError and MalformedEventError."""
+
+    def __init__(self, mistake: Mistake, shape: Shape, *, is_mariadb: bool) -> None:
+        self.shape = shape
+        self.use = mistake.uses[shape.table]
+        self._mistake = mistake
+        self._is_mariadb = is_mariadb
+        self._decoders: dict[bytes, ExactTable] = {}
+        every = self._decoder(next(mistake.events(shape.table))[0]).columns
+        needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
+        self._kept = [
+            at
+            for at, each in enumerate(every)
+            if not each.is_generated or each.name.lower() in needed
+        ]
+        self.columns = [every[at] for at in self._kept]
+        """Those of the images: a generated one only if rows are found by it."""
+        self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
+        self.key = [self.places[name] for name in shape.key]
+        self.clocks = {at for at, each in enumerate(self.columns) if each.updates_itself}
+        self.clocks -= set(self.key)
+        self.rows = KeyedRows(self.key, self.clocks)
+        self.updated: dict[str, bool] = {}
+        """Referenced columns that were updated, and whether to NULL; known after `changes`."""
+        self._referenced = {name for key in shape.children for name in key.referenced}
+
+    def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
+        """The net changes. `advance` is told the size of each event."""
+        steps = self.steps(advance)
+        if not self.key:
+            changes = keyless_changes(steps)
+        elif len(self.use.gtids) == 1 and self.use.kinds in ({DELETE}, {INSERT}):
+            changes = (Change(*step) for step in steps)  # no row can occur twice
+        else:
+            changes = self.rows.changes(steps)
+        for each in changes:
+            if each.is_replaced or not (each.former and each.left):
+                self._require(each.former)
+                self._require(each.left)
+            yield each
+
+    def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
+        """Every logged change, oldest first."""
+        nothing: Image = []
+        for table_map, event in self._mistake.events(self.shape.table):
+            decoder = self._decoder(table_map)
+            rows = decoder.decode(event)
+            before, after = rows.before, rows.after
+            if len(self._kept) < len(decoder.columns):
+                before = [[image[at] for at in self._kept] for image in before]
+                after = [[image[at] for at in self._kept] for image in after]
+            if before and after:
+                yield from map(self._update, before, after)
+            else:
+                self._require((before or after or [[""]])[0])
+                yield from zip_longest(before, after, fillvalue=nothing)
+            advance(len(event))
+
+    def _update(self, before: Image, after: Image) -> Step:
+        if "" in before or "" in after:
+            for at, (old, new) in enumerate(zip(before, after, strict=True)):
+                if not old and (new or at in self.key or not self.key):
+                    raise self._lacking(at)
+            after = [new or old for old, new in zip(before, after, strict=True)]
+        for name in self._referenced:
+            if before[self.places[name]] != after[self.places[name]]:
+                self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
+        return before, after
+
+    def _require(self, image: Image) -> None:
+        if "" in image:
+            raise self._lacking(image.index(""))
+
+    def _lacking(self, at: int) -> RefusedError:
+        return RefusedError(
+            f"the row images of {self.shape.table} lack values of column {self.columns[at].name}, "
+            "because binlog_row_image was not FULL"
+        )
+
+    def _decoder(self, table_map: bytes) -> ExactTable:
+        if table_map not in self._decoders:
+            logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
+            self._decoders[table_map] = ExactTable(logged, self.shape.columns)
+        return self._decoders[table_map]

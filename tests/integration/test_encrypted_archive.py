@@ -1,0 +1,118 @@
+"""An encrypted archive shows no row, and gives every byte back to whoever has the key."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from kingbus.security.secrets import ClusterSecret
+from tests.support import workload
+from tests.support.cluster import KingbusCluster, run_kingbus
+from tests.support.installations import Installation
+from tests.support.lost_cluster import is_archived
+from tests.support.problem_drills import Operator
+from tests.support.processes import THIS_TREE, Program
+from tests.support.s3_server import BUCKET, S3Server
+from tests.support.scenes.archives import keys, wait_archived
+from tests.support.scenes.member_tls import restart, tree_of
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+VERSION_0_2_0 = "a126137a"
+MARKER = "a-row-that-nobody-may-read"
+
+
+@pytest.mark.parametrize("kind", ["directory", pytest.param("s3", marks=pytest.mark.thorough)])
+def test_an_encrypted_archive(world: World, modern: Installation, kind: str) -> None:
+    (place := world.directory / "archive").mkdir()
+    (key := ClusterSecret.generate()).store(key_file := world.directory / "archive.key")
+    to, options = str(place), {"open-every": "1s", "encrypt": {"key-file": str(key_file)}}
+    with ExitStack() as stack:
+        if kind == "s3":
+            to = f"s3://{BUCKET}/one"
+            options |= {"endpoint": stack.enter_context(S3Server(place)).endpoint}
+            options |= keys(world.directory)
+        source = world.server(modern, "source", server_id=1)
+        workload.make_tables(source)
+        cluster = world.cluster(count=1, archive={"to": to, **options})
+        cluster.start_receiver(source)
+        (node,) = cluster.nodes
+        source.execute("CREATE DATABASE secret")
+        source.execute("CREATE TABLE secret.t (id INT PRIMARY KEY, text LONGTEXT)")
+        source.execute("INSERT INTO secret.t VALUES (1, REPEAT(%s, 400000))", MARKER)  # two parts
+        source.execute("FLUSH BINARY LOGS")
+        source.execute("INSERT INTO secret.t VALUES (2, %s)", MARKER)
+        names, executed = source.binlog_files(), source.gtid_executed()
+        wait_archived(cluster, len(names) - 1)
+        wait_for(lambda: is_archived(cluster, source, executed), what="the open file")
+        node.stop()
+
+        objects = [each for each in place.rglob("*") if each.is_file()]
+        assert {"files", "open", "catalogue"} <= {each.parent.name for each in objects}
+        for secret in (MARKER, executed.partition(":")[0]):
+            assert not [each for each in objects if secret.encode() in each.read_bytes()]
+
+        config, plain = ("--config", str(node.config_file)), world.directory / "plain"
+        done = run_kingbus("archive", "decrypt", *config, "--to", str(plain))
+        assert done.returncode == 0, done.stderr
+        original = next((world.directory / "source").rglob(names[-2]))
+        assert (plain / names[-2]).read_bytes() == original.read_bytes()
+        assert MARKER.encode() in (plain / names[-1]).read_bytes()
+
+        ClusterSecret.generate().store(key_file)
+        for words in (
+            ("config", "check", str(node.config_file)),
+            ("archive", "verify", *config),
+            ("storage", "restore", "--from", to, *config, "--data-dir", str(plain / "data")),
+        ):
+            done = run_kingbus(*words)
+            line = done.stderr.splitlines()[-1]
+            assert done.returncode
+            assert f"is encrypted with key {key.key_id}, but" in line
+
+        key.store(key_file)
+        file = next(place.rglob(names[-2]))
+        stored = bytearray(file.read_bytes())
+        stored[9 << 20] ^= 1
+        file.write_bytes(stored)
+        done = run_kingbus("archive", "verify", *config)
+        assert done.returncode == 1
+        assert f"files/{names[-2]}: block 143 is not what was archived" in done.stdout
+
+
+@pytest.mark.thorough
+def test_members_that_cannot_encrypt(world: World, modern: Installation) -> None:
+    """One of 0.2.0 is named. Upgraded but without the key, it writes nothing as the leader."""
+    (place := world.directory / "archive").mkdir()
+    ClusterSecret.generate().store(key_file := world.directory / "archive.key")
+    source = world.server(modern, "source", server_id=1)
+    workload.make_tables(source)
+    clear = {"to": str(place), "open-every": "1s"}
+    encrypted = {**clear, "encrypt": {"key-file": str(key_file)}}
+    cluster = KingbusCluster(world.directory / "cluster", settings={"archive": clear})
+    world.started.append(cluster)
+    first, second, last = cluster.nodes
+    restart(last, Program(tree=tree_of(VERSION_0_2_0, world.directory / "released")))
+    cluster.start()
+    cluster.start_receiver(source)
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    for node in (first, second):
+        node.configure(archive=encrypted)
+        restart(node, THIS_TREE)
+    operator = Operator(first)
+    assert f"the version on {last.name} cannot encrypt" in operator.sees("archive-clear").text
+    assert not (place / "keys").exists()
+
+    restart(last, THIS_TREE)
+    wait_for(lambda: any(place.glob("keys/*")), what="the marker", seconds=90)
+    if cluster.leader() is not last:
+        operator.follows(f"kingbus member transfer-leader {last.name}")
+    source.execute(f"CREATE DATABASE `{MARKER}`")
+    source.execute("FLUSH BINARY LOGS")
+    cluster.wait_for_gtids(executed := source.gtid_executed(), source)
+    assert "is not set" in operator.sees("archive-key").text
+
+    last.configure(archive=encrypted)
+    restart(last, THIS_TREE)
+    wait_for(lambda: is_archived(cluster, source, executed), what="the archive", seconds=90)
+    cluster.stop()
+    assert not [each for each in place.glob("*/*") if MARKER.encode() in each.read_bytes()]

@@ -1,0 +1,369 @@
+"""Statements of a user with --queries-as go to the source, and its dumps come from the relay."""
+
+import os
+import signal
+import socket
+import struct
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from typing import Any
+
+import pymysql
+import pytest
+from pymysql.constants import CLIENT
+from pymysqlreplication import BinLogStreamReader
+from pymysqlreplication.row_event import WriteRowsEvent
+
+from kingbus.mysql.constants import Command
+from kingbus.mysql.packet import encode_payload
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
+from tests.support.installations import MARIADB, Installation, tool
+from tests.support.scenes.replicas import attach
+from tests.support.servers import MySQLServer, mariadb, modern, mysqlbinlog, old
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+pytestmark = pytest.mark.mysql
+
+PASSWORD = "at-the-relay"
+SOURCE_PASSWORD = "at-the-source"
+
+
+@dataclass(frozen=True)
+class Scene:
+    source: MySQLServer
+    cluster: KingbusCluster
+    node: KingbusNode
+
+    def command(self, *words: str) -> None:
+        done = self.node.command(*words)
+        assert done.returncode == 0, done.stderr
+
+    def create_user(self, name: str, *options: str) -> None:
+        for option, password in (("password", PASSWORD), ("queries-password", SOURCE_PASSWORD)):
+            file = self.node.directory / option
+            file.touch(mode=0o600)
+            file.write_text(password)
+            options += (f"--{option}-file", str(file))
+        self.command("user", "create", name, "--role=replication", "--queries-as=reader", *options)
+
+    def login(self, user: str = "cdc") -> dict[str, Any]:
+        host, _, port = self.node.listen_address.rpartition(":")
+        return {"host": host, "port": int(port), "user": user, "password": PASSWORD}
+
+    def connect(self, user: str = "cdc", **options: Any) -> Any:
+        return pymysql.connect(**self.login(user), read_timeout=120, **options)
+
+    def sessions(self) -> list[str | None]:
+        """What the relay's sessions at the source are running."""
+        found = "SELECT info FROM information_schema.processlist WHERE user = 'reader'"
+        return [row[0] for row in self.source.execute(found)]
+
+    def wait_no_sessions(self) -> None:
+        wait_for(lambda: not self.sessions(), what="the sessions at the source end")
+
+    def connect_plainly(self) -> Any:
+        return pymysql.connect(**self.login(LISTENER_USER) | {"password": LISTENER_PASSWORD})
+
+    def wait_relayed(self) -> None:
+        end = self.source.binlog_position()
+        with self.connect_plainly() as client:
+            wait_for(
+                lambda: [row[:2] for row in rows(client, "SHOW MASTER STATUS")] == [end],
+                what="the relay to have everything",
+            )
+
+    @contextmanager
+    def stalled(self) -> Iterator[None]:
+        self.wait_relayed()
+        self.command("source", "stop")
+        try:
+            yield
+        finally:
+            self.command("source", "start")
+
+
+def make_scene(
+    world: World, installation: Installation, count: int = 1, mode: str = "gtid"
+) -> Scene:
+    source, cluster = world.server(installation, "source", server_id=1), world.cluster(count=count)
+    cluster.start_receiver(
+        source, mode=mode, flavor="mariadb" if installation.name == MARIADB else "mysql"
+    )
+    cluster.start_listeners()
+    source.execute("CREATE DATABASE shop")
+    source.execute(f"CREATE USER reader IDENTIFIED BY '{SOURCE_PASSWORD}'")
+    source.execute("GRANT ALL ON *.* TO reader")
+    source.execute("CREATE TABLE shop.t (id INT PRIMARY KEY, name TEXT) CHARSET utf8mb4")
+    source.execute("INSERT INTO shop.t VALUES (1, 'é'), (2, NULL)")
+    scene = Scene(source, cluster, (cluster.followers() or cluster.nodes)[0])
+    scene.create_user("cdc")
+    scene.wait_relayed()
+    return scene
+
+
+@pytest.fixture(
+    scope="module",
+    params=[modern, *(pytest.param(each, marks=pytest.mark.thorough) for each in (mariadb, old))],
+)
+def scene(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Scene]:
+    world = World(directory=tmp_path_factory.mktemp("pass-through"), started=[])
+    try:
+        yield make_scene(world, request.param())
+    finally:
+        world.end()
+
+
+def rows(client: Any, sql: str) -> Any:
+    with client.cursor() as cursor:
+        cursor.execute(sql)
+        return list(cursor.fetchall())
+
+
+def refusal(client: Any, sql: str) -> str:
+    with pytest.raises(pymysql.MySQLError) as raised:
+        rows(client, sql)
+    return " ".join(map(str, raised.value.args))
+
+
+def until_eof(client: Any) -> list[bytes]:
+    payloads = []
+    while not (packet := client._read_packet()).is_eof_packet():
+        payloads.append(packet.get_all_data())
+    return payloads
+
+
+def prepare(client: Any, sql: str) -> bytes:
+    client._execute_command(Command.STMT_PREPARE, sql)
+    statement, *counts = struct.unpack_from("<x4sHH", client._read_packet().get_all_data())
+    for _ in filter(None, counts):
+        until_eof(client)
+    return bytes(statement)
+
+
+def test_the_session_begins_late_with_all_that_was_set(scene: Scene) -> None:
+    scene.wait_no_sessions()
+    with scene.connect(database="shop", charset="latin1", client_flag=CLIENT.FOUND_ROWS) as client:
+        rows(client, "SET @mine = 7, wait_timeout = 777")
+        rows(client, "SET @master_binlog_checksum = @@global.binlog_checksum")
+        assert rows(client, "SELECT @master_binlog_checksum") == [("CRC32",)]
+        assert scene.sessions() == []
+        found = rows(client, "SELECT name, @mine, @@wait_timeout, @@autocommit FROM t WHERE id = 1")
+        assert found == [("é", 7, 777, 0)]
+        assert client.query("UPDATE t SET name = NULL WHERE id = 2") == 1
+        assert refusal(client, "SELECT * FROM missing").startswith("1146")
+        assert rows(client, "SHOW ERRORS")[0][1] == 1146
+        assert refusal(client, "SELECT 1 FROM t; KILL 1").startswith("1064")
+
+
+def test_the_relay_answers_for_the_log_and_for_itself(scene: Scene) -> None:
+    with scene.connect(local_infile=True, ssl_disabled=True) as client:
+        assert rows(client, "SHOW SESSION STATUS LIKE 'Ssl_version'") == [("Ssl_version", "")]
+        [(own,)] = rows(client, "SELECT @@server_id")
+        assert own != scene.source.server_id
+        mixed = rows(client, "SELECT @@server_id, @@port, CONNECTION_ID(), @@binlog_checksum")
+        assert mixed == [(own, scene.source.port, client.thread_id(), "CRC32")]
+        variables = dict(rows(client, "SHOW VARIABLES"))
+        assert (variables["server_id"], variables["port"]) == (str(own), str(scene.source.port))
+        assert refusal(client, "PURGE BINARY LOGS BEFORE NOW()").startswith("1227")
+        load = "LOAD DATA LOCAL INFILE 'missing' INTO TABLE shop.t"
+        assert refusal(client, load)[:4] in {"1148", "3948", "4166"}
+        client._execute_command(Command.CHANGE_USER, b"reader\0\0\0")
+        with pytest.raises(pymysql.MySQLError, match="Unknown command"):
+            client._read_packet()
+
+
+def test_answers_of_any_size_keep_their_order(scene: Scene) -> None:
+    size = 17 << 20
+    statements = f"SELECT REPEAT('x', {size})", "SELECT CONNECTION_ID()", "SELECT MIN(id) FROM t"
+    with scene.connect(database="shop") as client:
+        packets = (encode_payload(b"\x03" + each.encode(), 0)[0] for each in statements)
+        client._write_bytes(b"".join(packets))
+        for expected in ("x" * size, client.thread_id(), 1):
+            client._next_seq_id = 1
+            client._read_query_result()
+            is_equal = client._result.rows == ((expected,),)
+            assert is_equal
+        filling = 0xFFFFFF - len("\x03SELECT LENGTH('')")
+        assert rows(client, f"SELECT LENGTH('{'x' * filling}')") == [(filling,)]
+
+
+def test_prepared_statements_cursors_and_field_lists(scene: Scene) -> None:
+    with scene.connect(database="shop") as client:
+        status = prepare(client, "SHOW MASTER STATUS")
+        query = prepare(client, "SELECT id FROM t WHERE name = ?")
+        client._execute_command(Command.STMT_SEND_LONG_DATA, query + b"\0\0" + "é".encode())
+        with_cursor = struct.pack("<BIBBH", 1, 1, 0, 1, 0xFE)
+        client._execute_command(Command.STMT_EXECUTE, query + with_cursor)
+        until_eof(client)
+        client._execute_command(Command.STMT_EXECUTE, status + struct.pack("<BI", 0, 1))
+        until_eof(client)
+        file, position = scene.source.binlog_position()
+        assert file.encode() + struct.pack("<Q", position) in until_eof(client)[0]
+        client._execute_command(Command.STMT_FETCH, query + struct.pack("<I", 9))
+        assert until_eof(client) == [b"\0\0" + struct.pack("<I", 1)]
+        client._execute_command(Command.STMT_CLOSE, query)
+        client._execute_command(Command.FIELD_LIST, b"t\0")
+        assert len(until_eof(client)) == 2
+
+
+@pytest.mark.filterwarnings("ignore:'db' is deprecated")
+def test_a_chunk_is_bracketed_by_the_sources_positions(scene: Scene) -> None:
+    """As Flink CDC does it, while the relay does not even have the file."""
+    source = scene.source
+    with scene.stalled(), scene.connect() as client:
+        source.execute("FLUSH BINARY LOGS")
+        source.execute("INSERT INTO shop.t VALUES (10, 'before')")
+        low = rows(client, "SHOW MASTER STATUS")[0][:2]
+        assert low == source.binlog_position()
+        source.execute("INSERT INTO shop.t VALUES (11, 'between')")
+        high = rows(client, "SHOW BINARY LOG STATUS")[0][:2]
+        assert high == source.binlog_position()
+        with scene.connect() as other:
+            assert rows(other, "SHOW BINARY LOGS")[-1][:2] == high
+        if "MariaDB" in client.server_version:
+            assert rows(client, "SHOW STATUS LIKE 'binlog_snapshot_file'")[0][1] == high[0]
+            gtids = f"SELECT BINLOG_GTID_POS('{high[0]}', {high[1]})"
+            assert rows(client, gtids) == list(source.execute(gtids))
+        stream = BinLogStreamReader(
+            scene.login() | {"read_timeout": 120},
+            server_id=77,
+            log_file=low[0],
+            log_pos=low[1],
+            resume_stream=True,
+            blocking=True,
+            slave_heartbeat=0.1,
+        )
+        stream.fetchone()  # the dump waits
+    with closing(stream):
+        event = next(each for each in stream if isinstance(each, WriteRowsEvent))
+        assert list(event.rows[0]["values"].values()) == [11, "between"]
+
+
+@pytest.mark.parametrize("running", ["", "SELECT BENCHMARK(100000000000, SHA2(RAND(), 256))"])
+def test_a_dead_client_leaves_no_lock(scene: Scene, running: str) -> None:
+    client = scene.connect()
+    rows(client, "FLUSH TABLES WITH READ LOCK")
+    if running:
+        client._execute_command(Command.QUERY, running)
+        wait_for(lambda: running in scene.sessions(), what="the statement runs")
+    client._sock.shutdown(socket.SHUT_RDWR)
+    client._force_close()
+    scene.wait_no_sessions()
+
+
+def test_kill_takes_the_relays_ids(scene: Scene) -> None:
+    running = "SELECT SLEEP(1000)"
+    with scene.connect() as client, scene.connect() as other:
+        client._execute_command(Command.QUERY, running)
+        wait_for(lambda: running in scene.sessions(), what="the statement runs")
+        rows(other, f"KILL QUERY {client.thread_id()}")
+        with suppress(pymysql.OperationalError):  # MariaDB's SLEEP fails, MySQL's returns 1
+            client._read_query_result()
+        assert rows(client, "SELECT MIN(id) FROM shop.t") == [(1,)]
+        rows(other, f"KILL {client.thread_id()}")
+        scene.wait_no_sessions()
+
+
+def test_a_user_with_tables_is_shown_no_events(scene: Scene) -> None:
+    scene.create_user("some", "--tables", "shop.t")
+    with scene.connect("some") as client:
+        rows(client, "PREPARE s FROM 'SELECT 1'")
+        for sql in ("SHOW BINLOG EVENTS", "show relaylog/**/events", "EXECUTE s"):
+            assert "--tables" in refusal(client, sql)
+
+
+def test_a_changed_password_is_that_clients_error(scene: Scene) -> None:
+    scene.source.execute("RENAME USER reader TO renamed")
+    with scene.connect() as client:
+        try:
+            assert "--queries-as" in refusal(client, "SELECT * FROM shop.t")
+        finally:
+            scene.source.execute("RENAME USER renamed TO reader")
+        assert rows(client, "SELECT MIN(id) FROM shop.t") == [(1,)]
+
+
+def test_a_user_without_the_option_is_told_of_it(scene: Scene) -> None:
+    with scene.connect_plainly() as client:
+        for sql in (
+            "SHOW DATABASES",
+            "SHOW FULL TABLES IN shop",
+            "SELECT table_name FROM information_schema.tables",
+            "SELECT * FROM shop.t",
+            "FLUSH TABLES WITH READ LOCK",
+            "USE shop",
+        ):
+            assert "--queries-as" in refusal(client, sql), sql
+
+
+@pytest.mark.parametrize("option", ["--compress", "--ssl-mode=DISABLED"])
+def test_the_prompt_reads_what_it_reads_at_the_source(scene: Scene, option: str) -> None:
+    def read(port: int, user: str, password: str) -> int:
+        sql = "SELECT *, REPEAT(name, 900000) FROM t; SELECT @@binlog_checksum; SHOW TABLES"
+        login = "--host=127.0.0.1", f"--port={port}", f"--user={user}", f"--password={password}"
+        words = [*tool("mysql"), *login, "--get-server-public-key", option, "shop", "-e", sql]
+        words.append("--default-character-set=latin1")
+        return hash(subprocess.run(words, capture_output=True, timeout=120, check=True).stdout)
+
+    direct = read(scene.source.port, "reader", SOURCE_PASSWORD)
+    assert read(scene.node.listen_port, "cdc", PASSWORD) == direct
+
+
+@pytest.mark.thorough
+def test_a_relay_by_position_gives_no_gtids(world: World) -> None:
+    scene = make_scene(world, modern(), mode="position")
+    with scene.connect() as client:
+        assert rows(client, "SHOW MASTER STATUS") == [(*scene.source.binlog_position(), "", "", "")]
+
+
+@pytest.mark.thorough
+def test_a_source_that_is_frozen_down_or_replaced(world: World) -> None:
+    """At a follower."""
+    scene = make_scene(world, modern(), count=3)
+    source, query = scene.source, "SELECT MIN(id) FROM shop.t"
+    new = attach(world, modern(), scene.node, server_id=2)
+    new.wait_for_gtids(source.gtid_executed())
+
+    def dump(*words: str) -> bytes:
+        return mysqlbinlog(
+            *words, port=scene.node.listen_port, user="cdc", password=PASSWORD
+        ).stdout
+
+    with scene.connect() as client, scene.connect() as later:
+        rows(client, query)
+        os.kill(source.pid, signal.SIGSTOP)
+        try:
+            assert "no login within" in refusal(later, query)
+        finally:
+            source.kill9()
+        assert refusal(client, query).startswith("1152")
+        assert refusal(later, query).startswith("1429")
+        assert b"shop.t" in dump("--to-last-log", rows(later, "SHOW BINARY LOGS")[0][0])
+        source.start()
+        assert rows(later, query) == [(1,)]
+
+        source.execute("SET GLOBAL super_read_only = ON")
+        new.stop_replica()
+        new.execute("RESET REPLICA ALL")
+        scene.command("source", "failover", "--to", f"{new.host}:{new.port}")
+        scene.wait_no_sessions()
+        assert "no longer the source" in refusal(later, query)
+    with scene.connect() as client:
+        assert rows(client, "SELECT @@port") == [(new.port,)]
+        file, position, *_ = rows(client, "SHOW MASTER STATUS")[0]
+        assert file != new.binlog_position()[0]
+        assert rows(client, "SHOW BINARY LOGS")[-1][:2] == (file, position)
+    assert b"CREATE" not in dump(f"--start-position={position}", file)
+    waiting = world.server(modern(), "waiting", server_id=3)
+    waiting.change_source(**scene.login(), auto_position=False, file=file, position=position)
+    waiting.start_replica()
+    wait_for(lambda: scene.node.listener_status()["slaves"], what="the replica's dump")
+    new.execute("CREATE DATABASE afterwards")
+    waiting.wait_for_gtids(f"{new.server_uuid()}:1")
+    assert waiting.replica_errors() == []
+    scene.cluster.wait_for_gtids(new.gtid_executed(), new)
+    assert dump(f"--start-position={position}", file).count(b"CREATE") == 1

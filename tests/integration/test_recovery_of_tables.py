@@ -1,0 +1,279 @@
+"""`kingbus recover run --only`: a dump of one schema, brought to an end and judged by its rows."""
+
+import json
+import re
+import shlex
+from typing import Any
+
+import pytest
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.recovery.plan import lacking
+from tests.support import backups, servers
+from tests.support.cluster import KingbusCluster, run_kingbus
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+pytestmark = pytest.mark.mysql
+
+SHOP = "--only 'shop.*'"
+
+
+class Scene:
+    """A source with the schemas `shop` and `crm`, its relay, and a server to restore."""
+
+    def __init__(self, world: World, flavor: str, *extra: str) -> None:
+        self.is_mariadb = flavor == "mariadb"
+        installation = getattr(servers, flavor)()
+        self.source, self.restored = (
+            world.server(installation, name, server_id=number, extra=("binlog_format=ROW", *extra))
+            for number, name in enumerate(("source", "restored"), 1)
+        )
+        self.archive, self.dump = world.directory / "archive", world.directory / "dump.sql"
+        self.archive.mkdir()
+        self.cluster = world.cluster(count=1, archive={"to": str(self.archive)})
+        self.cluster.start_receiver(self.source, flavor="mariadb" if self.is_mariadb else "mysql")
+        self.cluster.start_listeners()
+        self.node = self.cluster.nodes[0]
+        for schema in ("shop", "crm"):
+            self.write(
+                f"CREATE DATABASE {schema}",
+                f"CREATE TABLE {schema}.t (id INT PRIMARY KEY, v INT)",
+                f"INSERT INTO {schema}.t VALUES (1, 1), (2, 2)",
+            )
+
+    def write(self, *statements: str) -> str:
+        """Returns the last GTID, once the relay has it."""
+        for statement in statements:
+            self.source.execute(statement)
+        executed = self.source.gtid_executed()
+        wanted = GtidSet.parse(executed)
+        wait_for(
+            lambda: not lacking(GtidSet.parse(self.node.status()["executed_gtid_set"]), wanted),
+            what="the relay to have everything",
+        )
+        return backups.last_gtid(self.source, executed)
+
+    def restore(self) -> str:
+        """Returns the option that names the dump."""
+        backups.dump(self.source, self.dump)
+        backups.load(self.restored, self.dump)
+        return f"--backup {self.dump}"
+
+    def purge(self) -> str:
+        """Leave all that was written only in the archive. Returns a GTID after it."""
+        last = self.write("FLUSH LOCAL BINARY LOGS", "INSERT INTO crm.t VALUES (99, 0)")
+        files = [row["name"] for row in self.node.get("/binlog/files")]
+        wait_for(
+            lambda: self.node.get("/archive")["files"] >= len(files) - 1,
+            what="the files to be archived",
+            seconds=60,
+        )
+        self.node.ask("POST", "/binlog/purge", {"to": files[-1]})
+        return last
+
+    def recover(self, options: str, *, code: int = 0, command: str = "run") -> str:
+        target = f"mysql://{ADMIN_USER}@127.0.0.1:{self.restored.port}"
+        done = run_kingbus(
+            *("recover", command, "--target", target, *shlex.split(options)),
+            environment={
+                "KINGBUS_ADMIN": self.node.admin_url,
+                "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
+            },
+            seconds=120,
+        )
+        assert done.returncode == code, done.stderr + done.stdout
+        return done.stderr if code else done.stdout
+
+
+def shop_of(server: MySQLServer) -> dict[str, Any]:
+    return {name: sums for name, sums in server.checksums().items() if name.startswith("shop.")}
+
+
+def printed(pattern: str, text: str) -> str:
+    found = re.search(pattern, text)
+    assert found, text
+    return found[1]
+
+
+@pytest.mark.parametrize("flavor", ["modern", pytest.param("mariadb", marks=pytest.mark.thorough)])
+def test_one_schema_comes_back_from_the_archive(world: World, flavor: str) -> None:
+    scene = Scene(world, flavor)
+    backup = scene.restore()
+    scene.write(
+        "UPDATE shop.t a JOIN crm.t b USING (id) SET a.v = 7, b.v = 8",
+        "CREATE TABLE shop.later (id INT PRIMARY KEY)",
+        "CREATE VIEW crm.everyone AS SELECT * FROM crm.t",
+        "INSERT INTO shop.later SELECT id FROM crm.t",
+    )
+    before = shop_of(scene.source)
+    mistake = scene.write("DROP TABLE shop.t")
+    scene.purge()
+
+    said = scene.recover(f"{backup} --before {mistake} --only shop.t,shop.later,shop.tt", code=1)
+    assert "--only shop.tt matches no table" in said
+    said = scene.recover(f"{backup} --before {mistake} {SHOP}")
+    assert re.search(r"holds exactly \S+ for shop\.\* only", said)
+    assert scene.restored.checksums() == before
+    assert f"go on with {SHOP}" in scene.recover(f"{backup} --before {mistake}", code=1)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("flavor", ["modern", "mariadb"])
+def test_the_advice_works_as_printed(world: World, flavor: str) -> None:
+    scene = Scene(world, flavor)
+    child = "CREATE TABLE shop.{} (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES crm.t (id) {})"
+    scene.write(child.format("notes", "ON DELETE CASCADE"), child.format("bills", ""))
+    backup = scene.restore()
+    scene.write(
+        "SET SESSION binlog_format = STATEMENT",
+        "UPDATE crm.t SET v = 5",
+        "UPDATE crm.t SET v = 6",
+        "SET SESSION binlog_format = ROW",
+        "CREATE TRIGGER shop.twice BEFORE INSERT ON shop.t FOR EACH ROW SET NEW.v = 2 * NEW.v",
+        "CREATE PROCEDURE shop.nothing() SELECT 1",
+        "ALTER TABLE shop.t ADD CONSTRAINT known FOREIGN KEY (id) REFERENCES crm.t (id)",
+        "INSERT INTO crm.t VALUES (3, 3)",
+        "INSERT INTO shop.t VALUES (3, 3)",
+    )
+    wanted = shop_of(scene.source)["shop.t"]
+    mistake = scene.write("DELETE FROM shop.t")
+    scene.write("INSERT INTO shop.bills VALUES (3)")
+    scene.purge()
+
+    options = f"{backup} --without {mistake}"
+    for command in ("plan", "run"):
+        said = scene.recover(f"{options} {SHOP}", code=1, command=command)
+        assert "use --only 'shop.*,crm.t'" in said
+    options += " --only shop.t --only shop.bills"
+    for statement in printed("on the server: (.*); and", scene.recover(options, code=1)).split(";"):
+        scene.restored.execute(statement)
+    said = scene.recover(options, code=1)
+    found = scene.node.command(*printed(r"kingbus (binlog find \S+ \S+)\.", said).split())
+    assert found.stdout.count("UPDATE crm.t") == 2, found
+    options += printed(r"add( --without \S+)\.", said)
+    assert "Next: kingbus recover run" in scene.recover(options, command="plan")
+    for _ in range(2):
+        said = scene.recover(options)
+        assert "has reached" in said
+        assert "out of date: shop.notes" in said
+        assert re.search("trigger shop.twice.*procedure shop.nothing.*foreign key of shop.t", said)
+        assert "could not be filtered" in said
+        assert scene.restored.checksums() == shop_of(scene.source) | {"shop.t": wanted}
+    refused = scene.node.command("source", "failover", "--to", f"127.0.0.1:{scene.restored.port}")
+    assert "lacks the changes of all other tables" in refused.stderr
+    said = scene.recover(f"{options} --only crm.t", code=1)
+    reseeded = printed(r"kingbus (source reseeded [\w-]+)", said)
+    assert scene.node.command(*reseeded.split()).returncode == 0
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("flavor", "archived"),
+    [("modern", "all"), ("modern", "prepare"), ("modern", "none"), ("mariadb", "all")],
+)
+def test_a_run_that_lacked_the_option_goes_on_with_it(
+    world: World, flavor: str, archived: str
+) -> None:
+    """With a compressed protocol, and an XA transaction that is open from one run to the next."""
+    scene = Scene(world, flavor, "slave_compressed_protocol=ON")
+    backup = scene.restore()
+    scene.write("UPDATE crm.t SET v = 4", "CREATE TABLE shop.b (id INT PRIMARY KEY, v LONGBLOB)")
+    scene.write("INSERT INTO shop.b SELECT id, REPEAT('x', 3000000) FROM crm.t")
+    with scene.source.connect(autocommit=True) as link, link.cursor() as cursor:
+        for statement in (
+            "XA START 'x'",
+            "DELETE FROM crm.t WHERE id = 1",
+            "XA END 'x'",
+            "XA PREPARE 'x'",
+        ):
+            cursor.execute(statement)
+        if archived == "prepare":
+            scene.purge()
+        first, reached = scene.write("UPDATE shop.t SET v = 5"), scene.source.gtid_executed()
+        cursor.execute("XA COMMIT 'x'")
+    last = scene.write("UPDATE shop.t SET v = 6")
+    if archived == "all":
+        scene.purge()
+
+    assert "--only" in scene.recover(f"{backup} --after {first}", code=1)
+    scene.recover(f"{backup} --after {first} {SHOP}")
+    assert "holds exactly" in scene.recover(f"--backup-gtids '{reached}' --after {last} {SHOP}")
+    assert scene.restored.checksums() == shop_of(scene.source)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("flavor", ["old", "mariadb"])
+def test_case_is_ignored_if_the_source_ignores_it(world: World, flavor: str) -> None:
+    """From an empty server: the tables are all created on the way."""
+    scene, backup = Scene(world, flavor, "lower_case_table_names=1"), "--backup-gtids ''"
+    last = scene.write(
+        "CREATE TABLE SHOP.Items (id INT PRIMARY KEY)",
+        "INSERT INTO Shop.ITEMS SELECT id FROM CRM.t",
+        "ALTER TABLE sHop.T ADD w INT",
+        "UPDATE CRM.T SET v = 0",
+    )
+    assert "holds exactly" in scene.recover(f"{backup} --after {last} --only Shop.T,shop.iTems")
+    assert scene.restored.checksums() == shop_of(scene.source)
+
+
+@pytest.mark.thorough
+def test_a_server_is_attached_by_hand(world: World) -> None:
+    scene = Scene(world, "modern", "binlog_transaction_compression=ON")
+    scene.restore()
+    last = scene.write("UPDATE shop.t a JOIN crm.t b USING (id) SET a.v = 7, b.v = 8")
+    wanted, executed = shop_of(scene.source), scene.source.gtid_executed()
+    scene.write("DROP TABLE shop.t")
+    done = scene.node.command("recover", "begin", "--after", last, "--only", "shop.*", "--json")
+    begun = json.loads(done.stdout)
+    host, port = begun["addresses"][0].split(":")
+    scene.restored.change_source(
+        host=host,
+        port=int(port),
+        user=begun["user"],
+        password=begun["password"],
+        compression="zstd",
+    )
+    scene.restored.start_replica()
+    scene.restored.wait_for_gtids(executed)
+    assert scene.restored.checksums() == wanted
+    assert "has got only" in scene.recover(f"--after {last}", code=1)
+
+
+@pytest.mark.thorough
+def test_a_relay_that_was_restored_needs_no_source(world: World) -> None:
+    scene = Scene(world, "modern")
+    backup = scene.restore()
+    last = scene.write("UPDATE shop.t a JOIN crm.t b USING (id) SET a.v = 7, b.v = 8")
+    scene.purge()
+    scene.cluster.stop()
+    cluster = KingbusCluster(world.directory / "new", count=1)
+    world.started.append(cluster)
+    (scene.node,) = cluster
+    scene.node.write_config()
+    places = "--from", str(scene.archive), "--config", str(scene.node.config_file)
+    assert run_kingbus("storage", "restore", *places).returncode == 0
+    cluster.start()
+    cluster.start_listeners()
+
+    assert "holds exactly" in scene.recover(f"{backup} --after {last} {SHOP}")
+    assert scene.restored.checksums() == shop_of(scene.source)
+    cluster.stop()
+    cluster.start()
+    cluster.start_receiver(scene.source)
+    scene.write("DELETE FROM crm.t")
+    assert "has got only" in scene.recover(f"--after {last}", code=1)
+
+
+@pytest.mark.thorough
+def test_a_cascade_that_is_added_after_the_backup_is_refused(world: World) -> None:
+    scene = Scene(world, "mariadb")
+    backup = scene.restore()
+    last = scene.write(
+        "ALTER TABLE shop.t ADD FOREIGN KEY (id) REFERENCES crm.t (id) ON DELETE CASCADE",
+        "DELETE FROM crm.t",
+    )
+    said = scene.recover(f"{backup} --after {last} {SHOP}", code=1)
+    assert "shop.t gets a cascading foreign key to a table outside --only" in said
+    assert not scene.restored.replica_status()

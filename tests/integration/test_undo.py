@@ -1,0 +1,208 @@
+"""`recover undo` in the cases that random drills seldom meet, judged by the rows."""
+
+import contextlib
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from kingbus.cli.recover.commands import recover_group
+from tests.support.installations import MARIADB, MYSQL_57, Installation
+from tests.support.relayed_files import wait_for_end
+from tests.support.servers import mariadb, modern, release
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+pytestmark = pytest.mark.mysql
+
+TABLE = (
+    "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, u INT UNIQUE, a VARCHAR(9), b INT,"
+    " g INT AS (b + 1), at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6));"
+    "INSERT INTO t (id, u, a, b) VALUES (0, 0, 'a', 0), (1, 1, 'b', 1), (2, 2, 'c', 2)"
+)
+CHILD = (
+    "CREATE TABLE c (id INT PRIMARY KEY, t INT, CONSTRAINT k FOREIGN KEY (t) REFERENCES t (id) {})"
+)
+
+
+class Shop:
+    """A source with its relay."""
+
+    def __init__(self, world: World, installation: Installation) -> None:
+        self.is_mariadb = installation.name == MARIADB
+        extra = ["max_allowed_packet=4M"]
+        self.source = world.server(installation, "source", server_id=5, extra=extra)
+        (archive := world.directory / "archive").mkdir()
+        self.cluster = world.cluster(count=1, archive={"to": str(archive)})
+        flavor = {"flavor": "mariadb"} if self.is_mariadb else {}
+        self.cluster.start_receiver(self.source, **flavor)
+        self.connection = self.source.connect()
+        self.run(
+            "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'; CREATE USER dba IDENTIFIED BY 'pw'; GRANT"
+            " SELECT, INSERT, UPDATE, DELETE, TRIGGER, CREATE TEMPORARY TABLES ON shop.* TO dba"
+        )
+
+    def run(self, statements: str) -> list[Any]:
+        with self.connection.cursor() as cursor:
+            for each in statements.split(";"):
+                cursor.execute(each)
+            return list(cursor.fetchall())
+
+    def mistake(self, statements: str) -> str:
+        self.run(statements)
+        if self.is_mariadb:
+            return str(self.run("SELECT @@gtid_binlog_pos")[0][0])
+        return str(self.run("SELECT @@GLOBAL.gtid_executed")[0][0]).replace(":1-", ":")
+
+    def rows(self) -> list[Any]:
+        return [sorted(self.run(f"SELECT * FROM {t}"), key=str) for (t,) in self.run("SHOW TABLES")]
+
+    def undo(self, *words: str, refused: str = "") -> dict[str, Any]:
+        wait_for_end(self.cluster, self.source)
+        before = self.rows()
+        places = ["--target", f"mysql://dba@127.0.0.1:{self.source.port}"]
+        places += ["--admin", self.cluster.nodes[0].admin_url]
+        done = CliRunner().invoke(
+            recover_group,
+            ["undo", *words, *places, "--json"],
+            env={"KINGBUS_TARGET_PASSWORD": "pw"},
+            catch_exceptions=False,
+        )
+        assert done.exit_code == bool(refused) and refused in done.stderr, done.stderr
+        if refused or "--apply" not in words:
+            assert self.rows() == before
+        return dict(json.loads(done.stdout))
+
+    def round_trip(self, *transactions: str) -> None:
+        before = self.rows()
+        gtids = [self.mistake(each) for each in transactions]
+        assert self.undo(*gtids, "--apply")["applied"], transactions
+        assert self.rows() == before, transactions
+        assert not self.undo(*gtids, "--apply")["applied"], transactions
+
+
+def chains_and_swaps(shop: Shop) -> None:
+    shop.round_trip("DELETE FROM t")
+    shop.round_trip("UPDATE t SET id = id + 1 ORDER BY id DESC")
+    shop.round_trip("UPDATE t SET u = u + 10", "UPDATE t SET u = 12 - u")
+    shop.round_trip("UPDATE t SET id = id + 10", "REPLACE INTO t (id, u) VALUES (11, 2), (7, 7)")
+    shop.run("CREATE TABLE n (a FLOAT, b TEXT); INSERT n VALUES (.1, 'x'), (.1, 'x'), (NULL, 'X')")
+    shop.round_trip("UPDATE n SET a = 3")
+    shop.undo(shop.mistake("DELETE FROM n LIMIT 1"), "--apply", refused="ambiguous")
+
+
+def later_changes(shop: Shop) -> None:
+    gtid = shop.mistake("UPDATE t SET a = 'x', u = u + 10")
+    shop.run(
+        "UPDATE t SET b = 9; UPDATE t SET a = 'X' WHERE id = 1; INSERT t (id, u) VALUES (5, 2)"
+    )
+    times = shop.run("SELECT at FROM t")
+    (table,) = shop.undo(gtid, "--apply", refused="--skip-changed")["tables"]
+    assert [row["key"] for row in table["rows"]] == ["id=1", "id=2"]
+    with contextlib.closing(shop.source.connect(autocommit=False)) as other:
+        other.cursor().execute("SELECT * FROM shop.t FOR UPDATE")
+        shop.undo(gtid, "--skip-changed")  # waits for no lock
+    shop.undo(gtid, "--apply", "--skip-changed")
+    assert shop.run("SELECT a, b FROM t LIMIT 3") == [("a", 9), ("X", 9), ("x", 9)]
+    assert shop.run("SELECT at FROM t") == times
+
+
+def foreign_keys(shop: Shop) -> None:
+    shop.run(CHILD.format("ON UPDATE CASCADE ON DELETE CASCADE") + "; INSERT c VALUES (1, 1)")
+    shop.round_trip("UPDATE t SET id = id + 10")
+    gtid = shop.mistake("INSERT t (id) VALUES (8)")
+    shop.run("INSERT c VALUES (2, 8)")
+    shop.undo(gtid, "--apply", refused="referred to")
+    child, parent = shop.mistake("DELETE FROM c"), shop.mistake("DELETE FROM t")
+    shop.undo(child, "--apply", refused="row that is gone")
+    logs_cascades = shop.run("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'")
+    shop.undo(child, parent, refused="" if logs_cascades else "not in the log")
+    assert shop.undo(child, parent, "--apply", "--accept-cascades")["applied"]
+    if logs_cascades:
+        shop.round_trip("DELETE FROM t")
+
+
+def lost_children(shop: Shop) -> None:
+    shop.run(CHILD.format("ON UPDATE CASCADE ON DELETE CASCADE").replace("t (id)", "t (u)"))
+    if not shop.run("INSERT c VALUES (1, 1); SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
+        shop.undo(shop.mistake("UPDATE t SET u = NULL"), "--apply", refused="not in the log")
+        gtid = shop.mistake("DELETE FROM t")
+        shop.run("ALTER TABLE c DROP FOREIGN KEY k")
+        shop.undo(gtid, "--apply", refused="dropped a constraint")
+
+
+def triggers(shop: Shop) -> None:
+    gtid = shop.mistake("DELETE FROM t")
+    shop.run("CREATE TRIGGER sets BEFORE INSERT ON t FOR EACH ROW SET NEW.b = 7")
+    shop.undo(gtid, "--apply", refused="see trigger sets")
+    shop.run("DROP TRIGGER sets; CREATE TABLE log (id INT)")
+    shop.run("CREATE TRIGGER logs AFTER INSERT ON t FOR EACH ROW INSERT log VALUES (NEW.id)")
+    shop.undo(gtid, "--apply", refused="--run-triggers")
+    assert shop.undo(gtid, "--apply", "--run-triggers")["warnings"]
+
+
+def refusals(shop: Shop) -> None:
+    for setting, reason in (("format = STATEMENT", "statement"), ("row_image = MINIMAL", "lack")):
+        gtid = shop.mistake(f"SET binlog_{setting}; UPDATE t SET b = b + 1")
+        shop.run("SET binlog_format = ROW, binlog_row_image = FULL")
+        assert f"--before {gtid}" in shop.undo(gtid, "--apply", refused=reason)["instead"]
+    gtid = shop.mistake("DELETE FROM t")
+    shop.undo(shop.mistake("TRUNCATE t"), refused="is DDL")
+    shop.undo(gtid, "--apply", refused="altered since")
+    gtid = shop.mistake("CREATE TABLE m (a INT PRIMARY KEY) ENGINE=MyISAM; INSERT m VALUES (1)")
+    shop.undo(gtid, "--apply", refused="no transactions")
+
+
+def unlogged_ddl(shop: Shop) -> None:
+    gtid = shop.mistake("DELETE FROM t")
+    ((then,),) = shop.run("SELECT UNIX_TIMESTAMP()")
+    wait_for(lambda: shop.run("SELECT UNIX_TIMESTAMP()")[0][0] > then + 2, what="a later second")
+    shop.run("SET sql_log_bin = 0; ALTER TABLE t MODIFY b INT AFTER id, MODIFY u INT AFTER a")
+    shop.run("SET sql_log_bin = 1")
+    shop.undo(gtid, "--apply", refused="altered since")
+
+
+def large_values_of_xa_from_the_archive(shop: Shop) -> None:
+    shop.run("CREATE TABLE l (id INT PRIMARY KEY, b LONGBLOB, t LONGTEXT CHARSET latin1)")
+    shop.run("INSERT l VALUES (1, REPEAT(X'00ff', 1500000), REPEAT('plain', 800000))")
+    before = shop.rows()
+    shop.run("SET @x = 1 /*!80020 , binlog_transaction_compression = ON */")
+    gtid = shop.mistake("XA START 'x'; DELETE FROM l; XA END 'x'; XA PREPARE 'x'")
+    newest = shop.run("XA COMMIT 'x'; FLUSH BINARY LOGS; SHOW BINARY LOGS")[-1][0]
+    wait_for_end(shop.cluster, shop.source)
+    (node,) = shop.cluster.nodes
+
+    def is_purged() -> bool:
+        node.command("binlog", "purge", "--to", newest, "--yes")
+        return len(json.loads(node.command("binlog", "list", "--json").stdout)) == 1
+
+    wait_for(is_purged, what="the purge of the archived files")
+    shop.undo(gtid, "--apply")
+    assert shop.rows() == before
+
+
+def old() -> Installation:
+    return release(MYSQL_57)
+
+
+@pytest.mark.parametrize(
+    "installed", [modern, *(pytest.param(s, marks=pytest.mark.thorough) for s in (mariadb, old))]
+)
+def test_undo(world: World, installed: Callable[[], Installation]) -> None:
+    """The cases share one server."""
+    shop = Shop(world, installed())
+    with contextlib.closing(shop.connection):
+        for case in (
+            chains_and_swaps,
+            later_changes,
+            foreign_keys,
+            lost_children,
+            triggers,
+            refusals,
+            unlogged_ddl,
+            large_values_of_xa_from_the_archive,
+        ):
+            shop.run(f"DROP DATABASE IF EXISTS shop; CREATE DATABASE shop; USE shop; {TABLE}")
+            case(shop)

@@ -1,0 +1,43 @@
+"""A few seeds of `scripts/undo-drills` for each flavor, and the commands of the manual's page."""
+
+import shlex
+
+import pytest
+
+from tests.support.installations import Installation
+from tests.support.manual import text_of, typed_parts
+from tests.support.world import World
+from tests.undo.drills import REFUSED, UNDONE, Drill, Stage
+
+pytestmark = pytest.mark.mysql
+
+
+def follow_the_page(stage: Stage) -> None:
+    source = stage.source
+    source.execute("CREATE DATABASE shop")
+    source.execute("CREATE TABLE shop.orders (id INT PRIMARY KEY)")
+    source.execute("INSERT INTO shop.orders VALUES " + ",".join(f"({n})" for n in range(1000)))
+    before = source.checksums()
+    source.execute("DELETE FROM shop.orders")
+    stage.wait_for_relay()
+    find, look, apply = (text.splitlines()[-1] for _, text in typed_parts(text_of("undo.md")))
+    suggested = stage.command(*shlex.split(find)[1:]).stderr.splitlines()[-1].partition(": ")[2]
+    for line in (suggested, look, apply):
+        assert source.checksums() != before
+        words = [stage.target if "mysql://" in word else word for word in shlex.split(line)]
+        words[3] = suggested.split()[3]
+        done = stage.command(*words[1:])
+        assert done.returncode == 0, done.stderr
+    assert source.checksums() == before
+
+
+@pytest.mark.parametrize("flavor", ["modern", "mariadb"])
+def test_mistakes_are_undone_or_refused(
+    world: World, flavor: str, request: pytest.FixtureRequest
+) -> None:
+    installation: Installation = request.getfixturevalue(flavor)
+    stage = Stage(world, installation)
+    follow_the_page(stage)
+    # Without concurrent writes, whose locks would make the outcome depend on the machine's load.
+    for seed, case, outcome in (1, "quiet", UNDONE), (2, "quiet", UNDONE), (3, "changed", REFUSED):
+        assert Drill(stage, seed, case).perform() == outcome

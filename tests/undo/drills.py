@@ -1,0 +1,251 @@
+"""A mistake on a real server and its undo, judged by a second server that never ran the mistake."""
+
+import contextlib
+import random
+import subprocess
+import time
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pymysql
+from pymysql.constants import ER
+
+from tests.support.backups import last_gtid
+from tests.support.cluster import run_kingbus
+from tests.support.installations import MARIADB, Installation
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
+from tests.support.waiting import wait_for
+from tests.support.world import World
+from tests.undo.columns import Types
+from tests.undo.tables import DISPUTED, Table
+
+UNDONE, REFUSED = "undone", "refused"
+_MUST_REFUSE = ("changed", "ddl", "statement", "minimal", "altered")
+_MAY_REFUSE = ("twins", "noblob")
+_KEYLESS = ("no key", "twins")
+CASES = (*["busy", "quiet"] * 7, *["no key", "changed"] * 2, *_MUST_REFUSE, *_MAY_REFUSE)
+_LOGGING = {
+    "statement": "binlog_format = STATEMENT",
+    "minimal": "binlog_row_image = MINIMAL",
+    "noblob": "binlog_row_image = NOBLOB",
+}
+_SESSION = "SET sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO', time_zone = '+00:00'"
+_MODES = "DEFAULT", "'TRADITIONAL'", "'ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH'"
+_CONCURRENT_WRITES = 40
+
+Checksums = dict[tuple[str, int, str], list[Any]]
+"""By table, id and column."""
+
+
+class Stage:
+    """The source, its relay and the reference, which many drills use in turn."""
+
+    def __init__(self, world: World, installation: Installation) -> None:
+        self.is_mariadb = installation.name == MARIADB
+        self.is_recent = installation.version >= (8,)
+        self.source = world.server(installation, "source", server_id=1)
+        self.reference = world.server(installation, "reference", server_id=2)
+        cluster = world.cluster(count=1)
+        cluster.start_receiver(self.source, flavor="mariadb" if self.is_mariadb else "mysql")
+        self.node = cluster.nodes[0]
+        self.target = f"mysql://{ADMIN_USER}@{self.source.host}:{self.source.port}"
+        self.charsets = sorted((row[0], row[3]) for row in self.source.execute("SHOW CHARSET"))
+
+    def wait_for_relay(self) -> None:
+        wait_for(
+            lambda: self.node.status()["executed_gtid_set"] == self.source.gtid_executed(),
+            what="the relay to have everything",
+            explain=self.node.status,
+        )
+
+    def command(self, *words: str) -> "subprocess.CompletedProcess[str]":
+        variables = {
+            "KINGBUS_ADMIN": self.node.admin_url,
+            "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
+        }
+        return run_kingbus(*words, environment=variables, seconds=120)
+
+
+class Drill:
+    """One seed. `script` has what the source ran, to repeat a violation by hand."""
+
+    def __init__(self, stage: Stage, seed: int, case: str = "") -> None:
+        self._stage = stage
+        self._chance = chance = random.Random(seed)
+        self.case = case or chance.choice(CASES)
+        self.script: list[str] = []
+        self._schema = f"drill{seed}"
+        self._gtids: list[str] = []
+        self._said = ""
+        types = Types(chance, stage.charsets, is_mariadb=stage.is_mariadb)
+        self._tables = [
+            Table(
+                f"{self._schema}.{name}",
+                chance,
+                types,
+                has_key=self.case not in _KEYLESS,
+                can_hide=stage.is_recent,
+            )
+            for name in chance.sample(["orders", "`order`", "`é ``%s.x`"], chance.randint(1, 3))
+        ]
+
+    def perform(self) -> str:
+        """UNDONE or REFUSED. Raises AssertionError for a violation."""
+        self._configure()
+        with self._stage.source.connect() as source, self._stage.reference.connect() as reference:
+            self._source, self._reference = source, reference
+            self._create()
+            self._make_mistake()
+            self._stage.wait_for_relay()
+            outcome = self._judge()
+            self._on_both([f"DROP DATABASE {self._schema}"])
+        return outcome
+
+    def _configure(self) -> None:
+        stage, switch = self._stage, ("ON", "OFF")
+        choices: dict[str, Sequence[str]] = {
+            "sql_mode": _MODES,
+            "time_zone": ("'+00:00'", "'-07:30'"),
+        }
+        if stage.is_mariadb:
+            choices["binlog_row_metadata"] = "'FULL'", "'MINIMAL'", "'NO_LOG'"
+            choices["log_bin_compress"] = switch
+        elif stage.is_recent:
+            choices["binlog_row_metadata"] = "'FULL'", "'MINIMAL'"
+            choices["binlog_transaction_compression"] = switch
+            choices["binlog_row_value_options"] = "''", "'PARTIAL_JSON'"
+        for name, values in choices.items():
+            self.script.append(f"SET GLOBAL {name} = {self._chance.choice(values)}")
+            stage.source.execute(self.script[-1])
+
+    def _on_source(self, statements: Iterable[str]) -> None:
+        for each in statements:
+            self.script.append(each)
+            _run(self._source, each)
+
+    def _on_both(self, statements: Iterable[str]) -> None:
+        for each in [_now(), *statements]:
+            self._on_source([each])
+            _run(self._reference, each)
+
+    def _work(self, count: int) -> list[str]:
+        return [self._chance.choice(self._tables).work() for _ in range(count)]
+
+    def _create(self) -> None:
+        is_logged = self._chance.randrange(2)  # otherwise the tables are older than the log
+        self._on_both([_SESSION, f"SET sql_log_bin = {is_logged}"])
+        self._on_both([f"CREATE DATABASE {self._schema}"])
+        for table in self._tables:
+            self._on_both(table.creation())
+            if self.case == "twins":
+                self._on_both([table.insert([1, 7, 8])] * 2)
+        self._on_both(["SET sql_log_bin = 1"])
+
+    def _commit_wrongly(self, statements: Sequence[str]) -> None:
+        source = self._stage.source
+        before = source.gtid_executed()
+        self._on_source([_now(), "BEGIN", *statements, "COMMIT"])
+        if (executed := source.gtid_executed()) != before:
+            self._gtids.append(last_gtid(source, executed))
+            self.script.append(f"-- that was the mistake {self._gtids[-1]}")
+
+    def _make_mistake(self) -> None:
+        chance, table = self._chance, self._tables[0]
+        wrong, later = table.collision() if self.case == "changed" else ([], [])
+        # The obstacle is in the oldest transaction, which an undo reaches last.
+        if self.case in _LOGGING:
+            self._on_source([f"SET {_LOGGING[self.case]}"])
+            wrong = [f"UPDATE {table.name} SET price = 0 WHERE id = {DISPUTED}"]
+        elif self.case == "ddl":
+            wrong = [f"TRUNCATE {table.name}"]
+        elif self.case == "altered":
+            wrong, later = [table.wrong_update()], [self._alteration(table)]
+        self._commit_wrongly(wrong)
+        self._on_source(["SET binlog_format = ROW, binlog_row_image = FULL"])
+        wanted = len(self._gtids) + chance.choice([1, 1, 2, 4])
+        while len(self._gtids) < wanted:
+            tables = chance.choices(self._tables, k=chance.choice([1, 2, 5]))
+            self._commit_wrongly([each.mistake() for each in tables])
+            self._on_both(self._work(4))
+            if chance.random() < 0.1:
+                self._on_source(["FLUSH LOCAL BINARY LOGS"])
+        self._on_both(later)
+        chance.shuffle(self._gtids)
+
+    def _alteration(self, table: Table) -> str:
+        """Only the first one shows in the column types of a row event."""
+        changes = "ADD extra INT FIRST", "MODIFY price INT UNSIGNED NOT NULL AFTER visits"
+        return f"ALTER TABLE {table.name} {self._chance.choice(changes)}"
+
+    def _undo(self, *options: str) -> bool:
+        words = "recover", "undo", *self._gtids, "--target", self._stage.target, *options
+        done = self._stage.command(*words)
+        self._said = f"undo {' '.join(options)} exits {done.returncode}: {done.stdout}{done.stderr}"
+        assert done.returncode in {0, 1}, self._said
+        assert "kingbus: unexpected" not in done.stderr, self._said
+        return done.returncode == 0
+
+    def _checksums(self, connection: "pymysql.Connection[Any]") -> Checksums:
+        found: Checksums = {}
+        for table in self._tables:
+            sums = table.checksums()
+            rows = _run(connection, f"SELECT id, {', '.join(sums.values())} FROM {table.name}")
+            for number, *values in sorted(rows, key=str):
+                for column, value in zip(sums, values, strict=True):
+                    found.setdefault((table.name, number, column), []).append(value)
+        return found
+
+    def _expect(self, wanted: Checksums, violation: str) -> None:
+        found = self._checksums(self._source)
+        wrong = sorted(place for place in found | wanted if found.get(place) != wanted.get(place))
+        assert not wrong, f"{violation}: {len(wrong)} values, as {wrong[:3]}; {self._said}"
+
+    def _judge(self) -> str:
+        damaged = self._checksums(self._source)
+        is_promised = self._undo()
+        self._expect(damaged, "changed without --apply")
+        writes = self._work(_CONCURRENT_WRITES if self.case == "busy" else 0)
+        with ThreadPoolExecutor(1) as thread:
+            undoing = thread.submit(self._undo, "--apply")
+            for each in writes:
+                self._on_both([each])
+                with contextlib.suppress(TimeoutError):
+                    undoing.result(0.02)  # spreads the writes over the command's run
+        if is_undone := undoing.result():
+            assert self.case not in _MUST_REFUSE, f"not refused; {self._said}"
+            assert is_promised, "refused without --apply only"
+        else:
+            assert self.case in _MUST_REFUSE + _MAY_REFUSE, f"refused without cause; {self._said}"
+            self._expect(damaged, "refused, but changed")
+            advice = "--skip-changed" if self.case == "changed" else "recover run"
+            assert advice in self._said, f"no word of {advice}; {self._said}"
+        options = ["--apply"] if is_undone else ["--apply", "--skip-changed"]
+        if self.case == "changed":
+            assert self._undo(*options), f"refused without cause; {self._said}"
+        is_mended = is_undone or self.case == "changed"
+        wanted = self._checksums(self._reference) if is_mended else damaged
+        self._expect(wanted, "differs from the reference")
+        is_repeated = self._undo(*options)
+        self._expect(wanted, "changed by the second undo")
+        # Without a key, a row that is back cannot be told from a twin that was never deleted.
+        if self.case not in _KEYLESS:
+            assert is_repeated == is_mended, f"the second undo disagrees; {self._said}"
+        return UNDONE if is_undone else REFUSED
+
+
+def _now() -> str:
+    """Gives both servers one clock: the real one, since an undo compares it with a table's age."""
+    return f"SET timestamp = {time.time():.6f}"
+
+
+def _run(connection: "pymysql.Connection[Any]", statement: str) -> list[tuple[Any, ...]]:
+    """Like an application, it tries again after a deadlock."""
+    while True:
+        try:
+            with connection.cursor() as cursor:
+                cursor.execute(statement)
+                return list(cursor.fetchall())
+        except pymysql.err.OperationalError as error:
+            if error.args[0] != ER.LOCK_DEADLOCK:
+                raise

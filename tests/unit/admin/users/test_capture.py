@@ -1,0 +1,97 @@
+"""A user's tables and its account at the source, through the API of a follower."""
+
+import json
+
+import pytest
+
+from kingbus.accounts.users import new_user, stored_user
+from kingbus.admin.api.schema import ChangeUsers
+from kingbus.admin.users.capture import resealed
+from kingbus.admin.users.plan import plan_users, users_at
+from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
+from kingbus.security.secrets import QUERIES_PASSWORD, ClusterSecret
+from kingbus.state.command import CAPTURE_VERSION, encode
+from tests.support.admin.api_client import Browser
+from tests.support.admin.fakes import Pair
+
+SECRET = "of-the-source"
+QUERIES = {"queries_as": "reader", "queries_password": SECRET}
+CDC = {"name": "cdc", "role": "replication", "tables": "shop.*, crm.customers", **QUERIES}
+
+
+async def with_cdc() -> tuple[Pair, Browser]:
+    pair = Pair()
+    for command in (
+        Command(source_config=SourceConfig(addresses=["source.invalid:3306"], user="repl")),
+        Command(server_config=ServerConfig(member_id=pair.n1.node.id, users=[User(name="own")])),
+    ):
+        await pair.n1.node.propose(encode(command))
+    browser = Browser(pair.n2)
+    await browser.data("POST", "/users", CDC)
+    return pair, browser
+
+
+async def test_each_option_changes_by_itself_and_the_password_is_never_shown() -> None:
+    pair, browser = await with_cdc()
+    assert pair.secret is not None
+    for change, tables, password in (
+        ({"new_password": True, "role": "read"}, ["shop.*", "crm.customers"], SECRET),
+        ({"tables": ["a.b"]}, ["a.b"], SECRET),
+        ({"queries_password": SECRET * 2}, ["a.b"], SECRET * 2),
+        ({"all_tables": True}, [], SECRET * 2),
+    ):
+        reply = await browser.data("PUT", "/users", {"name": "cdc", **change})
+        assert (reply["tables"], reply["queries_as"]) == (tables, "reader")
+        stored = pair.shared.state.users["cdc"]
+        assert pair.secret.open(stored.queries.password, QUERIES_PASSWORD) == password
+        shown = [reply, await browser.data("GET", "/users"), await browser.data("GET", "/audit")]
+        assert SECRET not in json.dumps(shown) + str(stored)
+    await browser.data("PUT", "/users", {"name": "cdc", "no_queries": True})
+    assert stored_user(pair.shared.state.users["cdc"]).queries is None
+
+
+async def test_what_would_defeat_an_option_is_refused() -> None:
+    pair, browser = await with_cdc()
+    before = dict(pair.shared.state.users)
+    listener = {"addr": "127.0.0.1:3390", "user": "cdc", "password": "x"}
+    source = {"mysql_addr": "source.invalid:3306", "mysql_user": "reader"}
+    for path, body, words in (
+        ("/users", {"name": "cdc", "role": "operate"}, "both --tables"),
+        ("/users", {"name": "cdc", "role": "admin", "all_tables": True}, "both --queries-as"),
+        ("/users", {"name": "cdc", "tables": []}, "at least one table"),
+        ("/users", {"name": "cdc", "tables": "shop"}, "write DB.TABLE"),
+        ("/users", {"name": "cdc", "queries_as": "other"}, "needs queries_password"),
+        ("/users", {"name": "cdc", **QUERIES, "queries_as": "repl"}, "cannot share"),
+        ("/users", {"name": "own", "tables": "a.*"}, "listener's own"),
+        ("/binlog/server/start", listener, "listener's own"),
+        ("/binlog/syncer/config", source, "cannot share"),
+    ):
+        assert words in (await browser.refused("PUT", path, body))[1]
+    assert pair.shared.state.users == before
+
+
+async def test_options_outlast_grants_configured_users_and_keys() -> None:
+    pair, _ = await with_cdc()
+    state, new = pair.shared.state, ClusterSecret.generate()
+    cdc = stored_user(state.users["cdc"])
+    grant = {"action": "grant", "users": [{"name": "cdc"}], "rights": ["monitor"]}
+    changes = plan_users(state, ChangeUsers.model_validate(grant)).changes
+    assert changes is not None
+    granted = stored_user(changes.users[0])
+    assert (granted.tables, granted.queries) == (cdc.tables, cdc.queries)
+    assert users_at(state.users, [new_user("cdc", "configured")], 0) == [cdc]
+
+    assert pair.secret is not None
+    (sealed,) = resealed(state.users.values(), new.joined_by(pair.secret))
+    assert new.open(sealed.queries.password, QUERIES_PASSWORD) == SECRET
+    assert stored_user(sealed) == cdc, "sessions go on"
+
+
+@pytest.mark.parametrize("option", [{"tables": "a.*"}, QUERIES])
+async def test_an_older_member_prevents_them(option: dict[str, str]) -> None:
+    pair = Pair()
+    older = MemberAttributes(member_id=pair.n2.node.id, command_version=CAPTURE_VERSION - 1)
+    await pair.n1.node.propose(encode(Command(member_attributes=older)))
+    body = {"name": "cdc", "role": "replication", **option}
+    assert "later version" in (await Browser(pair.n1).refused("POST", "/users", body))[1]
+    assert not pair.shared.state.users

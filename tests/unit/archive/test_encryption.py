@@ -1,0 +1,142 @@
+"""An encrypted store returns what was written or an error, and never writes clear text."""
+
+import random
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from pydantic import ValidationError
+
+from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.cipher import BLOCK_BYTES, HEADER_BYTES, STORED_BLOCK_BYTES
+from kingbus.archive.directory import DirectoryStore
+from kingbus.archive.encrypting_store import EncryptingStore
+from kingbus.archive.errors import ArchiveKeyError, DamagedError, StoreError
+from kingbus.archive.file_upload import PART_BYTES
+from kingbus.cli.archive.encryption import key_uses
+from kingbus.config import ArchiveSection
+from kingbus.security.secrets import ClusterSecret
+
+OLD, NEW = ClusterSecret.of(b"o" * 32), ClusterSecret.of(b"n" * 32)
+NAME = "files/binlog.000001"
+CONTENT = random.Random(1).randbytes(3 * BLOCK_BYTES)
+SECOND, THIRD, LAST = (HEADER_BYTES + number * STORED_BLOCK_BYTES for number in (1, 2, 3))
+
+
+def opened(place: Path, keys: ClusterSecret | None = OLD, **options: bool) -> EncryptingStore:
+    return EncryptingStore(DirectoryStore(place, owner="n1"), keys, origin="the file", **options)
+
+
+@pytest.mark.parametrize("keys", [OLD, None])
+@pytest.mark.parametrize("size", [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, 2 * BLOCK_BYTES + 1])
+def test_every_range(tmp_path: Path, size: int, keys: ClusterSecret | None) -> None:
+    opened(tmp_path, keys).put(NAME, content := CONTENT[:size])
+    store = opened(tmp_path)
+    assert store.size(NAME) == size
+    edges = (1, 40, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, size, 9 * BLOCK_BYTES)
+    for start in (0, *edges):
+        for count in edges:
+            assert store.get(NAME, start, count) == content[start : start + count]
+
+
+def test_the_format_is_as_documented(tmp_path: Path) -> None:
+    opened(tmp_path).put(NAME, CONTENT[:70_000])
+    stored = (tmp_path / NAME).read_bytes()
+    assert stored[:16].hex() == "894b42415243310a" + OLD.key_id
+    key = HKDF(SHA256(), 64, None, b"kingbus archive blocks " + stored[:36]).derive(OLD.key)
+    last = AESSIV(key).decrypt(stored[36 + 65553 :], [NAME.encode(), (1).to_bytes(8)])
+    assert last == b"\1" + CONTENT[65536:70_000]
+
+
+def test_any_changed_byte_is_damage_and_not_a_wrong_key(tmp_path: Path) -> None:
+    (store := opened(tmp_path)).put(NAME, b"rows")
+    stored = (tmp_path / NAME).read_bytes()
+    for at, byte in enumerate(stored):
+        (tmp_path / NAME).write_bytes(stored[:at] + bytes([byte ^ 1]) + stored[at + 1 :])
+        with pytest.raises(DamagedError, match=NAME):
+            store.get(NAME, 0, 4)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda own, _: own[:LAST],
+        lambda own, _: own[:SECOND],
+        lambda own, _: own[:20],
+        lambda own, _: own + b"\0",
+        lambda own, _: own[:SECOND] + own[THIRD:LAST] + own[SECOND:THIRD] + own[LAST:],
+        lambda own, other: own[:THIRD] + other[THIRD:],
+        lambda _, other: other,
+    ],
+)
+def test_cut_reordered_or_swapped(tmp_path: Path, change: Callable[[bytes, bytes], bytes]) -> None:
+    store, own, other = opened(tmp_path), tmp_path / NAME, tmp_path / "files/other"
+    store.put(NAME, CONTENT)
+    store.put("files/other", CONTENT)
+    own.write_bytes(change(own.read_bytes(), other.read_bytes()))
+    with pytest.raises(DamagedError):
+        store.get(NAME, 2 * BLOCK_BYTES, BLOCK_BYTES)
+
+
+def test_an_interrupted_upload_goes_on(tmp_path: Path) -> None:
+    assert opened(tmp_path).upload(NAME).put(bytes(PART_BYTES))
+    upload = opened(tmp_path).upload(NAME)
+    assert [upload.put(bytes(PART_BYTES)), upload.put(b"end")] == [False, True]
+    upload.finish()
+    assert opened(tmp_path).get(NAME, PART_BYTES - 1, 9) == b"\0end"
+
+
+@pytest.mark.parametrize("keys", [NEW, None])
+def test_without_the_key(tmp_path: Path, keys: ClusterSecret | None) -> None:
+    opened(tmp_path).put("catalogue/0000000001-binlog.000001.json", b"{}")
+    store, before = opened(tmp_path, keys), set(tmp_path.rglob("*"))
+    calls: list[Callable[[], object]] = [store.check_keys, Catalogue(store).load]
+    for call in (*calls, lambda: store.put(NAME, b"rows"), lambda: store.upload(NAME)):
+        with pytest.raises(ArchiveKeyError, match=f"is encrypted with key {OLD.key_id}, but"):
+            call()
+    assert set(tmp_path.rglob("*")) == before
+
+
+def test_rotation(tmp_path: Path) -> None:
+    late, rotated = opened(tmp_path, OLD.joined_by(NEW)), opened(tmp_path, NEW.joined_by(OLD))
+    late.put(NAME, b"old")
+    unfinished = late.upload("files/unfinished")
+    assert [each["state"] for each in key_uses(late)] == ["current", "not used yet"]
+    rotated.put("files/second", b"new")
+    late.put("files/third", b"new")
+    assert [each["state"] for each in key_uses(rotated)] == ["current", "needed"]
+    assert [each["state"] for each in key_uses(opened(tmp_path, NEW))] == ["current", "missing"]
+    late.delete(NAME)
+    with pytest.raises(StoreError, match="key has changed"):
+        unfinished.finish()
+    assert [each["state"] for each in key_uses(rotated)] == ["current", "not needed"]
+
+
+def test_a_key_that_was_removed_too_early(tmp_path: Path) -> None:
+    for number, keys in enumerate((None, OLD, NEW.joined_by(OLD))):
+        opened(tmp_path, keys).put(f"catalogue/{number}", b"{}")
+    with pytest.raises(ArchiveKeyError, match=OLD.key_id):
+        opened(tmp_path, NEW).check_keys()
+    (tmp_path / "catalogue/1").unlink()
+    opened(tmp_path, NEW).check_keys()
+
+
+def test_a_clear_upload_is_not_finished_in_an_encrypted_archive(tmp_path: Path) -> None:
+    (upload := opened(tmp_path, None).upload(NAME)).put(b"rows")
+    opened(tmp_path).key_for_writing()
+    with pytest.raises(ArchiveKeyError):
+        upload.finish()
+
+
+def test_clear_objects_can_be_refused(tmp_path: Path) -> None:
+    opened(tmp_path, None).put(NAME, b"rows")
+    with pytest.raises(ArchiveKeyError, match="is not encrypted"):
+        opened(tmp_path, reads_clear=False).get(NAME, 0, 4)
+
+
+def test_an_empty_section_does_not_mean_clear_text() -> None:
+    with pytest.raises(ValidationError, match="key-file"):
+        ArchiveSection.model_validate({"to": "/archive", "encrypt": None})

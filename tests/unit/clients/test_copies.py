@@ -1,0 +1,30 @@
+"""The drill's judge notices what equal rows at the end would hide."""
+
+import json
+
+from tests.clients.copies import Copy, Item
+
+
+def copy(*changes: tuple[str, int, int]) -> Copy:
+    return Copy(
+        json.dumps({"change": kind, "table": "shop.items", "after": Item(*row, "")._asdict()})
+        for kind, *row in changes
+    )
+
+
+def test_a_lost_update_shows_although_it_was_overwritten() -> None:
+    assert not copy(("read", 1, 0), ("update", 1, 1), ("update", 1, 2)).gaps
+    assert copy(("read", 1, 0), ("update", 1, 2)).gaps
+
+
+def test_a_lost_insert_shows_although_the_row_was_deleted() -> None:
+    assert not copy(("insert", 2, 0), ("delete", 2, 0)).gaps
+    assert copy(("delete", 2, 0)).gaps
+
+
+def test_a_stream_that_begins_before_the_snapshot_repeats() -> None:
+    assert copy(("read", 1, 5), ("update", 1, 5)).repeated == 1
+
+
+def test_a_new_snapshot_replaces_a_broken_one() -> None:
+    assert set(copy(("read", 1, 0), ("read", 2, 0), ("read", 1, 3)).tables["shop.items"]) == {1}

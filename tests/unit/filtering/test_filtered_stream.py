@@ -1,0 +1,221 @@
+"""The filtered stream against a model that knows what each event is."""
+
+import struct
+import tracemalloc
+from itertools import accumulate, pairwise
+
+import numpy as np
+import pytest
+import zstandard
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kingbus.binlog.artificial import build_event
+from kingbus.binlog.checksum import is_intact
+from kingbus.binlog.event_types import EventType as Type
+from kingbus.binlog.header import EventHeader
+from kingbus.filtering.outbox import Packets, UnfilterableError
+from kingbus.filtering.savepoints import Savepoints
+from kingbus.filtering.stream import FilteredStream
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.replicas.transaction_bounds import unfilterable
+
+FULL = 0xFFFFFF
+TABLES = [(b"shop", b"a"), (b"crm", b"people"), (b"crm", b"secret"), (b"secret", b"a")]
+OWN, OTHER = 0, 3
+GTID, XID = (Type.GTID, bytes(25)), (Type.XID, bytes(8))
+
+
+def query(text, database=b"", status=b""):
+    head = struct.pack("<8xB2xH", len(database), len(status))
+    return Type.QUERY, head + status + database + b"\0" + text
+
+
+def table_map(number, table):
+    names = b"".join(bytes([len(name)]) + name + b"\0" for name in TABLES[table])
+    return Type.TABLE_MAP, struct.pack("<Q", number) + names + b"\1\3\0\0"
+
+
+def rows(number, size, *, last):
+    return Type.WRITE_ROWS, struct.pack("<I2xH", number, last) + b"r" * size
+
+
+def payload(events):
+    plain = b"".join(build_event(*each, server_id=1, crc=False) for each in events)
+    return Type.TRANSACTION_PAYLOAD, b"\2\1\0\0" + zstandard.compress(plain)
+
+
+def statement(tables, changes):
+    """Its events, and those that are sent. Each statement uses the same ids."""
+
+    def events(numbers):
+        own = [(number, size) for number, size in changes if number in numbers]
+        maps = [table_map(number, tables[number]) for number in numbers if own]
+        return maps + [rows(*each, last=at == len(own)) for at, each in enumerate(own, 1)]
+
+    numbers = range(len(tables))
+    wanted = [number for number in numbers if tables[number] < 2]
+    return [(Type.ROWS_QUERY, b"\0a secret text"), *events(numbers)], events(wanted)
+
+
+@st.composite
+def transactions(draw, *, compresses=True):
+    shape = draw(st.integers(0, 9))
+    if shape == 9:
+        ddl = query(b"CREATE TABLE a_table_with_a_long_name (id INT)", b"secret")
+        return [GTID, (Type.USER_VAR, b"secret"), ddl], [GTID, query(b"BEGIN"), XID]
+    if shape == 8:
+        text = b"CREATE TABLE shop.t (id INT)"
+        stored = query(text, b"secret", b"\x0c\2shop\0secret\0")
+        return [GTID, stored], [GTID, query(text, b"", b"\x0c\xfe")]
+    database = draw(st.sampled_from([b"", b"secret", b"hidden"]))
+    status = draw(st.sampled_from([b"", b"\5\3UTC"]))
+    stored, sent = [query(b"BEGIN", database, status)], [query(b"BEGIN", b"", status)]
+    for tables in draw(
+        st.lists(st.lists(st.integers(0, 3), min_size=1, max_size=3), min_size=1, max_size=3)
+    ):
+        change = st.tuples(st.integers(0, len(tables) - 1), st.sampled_from([5, 9, 2000]))
+        events, kept = statement(tables, draw(st.lists(change, min_size=1, max_size=4)))
+        stored += events
+        sent += kept
+    stored.append(query(b"COMMIT", database) if shape == 7 else XID)
+    sent.append(query(b"COMMIT") if shape == 7 else XID)
+    return [GTID, *([payload(stored)] if shape == 6 and compresses else stored)], [GTID, *sent]
+
+
+def filtered(events, *, crc=True, cuts=(), run=1, start=0, pads=False, mysql=False):
+    """The events that are sent, if batches end at the packets `cuts`."""
+    packets, position = [], 4
+    for type_, body in events:
+        position += 19 + len(body) + 4 * crc
+        event = b"\0" + build_event(type_, body, server_id=1, crc=crc, log_pos=position)
+        parts = (event[at : at + FULL] for at in range(0, len(event) + 1, FULL))
+        packets += [struct.pack("<I", len(part)) + part for part in parts]
+    stream = FilteredStream(TablePatterns.parse("shop.*,crm.people"), run_events_min=run)
+    stream.out.crc_bytes, stream.out.start = 4 * crc, start
+    stream.out.pads = stream.out.stamps = pads
+    stream.out.is_for_mysql = mysql or pads
+    stream.move_to(4)
+    data = memoryview(b"".join(packets))
+    offsets = np.array([*accumulate(map(len, packets), initial=0)])
+    event = b""
+    for first, last in pairwise(sorted({0, len(packets), *(cut % len(packets) for cut in cuts)})):
+        for step in stream.take(data, offsets, first, last):
+            if not isinstance(step, Packets):
+                continue
+            for at, end in pairwise([*step.offsets, len(step.data)]):
+                assert int.from_bytes(step.data[at : at + 3], "little") == end - at - 4
+                event += step.data[at + 4 : end]
+                if end - at - 4 < FULL:
+                    whole, event = event[1:], b""
+                    assert EventHeader.decode(whole).size == len(whole)
+                    assert not crc or is_intact(whole)
+                    yield whole
+    assert not event
+
+
+def contents(events, *, crc=True):
+    return [(event[4], event[19 : len(event) - 4 * crc]) for event in events]
+
+
+def both(log):
+    return ([event for each in log for event in each[side]] for side in (0, 1))
+
+
+@settings(max_examples=80)
+@given(st.lists(transactions(), min_size=1, max_size=8), st.booleans(), st.sets(st.integers(0, 99)))
+def test_both_paths_send_what_the_model_does(log, crc, cuts):
+    stored, expected = both(log)
+    sent = list(filtered(stored, crc=crc, run=10**6))
+    assert contents(sent, crc=crc) == expected
+    assert list(filtered(stored, crc=crc)) == sent
+    assert list(filtered(stored, crc=crc, cuts=cuts)) == sent
+
+    for at, (before, event) in enumerate(pairwise(expected), 1):
+        if event == XID and before[1].endswith(b"BEGIN"):
+            expected[at] = query(b"COMMIT")
+    sent = list(filtered(stored, crc=crc, run=10**6, mysql=True))
+    assert contents(sent, crc=crc) == expected
+    assert list(filtered(stored, crc=crc, mysql=True)) == sent
+    assert list(filtered(stored, crc=crc, cuts=cuts, mysql=True)) == sent
+
+
+@settings(max_examples=30)
+@given(st.lists(transactions(compresses=False), min_size=1, max_size=3), st.booleans())
+def test_a_client_resumes_after_any_event(log, pads):
+    stored, _ = both(log)
+    sent = list(filtered(stored, pads=pads))
+    assert b"secret" not in b"".join(sent)
+    ends = [EventHeader.decode(event).log_pos for event in sent]
+    if pads:
+        assert [4, *ends] == [*accumulate(map(len, sent), initial=4)]
+    for count, end in enumerate(ends, 1):
+        assert list(filtered(stored, start=end, pads=pads)) == sent[count:]
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        (99, b"a secret of a later version"),
+        rows(7, 9, last=True),
+        query(b"UPDATE secret.a SET b = 1"),
+        (Type.QUERY, b"secret" * 3),
+        (Type.TRANSACTION_PAYLOAD, payload([XID])[1][:-9]),
+    ],
+)
+def test_nothing_is_sent_of_a_short_transaction_that_cannot_be_judged(event):
+    whole, sent = [GTID, query(b"BEGIN"), XID], []
+    with pytest.raises(UnfilterableError) as raised:
+        sent.extend(filtered([*whole, *whole[:2], event, XID]))
+    assert contents(sent) == whole
+    assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "may_skip"),
+    [
+        (b"CREATE TABLE shop.a LIKE secret.a", True),
+        (
+            b"ALTER TABLE shop.a ADD FOREIGN KEY (b) REFERENCES secret.a (b) ON DELETE CASCADE",
+            False,
+        ),
+        (b"DROP TABLE SHOP.a", False),
+    ],
+)
+def test_skipping_is_not_advised_if_later_changes_would_be_missed(text, may_skip):
+    with pytest.raises(UnfilterableError) as raised:
+        list(filtered([GTID, query(text)]))
+    error = unfilterable(raised.value, (bytes(range(16)), "", 1), "a.000001", 9, by_gtid=True)
+    assert ("commit an empty transaction" in error.message) == may_skip
+
+
+@pytest.mark.parametrize(("more", "compresses"), [(0, False), (2, False), (99, True)])
+def test_events_of_several_packets(more, compresses):
+    size = FULL - 32 + more
+    events, kept = statement([OWN, OTHER], [(0, size), (1, size)])
+    stored = [query(b"BEGIN"), *events, XID]
+    sent = filtered([GTID, *([payload(stored)] if compresses else stored)], cuts=[6])
+    is_equal = contents(sent) == [GTID, query(b"BEGIN"), *kept, XID]
+    assert is_equal
+
+
+def test_a_compressed_transaction_is_not_held_in_memory():
+    events, _ = statement([OWN], [(0, 1 << 18)] * 256)
+    stored = [GTID, payload([query(b"BEGIN"), *events, XID])]
+    tracemalloc.start()
+    try:
+        assert sum(map(len, filtered(stored))) > 64 << 20
+        assert tracemalloc.get_traced_memory()[1] < 32 << 20
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("name", ["é", "secret", "a``long_and_secret_name"])
+def test_a_savepoint_is_found_under_its_new_name(name):
+    points, text = Savepoints(), f"SAVEPOINT `{name}`".encode()
+    renamed = points.renamed(text)
+    assert len(renamed) <= len(text)
+    assert name.encode() not in renamed
+    assert points.renamed(b"SAVEPOINT `x`") != renamed
+    back = points.renamed(f"ROLLBACK TO `{name.upper()}`".encode())
+    assert back.split()[-1] == renamed.split()[-1]

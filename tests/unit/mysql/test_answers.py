@@ -1,0 +1,25 @@
+"""A server's answers are read alike however they are cut into blocks."""
+
+from kingbus.mysql.answers import AnswerReader, Marker
+from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.resultset import Column, ResultSet
+
+
+def sent(result: ResultSet) -> bytes:
+    payloads = enumerate(result.encode(deprecate_eof=False), 1)
+    return b"".join(encode_payload(payload, number)[0] for number, payload in payloads)
+
+
+def test_a_marker_ends_the_earlier_answers_exactly() -> None:
+    name = "0123456789abcdef"
+    own = ResultSet(columns=[Column(name=name)], rows=[["1"], [None], [""]])
+    for before in (b"", sent(ResultSet(columns=[Column(name="a")], rows=[[name[:-1]]]))):
+        stream = before + sent(own)
+        for size in range(1, len(stream) + 1):
+            blocks = (stream[at : at + size] for at in range(0, len(stream), size))
+            marker, reader, copied = Marker(name), AnswerReader(), b""
+            while not marker.answer:
+                copied += marker.earlier(next(blocks))
+            assert copied == before
+            assert reader.feed(marker.answer) or any(map(reader.feed, blocks))
+            assert reader.result == own

@@ -1,0 +1,65 @@
+"""Rising names, by every order that connectors use."""
+
+from hypothesis import given, seed
+from hypothesis import strategies as st
+
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.state.contents import RelayContents
+from kingbus.state.rising_names import RisingNames
+
+
+def names_of(used: dict[str, int]) -> list[str]:
+    names = RisingNames(used)
+    return [names.of(FileRow(ordinal=at, served_name=name)) for at, name in enumerate(used, 1)]
+
+
+def test_the_rule_that_checkpoints_rely_on() -> None:
+    used = {"a.000042": 1, "e2-a.000042": 2, "a.000043": 2, "b.000001": 4}
+    assert names_of(used) == ["a.000042", "a.102000042", "a.102000043", "a.104000001"]
+
+
+def test_a_file_that_never_arrived_is_not_taken_for_another() -> None:
+    names = RisingNames({"a.000001": 1, "e2-a.000001": 2, "a.000002": 3})
+    for name in ("a.102000002", "b.102000001", "a.999000001", "a.²", "", "a." + "9" * 5000):
+        assert names.ordinal(name) == 0
+
+
+def test_a_name_that_the_first_source_could_have_reached_is_ambiguous() -> None:
+    used = {"a.000002": 1, "a.000001": 2, "e2-a.000002": 2, "a.000003": 2, "b.000009": 3}
+    files = [FileRow(ordinal=at, served_name=name) for at, name in enumerate(used, 1)]
+    ambiguous = filter(RisingNames(used).is_ambiguous, files)
+    assert [file.served_name for file in ambiguous] == ["a.000003"]
+
+
+def test_names_that_a_restore_has_guessed_do_not_count() -> None:
+    assert names_of({"unknown-1": 0, "a.000007": 1, "a.000002": 2})[1:] == [
+        "a.000007",
+        "a.102000002",
+    ]
+
+
+_NUMBERS = st.integers(1, 9) | st.integers(1, 900_000) | st.integers(1_000_000, 3_000_000)
+
+
+@seed(57)
+@given(st.lists(st.tuples(st.sampled_from(["a", "z.b"]), _NUMBERS, st.integers(0, 4)), max_size=8))
+def test_names_rise_and_are_known_in_advance(sources: list[tuple[str, int, int]]) -> None:
+    state, seen = RelayContents(), list[str]()
+    names = state.rising_names
+    for epoch, (stem, first, count) in enumerate(sources, 1):
+        files = [f"{stem}.{first + each:06}" for each in range(count)]
+        promised = [names.at_source(epoch, name) for name in files]
+        row = None
+        for name, rising in zip(files, promised, strict=True):
+            served = state.free_name(epoch, name, after=len(seen))
+            assert row is None or names.after(row, served) == rising
+            state.names_used[served] = epoch
+            seen.append(rising)
+            row = FileRow(ordinal=len(seen), epoch=epoch, served_name=served)
+            assert names.of(row) == rising
+            assert names.ordinal(rising) == (0 if rising == served else row.ordinal)
+        assert [names.at_source(epoch, name) for name in files] == promised
+    numbers = [int(name.rpartition(".")[2]) for name in seen]
+    assert seen == sorted(seen) == names_of(state.names_used)
+    assert numbers == sorted(set(numbers))
+    assert len({name.rpartition(".")[0] for name in seen}) <= 1

@@ -1,0 +1,45 @@
+"""Net changes lead back to the table as it was, whatever happened on the way."""
+
+from hypothesis import given, seed
+from hypothesis import strategies as st
+
+from kingbus.undo.changes import Change, KeyedRows, Step, keyless_changes
+
+KEYS = st.sampled_from(["", "1", "2", "3", "4"])
+
+
+@seed(1)
+@given(st.lists(st.tuples(KEYS, KEYS, st.sampled_from("ab")), max_size=30))
+def test_any_history_is_taken_back(moves: list[tuple[str, str, str]]) -> None:
+    original = {key: [key, "a"] for key in "12"}
+    table = dict(original)
+    steps: list[Step] = []
+    for old, new, value in moves:
+        if (old in table or new) and (new == old or new not in table):
+            steps.append((table.pop(old, []), [new, value] if new else []))
+            if new:
+                table[new] = [new, value]
+    changes = list(KeyedRows([0]).changes(steps))
+    for each in changes:
+        assert not each.is_broken
+        assert not each.left or table.pop(each.left[0]) == each.left
+    rows = [*table.values(), *(each.former for each in changes if each.former)]
+    assert sorted(rows) == list(original.values())
+
+
+def test_work_of_others_between_two_transactions_stays_or_is_a_conflict() -> None:
+    first = (["1", "a", "b"], ["1", "x", "b"])
+    (kept,) = KeyedRows([0]).changes([first, (["1", "x", "theirs"], [])])
+    assert kept == Change(["1", "a", "theirs"], [])
+    (conflict,) = KeyedRows([0]).changes([first, (["1", "theirs", "b"], [])])
+    assert conflict.is_broken
+
+
+def test_only_the_newest_of_two_deleted_rows_gets_their_key() -> None:
+    changes = KeyedRows([0]).changes([(["1", "a"], []), (["1", "b"], [])])
+    assert [each.is_broken for each in changes] == [True, False]
+
+
+def test_rows_without_a_key_are_counted() -> None:
+    changes = keyless_changes([(["a"], ["b"]), (["b"], []), (["a"], [])])
+    assert list(changes) == [Change(["a"], [], copies=2, copy=number) for number in (0, 1)]
