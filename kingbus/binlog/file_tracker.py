@@ -191,6 +191,8 @@ class FileTracker:
         if not heartbeat.is_whole:
             position = state.cursor + ((position - state.cursor) & U32)
         self.quiet_heartbeats += position == state.cursor
+        if not state.resume.gtid_mode:
+            state.expects_previous_gtids = False  # MySQL 5.6 writes none unless it has GTIDs
         self.continue_at(position, "heartbeat")
 
     def continue_at(self, position: int, what: str) -> None:

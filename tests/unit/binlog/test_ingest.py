@@ -774,6 +774,15 @@ def test_a_source_without_any_gtid_events():
         assert check_against_relay_state(batches).visible.position == file.position
 
 
+def test_an_idle_source_without_gtids_in_a_new_file():
+    """Such a file of 5.6 has one event, and a heartbeat shows that no other is on its way."""
+    file = BinlogFile("bin.1", version=OLD).format_description()
+    sent = [*file.sent_from(4), file.heartbeat(file.position)]
+    batches = ingest(IngestStream(fresh(gtid_mode=False)), packets_of(sent))
+
+    assert check_against_relay_state(batches).visible.position == file.position
+
+
 def test_a_transaction_sent_twice_is_refused():
     """Each transaction once: a GTID that the relay has already stops the receiver."""
     file = BinlogFile("bin.1").begin().transaction(A, 1, insert())
