@@ -1,6 +1,7 @@
 """How any node logs in to a channel's present source for a user whose statements pass through."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -8,7 +9,7 @@ import trio
 
 from kingbus.accounts.users import SourceAccount
 from kingbus.errors import KingbusError
-from kingbus.mysql.errors import source_refuses_account, source_unavailable
+from kingbus.mysql.errors import MySQLError, source_refuses_account, source_unavailable
 from kingbus.pb.command_pb2 import Sealed, SourceConfig
 from kingbus.security.secrets import Secret
 from kingbus.source.connection import SourceConnection
@@ -20,6 +21,8 @@ from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 15.0
 """Unless the source has a `connect-timeout`. Connectors give up after 30 s, without a reason."""
+PROBE_SECONDS: Final = 10.0
+"""How long the result of `is_frozen` stands, for all sessions."""
 _LOGINS_MAX: Final = 16
 """At once. Each has a thread, and a silent source must not take those that the receiver needs."""
 _NAMES_SECONDS_MAX: Final = 5.0
@@ -68,6 +71,9 @@ class SourceAccess:
         self._shown_name = shown_name
         self._contexts = contexts
         self._logins = trio.CapacityLimiter(_LOGINS_MAX)
+        self._probing = trio.Lock()
+        self._probed_until = float("-inf")
+        self._frozen: SourceServer | None = None
 
     def present(self) -> SourceServer:
         """The source now."""
@@ -92,7 +98,7 @@ class SourceAccess:
             raise source_unavailable(f"{server.address} is no longer the source")
         if account.user == config.user:
             raise source_refuses_account(account.user, "it is the receiver's own account")
-        seconds = seconds or config.connect_timeout or LOGIN_SECONDS_MAX
+        seconds = seconds or self._login_seconds()
         try:
             with trio.move_on_after(seconds):
                 async with self._logins:
@@ -107,6 +113,21 @@ class SourceAccess:
         except KingbusError as error:
             raise source_unavailable(str(error)) from error
         raise source_unavailable(f"{server.address}: no login within {seconds:.0f} s")
+
+    def _login_seconds(self) -> float:
+        config = self._state().source_config
+        return (config.connect_timeout if config else 0) or LOGIN_SECONDS_MAX
+
+    async def is_frozen(self, server: SourceServer, account: SourceAccount) -> bool:
+        """Whether the server leaves a login unanswered. A refusal is a sign of life."""
+        async with self._probing:
+            if trio.current_time() >= self._probed_until:
+                deadline = trio.current_time() + self._login_seconds()
+                with suppress(MySQLError):
+                    (await self.open(server, account, ClientTraits())).close()
+                self._frozen = server if trio.current_time() >= deadline else None
+                self._probed_until = trio.current_time() + PROBE_SECONDS
+            return self._frozen == server
 
     async def _log_in(
         self,

@@ -17,7 +17,7 @@ from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import MySQLError, source_session_ended
 from kingbus.replicas.answer_copy import AnswerCopy
 from kingbus.replicas.connections import SLEEP, Connection
-from kingbus.replicas.source_access import SourceAccess, SourceServer
+from kingbus.replicas.source_access import PROBE_SECONDS, SourceAccess, SourceServer
 from kingbus.replicas.streams import Stream
 from kingbus.source.driver import ClientTraits
 from kingbus.source.server_info import SourceUnreachableError
@@ -150,6 +150,7 @@ class SourceSession:
             probe_often(self._socket)
             assert self._nursery is not None
             self._nursery.start_soon(self._guarded, self._watch)
+            self._nursery.start_soon(self._guarded, self._watch_silence)
         self._check_source()
         return self.link
 
@@ -183,6 +184,24 @@ class SourceSession:
                 self._session.check_login()  # not while the user changes their own password
             if poll.poll(0):
                 raise trio.BrokenResourceError("the client has closed")
+
+    async def _watch_silence(self) -> None:
+        """A statement may take hours, so silence counts only if logins get no answer either."""
+        link, server = self.link, self._server
+        assert link is not None
+        assert server is not None
+
+        def is_overdue() -> bool:
+            return self.is_busy and link.silent_seconds >= PROBE_SECONDS
+
+        while not (
+            is_overdue() and await self._access.is_frozen(server, self._account()) and is_overdue()
+        ):
+            await trio.sleep(_CHECK_SECONDS)
+        raise SourceUnreachableError(
+            f"{server.address} has sent nothing for {link.silent_seconds:.0f} s, "
+            "and does not answer a new login"
+        )
 
     # Commands ------------------------------------------------------------------------------------
 

@@ -40,14 +40,22 @@ class StatementLink:
         self.thread_id, self.version = connection.greeting
         self._socket = connection.take_socket()
         self._is_sending = False
+        self._listens_since: float | None = None
         self.is_asking = False
         """Whether the source owes an answer that the relay reads itself."""
         self.address = connection.address
         self.seconds = seconds
-        self.opened_at = trio.current_time()
+        self.opened_at = self._sent_at = trio.current_time()
         self.status = ServerStatus.AUTOCOMMIT
         """As of the last answer that the relay has read."""
         probe_often(self._socket)
+
+    @property
+    def silent_seconds(self) -> float:
+        """How long `receive` has waited since the last command."""
+        if self._listens_since is None:
+            return 0.0
+        return trio.current_time() - max(self._listens_since, self._sent_at)
 
     def _lost(self, reason: object) -> SourceUnreachableError:
         return SourceUnreachableError(f"{self.address}: connection lost ({reason})")
@@ -55,7 +63,7 @@ class StatementLink:
     async def send(self, command: bytes) -> None:
         """Send the payload of a command."""
         rest = memoryview(encode_payload(command, 0)[0])
-        self._is_sending = True
+        self._is_sending, self._sent_at = True, trio.current_time()
         with trio.move_on_after(_SEND_SECONDS_MAX):
             while True:
                 try:
@@ -72,9 +80,13 @@ class StatementLink:
 
     async def receive(self) -> bytes:
         """What has arrived, up to about a block. The caller limits the wait."""
-        await trio.lowlevel.wait_readable(self._socket)
-        while not (block := self._arrived()):
+        self._listens_since = trio.current_time()
+        try:
             await trio.lowlevel.wait_readable(self._socket)
+            while not (block := self._arrived()):
+                await trio.lowlevel.wait_readable(self._socket)
+        finally:
+            self._listens_since = None
         return block
 
     def _arrived(self) -> bytes:
