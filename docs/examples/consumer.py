@@ -54,8 +54,8 @@ def printable(value: Any) -> Any:
 
 def consume(settings: dict[str, Any], server_id: int, checkpoint: Path) -> None:
     """Read until the connection ends. A transaction that is cut short is not printed."""
-    # An empty name means the oldest file.
-    file, position = json.loads(checkpoint.read_text()) if checkpoint.exists() else ("", 4)
+    # Without a position the library starts at the end of the log.
+    file, position = json.loads(checkpoint.read_text()) if checkpoint.exists() else (None, None)
     stream = BinLogStreamReader(
         connection_settings=settings,
         server_id=server_id,

@@ -86,11 +86,12 @@ def test_the_example_survives_the_loss_of_its_node(world: World, modern: Install
     source.execute("CREATE DATABASE crm")
     source.execute("CREATE TABLE crm.t (id INT PRIMARY KEY)")
     first, second = cluster.followers()
-    log = world.directory / "consumer.log"
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    log, checkpoint = world.directory / "consumer.log", world.directory / "checkpoint"
     consumer = processes.start(
         [
             *(sys.executable, str(processes.REPOSITORY / "docs/examples/consumer.py")),
-            *(LISTENER_USER, "77", str(world.directory / "checkpoint")),
+            *(LISTENER_USER, "77", str(checkpoint)),
             *(first.listen_address, second.listen_address),
         ],
         log=log,
@@ -105,6 +106,7 @@ def test_the_example_survives_the_loss_of_its_node(world: World, modern: Install
 
     written = [[each, -each] for each in range(1, 41)]
     try:
+        wait_for(checkpoint.exists, what="the first checkpoint", explain=log.read_text)
         for ids in written:
             source.execute("INSERT INTO crm.t VALUES (%s), (%s)", *ids)
             if ids[0] == 10:
