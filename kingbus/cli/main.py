@@ -22,7 +22,7 @@ from kingbus.cli.channel import channel_group
 from kingbus.cli.cluster.commands import cluster_group
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import complain
-from kingbus.cli.common.trust import add_options
+from kingbus.cli.common.trust import add_options, forget_options
 from kingbus.cli.config.commands import config_group
 from kingbus.cli.doctor.command import doctor
 from kingbus.cli.events import events
@@ -125,6 +125,8 @@ def invoke(arguments: list[str] | None = None) -> int:
         return 1
     except Exception as error:  # noqa: BLE001 - one line instead of a traceback
         return _unexpected(error)
+    finally:
+        forget_options()
     return int(code or 0)
 
 

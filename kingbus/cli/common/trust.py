@@ -65,6 +65,11 @@ def given_options() -> dict[str, Path | None]:
     return {"--ca": _given.ca, "--cert": _given.cert, "--key": _given.key}
 
 
+def forget_options() -> None:
+    """The command has ended, and its process may go on."""
+    _given.ca = _given.cert = _given.key = None
+
+
 def add_options(command: Any) -> Any:
     """Add these options to every subcommand that takes a token."""
     own = {"ca", "cert", "key"}
