@@ -78,6 +78,10 @@ class Estate:
         flavor = "mariadb" if self.is_mariadb else "mysql"
         self.cluster.start_receiver(source, semi_sync=True, flavor=flavor)
         self.cluster.start_listeners()
+        wait_for(
+            lambda: self.cluster.leader().status()["source_semi_sync"],
+            what="the relay to know the settings that it must pass on",
+        )
 
     def _add_replica(self) -> None:
         self.attach(self._server(("read_only=ON" if self.is_mariadb else "super_read_only=ON",)))
