@@ -18,11 +18,11 @@ def suggestion(transactions: Sequence[Mapping[str, Any]], options: Mapping[str, 
     which = "it" if len(transactions) == 1 else "the last one"
     has_rows = last["rows"] and _ROW_KINDS.issuperset(last["changes"]) and not last.get("xa")
     if has_rows and "side" not in last:
-        aim, words = f"To see what undoing {which} would do", ["undo"]
+        line = f"To see what undoing {which} would do: kingbus recover undo"
     elif last.get("side") == "before":
-        aim, words = f"To bring a restored backup up to {which}", ["plan", "--after"]
+        line = f"To bring a restored backup up to {which}: kingbus recover plan --after"
     else:
-        aim, words = f"To bring a restored backup to just before {which}", ["plan", "--before"]
-    words += [last["gtid"], "--target", "mysql://USER@HOST:PORT"]
+        line = f"To bring a restored backup to just before {which}: kingbus recover plan --before"
+    words = [last["gtid"], "--target", "mysql://USER@HOST:PORT"]
     words += [word for name, value in options.items() if value for word in (name, str(value))]
-    return f"{aim}: kingbus recover {shlex.join(words)}"
+    return f"{line} {shlex.join(words)}"

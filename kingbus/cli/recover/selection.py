@@ -90,10 +90,8 @@ def _by_reason(transactions: Sequence[UnfilterableData]) -> dict[str, list[str]]
 def _unfilterable(gtid: str, reason: str, skipped: Sequence[str], *, otherwise: str) -> TargetError:
     hint = otherwise
     if names := ",".join(skipped):
-        hint = (
-            f"look at it: kingbus binlog find --gtid {names}. If your tables can do without it, "
-            f"add --without {names}. Otherwise {otherwise}"
-        )
+        hint = f"look at it: kingbus binlog find --gtid {names}. "
+        hint += f"If your tables can do without it, add --without {names}. Otherwise {otherwise}"
     more = f" and {len(skipped) - 1} more" * (len(skipped) > 1)
     why = reason.replace("--tables", "--only")
     return TargetError(f"transaction {gtid}{more} cannot be filtered by --only: {why}", hint=hint)
