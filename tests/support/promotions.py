@@ -79,7 +79,7 @@ class Estate:
         self.cluster.start_receiver(source, semi_sync=True, flavor=flavor)
         self.cluster.start_listeners()
         wait_for(
-            lambda: self.cluster.leader().status()["source_semi_sync"],
+            lambda: self.cluster.leader().get("/binlog/syncer/status")["source_semi_sync"],
             what="the relay to know the settings that it must pass on",
         )
 
