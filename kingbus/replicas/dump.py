@@ -182,6 +182,10 @@ class _Dump:
         description: bytes | memoryview = file.description
         if not description:
             description = (await self._inspect(file.first_index, file.first_index)).event(0)
+        if begin.refusal is not None:
+            name = self._request.file_name
+            await self._out.send(self.session.hold(name, begin.position, file, description))
+            raise begin.refusal
         events = self.session.open(begin, description)
         refusal = self.session.checksum_refusal(file, len(description))
         if refusal is not None:

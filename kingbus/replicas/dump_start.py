@@ -44,6 +44,8 @@ class Begin:
     """The replica's true position if no event starts at `position`; 0 if none. See `_counted`."""
     unknown_domains: frozenset[int] = frozenset()
     """Domains of a MariaDB replica's position that the log does not have yet."""
+    refusal: DumpRefusedError | None = None
+    """If set, only the file's FORMAT_DESCRIPTION is sent, and then this."""
 
 
 def where_to_begin(
@@ -92,7 +94,7 @@ def _begin(request: DumpRequest, state: ServedState) -> Begin:
         raise at_gap
     if file.cut_position > request.position:
         if request.gtid_set is None:
-            raise refused(errors.unknown_dump_file())  # the beginning of the oldest file is purged
+            return _before_cut(request, file)
         return Begin(file=file, position=file.cut_position, unknown_domains=unknown_domains)
     if request.position > file.end_position:
         error = errors.position_past_end()
@@ -106,6 +108,26 @@ def _begin(request: DumpRequest, state: ServedState) -> Begin:
     return Begin(
         file=file, position=request.position, counted=certain, unknown_domains=unknown_domains
     )
+
+
+def _before_cut(request: DumpRequest, file: FileRow) -> Begin:
+    """For a position in the purged beginning of the oldest file. Raises DumpRefusedError.
+
+    Connectors expect that every listed file can be opened, as with MySQL.
+    """
+    if request.rising_names is None or request.is_server:
+        raise refused(errors.unknown_dump_file())
+    text = (
+        f"{request.rising_names().of(file)} is purged up to position {file.cut_position}. "
+        "Take a new snapshot, or start at that position to go without the changes before it"
+    )
+    refusal = refused(errors.fatal_dump_error(text))
+    if request.position > FIRST_POSITION:
+        raise refusal
+    if not request.file_name:
+        return Begin(file=file, position=file.cut_position)  # it asks for the oldest that there is
+    # To find a time, Flink CDC reads the first event of listed files, and waits for it for ever.
+    return Begin(file=file, position=FIRST_POSITION, refusal=refusal)
 
 
 def _check_set(state: ServedState, gtids: GtidSet) -> None:

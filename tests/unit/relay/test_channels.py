@@ -1,6 +1,7 @@
 """Several channels in one log: each has the state that it would have alone."""
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -271,6 +272,27 @@ async def test_a_cut_at_a_mark_leaves_what_came_behind_it() -> None:
     for request in (by_gtid("a:1-5"), by_position("binlog.000002", end)):
         fit = await quiet.dump(request)
         assert fit.stored[1:] == [event.data for event in events]
+
+
+async def test_a_connector_opens_a_cut_file_but_never_skips_its_beginning_unasked() -> None:
+    """Flink CDC's `earliest-offset` names no file; `timestamp` needs each file's first event."""
+    _, quiet = quiet_and_busy()
+    state = quiet.relay.state
+    cut(quiet, description=description(quiet))
+    more = binlog(2, range(3, 9))
+    events = more.events[len(binlog(2, range(3, 6)).events) :]
+    quiet.batch(more, packets_of(events))
+    connector = partial(by_position, rising_names=lambda: state.rising_names)
+    earliest = await quiet.dump(connector())
+    assert earliest.stored[1:] == [event.data for event in events]
+    for position, sent in ((4, earliest.stored[:1]), (5, [])):
+        named = await quiet.dump(connector("binlog.000002", position))
+        assert named.stored == sent
+        assert f"purged up to position {state.files[0].cut_position}." in str(named.refusal)
+    for request in (by_position(), connector(is_server=True)):
+        other = await quiet.dump(request)
+        assert other.refusal is not None
+        assert not other.raw
 
 
 def test_a_mark_is_forgotten_with_its_file() -> None:
