@@ -39,6 +39,11 @@ class Copy:
 
     def _apply(self, change: str, table: str, item: Item) -> None:
         rows = self.tables.setdefault(table, {})
+        if change == "chunk":
+            # Chunks come in any order, and each only once.
+            self.repeated += item.id in rows
+            rows[item.id] = item
+            return
         if change == "read":
             if item.id == FIRST_ID:
                 rows.clear()

@@ -14,13 +14,17 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pymysql
+
 from tests.clients import accounts
-from tests.clients.consumers import COMMANDS, Consumer
+from tests.clients.consumers import COMMANDS, EXACTLY_ONCE, Consumer, Maxwell
 from tests.clients.copies import FIRST_ID, TABLES, Item
+from tests.clients.flink_starts import FlinkStarts
 from tests.clients.program import say
 from tests.clients.toolchains import UnreachableError
 from tests.support import servers
 from tests.support.cluster import KingbusNode, run_kingbus
+from tests.support.installations import MYSQL_9, MYSQL_57, RELEASES, Installation
 from tests.support.proxy import Proxy
 from tests.support.scenes import failover
 from tests.support.waiting import wait_for
@@ -30,43 +34,53 @@ OTHER_TABLE = "staff.salaries"
 ROWS = 10_000
 NOTE_BYTES = 180
 SNAPSHOT_BYTES = ROWS * NOTE_BYTES
+MAXWELLS = ("maxwell-gtid", "maxwell-position")
+SERVERS = dict.fromkeys(MAXWELLS, MYSQL_57)
+"""For the connectors that are older than MySQL 9."""
 
 
 class Drill:
     """A source whose tables are older than its log, a standby, three nodes and the consumers."""
 
-    def __init__(self, world: World, *, is_filtered: bool) -> None:
+    def __init__(self, world: World, installation: Installation, *user_options: str) -> None:
         """Start all but the consumers."""
         self._world = world
-        self._source = world.server(servers.modern(), "source", server_id=1)
-        self._standby = world.server(servers.modern(), "standby", server_id=2)
+        self._installation = installation
+        self._source = world.server(self._installation, "source", server_id=1)
+        self._standby = world.server(self._installation, "standby", server_id=2)
         self._make_history()
         self._cluster = world.cluster()
         self._cluster.start_receiver(self._source)
         self._cluster.start_listeners()
-        self._is_filtered = is_filtered
-        user_options = ["--tables", "shop.*"] if is_filtered else []
+        self._is_filtered = "--tables" in user_options
         self._login = accounts.create_at_relay(self._cluster, *user_options)
         self._node = self._cluster.leader()
         failover.attach(self._standby, self._node)
         self._consumers: list[Consumer] = []
         self._ids = itertools.count(ROWS + 1)
         self._random = random.Random(1)
+        self._is_source_dying = False
         self._dumps: set[tuple[str, ...]] = set()
         """The users of the source's dumps, as seen after each write."""
 
     def run(self, names: Sequence[str]) -> list[str]:
         """A line for each result; AssertionError if something is wrong."""
         with contextlib.ExitStack() as stack:
+            for name in names:
+                if name in MAXWELLS:
+                    self._bootstrap(name, stack, self._world.directory)
+                else:
+                    with self._writing():
+                        self._snapshot_through_a_kill(name, stack)
             with self._writing():
-                for name in names:
-                    self._snapshot_through_a_kill(name, stack)
+                self._catch_up()
                 say("killing the leader during the stream")
                 self._kill(self._leader())
                 self._recover()
-            self._fail_over()
+                self._fail_over()
             with self._writing():
                 self._catch_up()
+                self._wait(self._have_checkpoints_moved, "checkpoints in the new source's files")
                 say("restarting the consumers from their checkpoints")
                 for consumer in self._consumers:
                     consumer.kill()
@@ -79,7 +93,8 @@ class Drill:
 
     def _make_history(self) -> None:
         source = self._source
-        source.execute("CREATE DATABASE shop")
+        # Some builds default to utf8mb3, a name that Maxwell 1.22 does not know.
+        source.execute("CREATE DATABASE shop CHARACTER SET utf8mb4")
         source.execute("CREATE DATABASE staff")
         for table in (*TABLES, OTHER_TABLE):
             source.execute(
@@ -112,7 +127,12 @@ class Drill:
                 yield
             finally:
                 stop.set()
-            writer.result()
+            try:
+                writer.result()
+            except pymysql.OperationalError:
+                if not self._is_source_dying:
+                    raise
+            self._is_source_dying = False
 
     def _write(self, stop: threading.Event) -> None:
         with self._source.connect(autocommit=False) as connection, connection.cursor() as cursor:
@@ -147,17 +167,45 @@ class Drill:
         self._catch_up()
         assert not consumer.copy().repeated, f"{name}'s stream began before its snapshot's position"
 
+    @functools.cached_property
+    def _maxwell_state(self) -> servers.MySQLServer:
+        return self._world.server(self._installation, "maxwell-state", server_id=3)
+
+    def _bootstrap(self, name: str, stack: contextlib.ExitStack, directory: Path) -> None:
+        """Without writes: Maxwell's snapshot has no position, so versions could not be counted."""
+        say(f"{name}: bootstrapping")
+        door = stack.enter_context(Proxy(self._node.host, self._node.listen_port))
+        # It stops at a row of a table whose columns its account may not see.
+        options = {} if self._is_filtered else {"maxwell.filter": "blacklist: staff.*"}
+        maxwell = Maxwell(name, door, self._login | options, directory, self._maxwell_state)
+        self._consumers.append(stack.enter_context(maxwell))
+        self._wait(maxwell.is_streaming, f"{name} to start")
+        maxwell.bootstrap()
+        self._wait(maxwell.is_bootstrapped, f"{name}'s bootstrap")
+
+    def _have_checkpoints_moved(self) -> bool:
+        """Maxwell stores no position that seems older than the one that it has."""
+        number = self._source.binlog_files()[-1].rpartition(".")[2]
+        maxwells = (each for each in self._consumers if isinstance(each, Maxwell))
+        return all(each.stored_file().endswith(number) for each in maxwells)
+
     def _begin_late(self, name: str) -> str:
         """A new consumer, whose snapshot's file has another name at the relay."""
         say(f"{name}: a snapshot of the new source")
         directory = self._world.directory / "late"
         directory.mkdir(exist_ok=True)
-        with (
-            Proxy(self._node.host, self._node.listen_port) as door,
-            Consumer(name, door, self._login, directory) as consumer,
-        ):
-            self._consumers = [consumer]
+        self._consumers = []
+        with contextlib.ExitStack() as stack:
+            if name in MAXWELLS:
+                self._bootstrap(name, stack, directory)
+            else:
+                door = stack.enter_context(Proxy(self._node.host, self._node.listen_port))
+                consumer = stack.enter_context(Consumer(name, door, self._login, directory))
+                self._consumers.append(consumer)
+            (consumer,) = self._consumers
             with self._writing():
+                self._catch_up()
+                # The first mark may have been part of the snapshot.
                 self._catch_up()
             self._catch_up()
             assert not consumer.copy().repeated, f"{name}'s stream began before its snapshot"
@@ -187,6 +235,7 @@ class Drill:
     def _fail_over(self) -> None:
         old, new = self._source, self._standby
         say(f"killing the source at {old.binlog_files()[-1]}; next is {new.binlog_files()[-1]}")
+        self._is_source_dying = True
         old.kill9()
         done = run_kingbus(
             *("source", "failover", "--to", failover.address(new)),
@@ -219,6 +268,7 @@ class Drill:
     def _judge(self, consumer: Consumer) -> str:
         name, copy = consumer.name, consumer.copy()
         assert not copy.gaps, f"{name}: {copy.gaps[0]}"
+        assert not (name in EXACTLY_ONCE and copy.repeated), f"{name}: {copy.repeated} came twice"
         assert not (self._is_filtered and consumer.has(OTHER_TABLE)), f"{name} got {OTHER_TABLE}"
         for table in TABLES:
             wanted = {Item(*row) for row in self._source.execute(f"SELECT * FROM {table}")}
@@ -236,17 +286,34 @@ class Drill:
 
 def main(words: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="scripts/cdc-drills", description=__doc__)
-    parser.add_argument("--only", action="append", choices=COMMANDS, help="may be repeated")
+    which = parser.add_mutually_exclusive_group()
+    which.add_argument("--flink-starts", action="store_true", help="Flink CDC's startup modes")
+    which.add_argument("--only", action="append", choices=COMMANDS, help="may be repeated")
     parser.add_argument("--tables", action="store_true", help="limit the user to `shop.*`")
+    parser.add_argument("--server", choices=RELEASES, help="default: one that the connector knows")
     given = parser.parse_args(words)
-    names = given.only or list(COMMANDS)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    groups: dict[str, list[str]] = {}
+    for name in ["flink-cdc"] if given.flink_starts else given.only or COMMANDS:
+        groups.setdefault(given.server or SERVERS.get(name, MYSQL_9), []).append(name)
+    for server, names in groups.items():
+        if status := _run(server, names, given):
+            return status
+    return 0
+
+
+def _run(server: str, names: Sequence[str], given: argparse.Namespace) -> int:
     world = World(directory=Path(tempfile.mkdtemp(prefix="kingbus-cdc-")), started=[])
     try:
         for name in names:
             COMMANDS[name]()
-        say(f"starting two servers and three nodes in {world.directory}")
-        lines = Drill(world, is_filtered=given.tables).run(names)
+        say(f"starting {server} and kingbus in {world.directory}")
+        installation = servers.modern() if server == MYSQL_9 else servers.release(server)
+        user_options = ["--tables", "shop.*"] if given.tables else []
+        if given.flink_starts:
+            lines = FlinkStarts(world, installation, *user_options).run()
+        else:
+            lines = Drill(world, installation, *user_options).run(names)
     except (AssertionError, UnreachableError) as error:
         say(f"failed: {error}\nlogs are in {world.directory}")
         return 1

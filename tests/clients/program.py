@@ -40,15 +40,11 @@ _began = time.monotonic()
 HEADER = """# Clients
 
 These clients were tested with a kingbus cluster as their source. `scripts/clients` writes this page
-from tests with real servers ([how](testing.md#the-clients)); only the notes, and the reasons why a
-client was not run, are written by hand.
-"""
+from tests with real servers ([how](testing.md#the-clients)); only the notes are written by hand.
 
-UNREACHABLE = {
-    "Flink CDC": "org.apache.flink:flink-connector-mysql-cdc 3.4.0 could not be fetched",
-    "Maxwell": "com.zendesk:maxwell 1.41.2 and 1.44.0 could not be fetched from Maven Central",
-}
-"""Clients that were looked for and cannot be had, and what was asked for."""
+Flink CDC 3.6 (with MySQL 8.0 and 9.7) and Maxwell 1.22 (with MySQL 5.7 and 8.0) are tested
+by [the connector drills](testing.md#the-connector-drills) instead.
+"""
 
 Trial = Callable[[Scene], Row]
 
@@ -114,8 +110,6 @@ def main(words: Sequence[str]) -> int:
     except KeyboardInterrupt:
         say("interrupted; everything is stopped")
         return 130
-    if not given.only:
-        rows += [Row(client=title, missing=reason) for title, reason in UNREACHABLE.items()]
     text = markdown(rows, header=HEADER)
     if given.write is not None:
         given.write.write_text(text)
@@ -125,7 +119,7 @@ def main(words: Sequence[str]) -> int:
     for row in rows:
         if row.missing:
             say(f"{row.client} was not run: {row.missing}")
-    return 0 if all(row.is_good for row in rows if row.client not in UNREACHABLE) else 1
+    return 0 if all(row.is_good for row in rows) else 1
 
 
 def _chosen(

@@ -47,6 +47,10 @@ class Reading:
             kind = fields.pop("kind")
         except (ValueError, KeyError, TypeError) as error:
             raise UnreadableError(f"a line that is not as agreed: {line[:200]!r}") from error
+        if kind == "reset":
+            self.transactions.clear()
+            self.counts.clear()
+            return
         if kind == "begin":
             if self.transactions and self.transactions[-1].gtid == fields["gtid"]:
                 # A client that came back by itself gets the one that was cut anew.

@@ -55,8 +55,8 @@ def node_reader() -> list[str]:
     return [node, str(_built("node", build) / "reader.js")]
 
 
-def java_program(project: str, name: str) -> list[str]:
-    """A class of one of the Java projects."""
+def java_program(project: str, name: str, *first: str) -> list[str]:
+    """A class of one of the Java projects; `first` are patterns of jars that override others."""
     java, javac, mvn = _program("java"), _program("javac"), _program("mvn")
 
     def build(target: Path) -> None:
@@ -70,7 +70,8 @@ def java_program(project: str, name: str) -> list[str]:
     built = _built(f"java-{project}", build)
     # Two cores: a small heap and the simple collector leave them to the servers.
     options = ["-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
-    return [java, *options, "-cp", f"{built}/classes:{built}/jars/*", name]
+    jars = [str(jar) for pattern in first for jar in sorted((built / "jars").glob(pattern))]
+    return [java, *options, "-cp", ":".join([f"{built}/classes", *jars, f"{built}/jars/*"]), name]
 
 
 def _program(name: str) -> str:

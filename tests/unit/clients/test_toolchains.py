@@ -9,7 +9,7 @@ import pytest
 from tests.clients import toolchains
 from tests.clients.readers import READERS, try_reader
 
-_EXACT = re.compile(r"v?\d+(\.\w+)+$")
+_EXACT = re.compile(r"v?\d+(\.\w+)+(-[\d.]+)?$")
 
 
 def test_packages_of_every_language_are_pinned() -> None:
@@ -30,7 +30,7 @@ def test_packages_of_every_language_are_pinned() -> None:
         assert f"{module} {version} h1:" in sums
 
     projects = sorted((toolchains.HERE / "java").glob("*/pom.xml"))
-    assert len(projects) == 3
+    assert len(projects) == 5
     for project in projects:
         versions = [each.text for each in ET.parse(project).iterfind(".//{*}dependency/{*}version")]
         assert versions
