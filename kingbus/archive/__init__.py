@@ -14,7 +14,7 @@ configuration files or Raft.
 | `file_stream`, `extended_log` | archived files as batches, before those of the node's own log |
 | `dumper`, `reads` | dumps from both, and the files that are being read |
 | `cleanup`, `keep_policy` | deleting old files |
-| `backup_lists`, `backup_mirror` | the registered backups, copied to the archive |
+| `backup_lists`, `backup_mirror` | backups and filtered replicas, copied to the archive |
 | `verify`, `checks` | checks of an archive |
 | `import_files`, `import_scan`, `import_sequence`, `import_writer` | an archive made from files |
 | `restore_plan`, `restored_log` | a new cluster's first log, made from an archive |

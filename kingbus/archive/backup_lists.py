@@ -1,4 +1,4 @@
-"""The registered backups as the archive has them, so that they outlive the cluster.
+"""The archive's copy of the registered backups and the filtered replicas, for a restore.
 
 Objects are never replaced, so each change adds a whole list with the next number, and the highest
 number counts. A store that refuses to delete the earlier lists therefore brings no forgotten backup
@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Any, Final, Self
 from zlib import crc32
 
 from kingbus.archive.archived_file import NOT_AN_ENTRY
@@ -17,7 +17,9 @@ from kingbus.archive.chunks import read_twice
 from kingbus.archive.errors import DamagedError, StoreError
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
+from kingbus.pb.command_pb2 import FilteredReplica
 from kingbus.state.backups import BACKUPS_BYTES_MAX, Backup
+from kingbus.state.choice import decoded, encoded
 
 BACKUPS: Final = "backups/"
 UNKNOWN: Final = "unknown-before-restore"
@@ -40,6 +42,8 @@ class BackupList:
     """Of the cluster that wrote it; see `Origin.identity`."""
     is_kept_current: bool
     """False while a member may lead whose version does not write lists."""
+    filtered: tuple[FilteredReplica, ...] = ()
+    """The servers that must not become the source."""
 
     def encode(self) -> bytes:
         fields: dict[str, object] = {
@@ -50,6 +54,8 @@ class BackupList:
                 for name, each in sorted(self.backups.items())
             },
         }
+        if self.filtered:
+            fields["filtered_replicas"] = [_fields_of(each) for each in self.filtered]
         return (json.dumps({**fields, "crc": _sum(fields)}, indent=1) + "\n").encode()
 
     @classmethod
@@ -66,9 +72,28 @@ class BackupList:
                 },
                 identity=int(fields["identity"], 16),
                 is_kept_current=bool(fields["kept_current"]),
+                filtered=tuple(map(_replica_of, fields.get("filtered_replicas", ()))),
             )
         except NOT_AN_ENTRY as error:
             raise DamagedError(f"{key}: not a list of backups: {error}") from None
+
+
+def _fields_of(replica: FilteredReplica) -> dict[str, object]:
+    return {
+        "server": replica.server_uuid,
+        "user": replica.user,
+        "tables": list(replica.tables),
+        "since": str(decoded(replica.since)),
+    }
+
+
+def _replica_of(fields: Mapping[str, Any]) -> FilteredReplica:
+    return FilteredReplica(
+        server_uuid=fields["server"],
+        user=fields["user"],
+        tables=fields["tables"],
+        since=encoded(GtidSet.parse(fields["since"])),
+    )
 
 
 def _sum(fields: Mapping[str, object]) -> str:

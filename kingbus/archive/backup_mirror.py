@@ -1,4 +1,4 @@
-"""Keeps the archive's list of backups equal to the log's while this node leads.
+"""Keeps the archive's list of backups and filtered replicas current while this node leads.
 
 The log decides: it has every backup that was registered since the cluster began or was restored.
 The list of another cluster is left alone. Must not know the kind of store, or how the leader is
@@ -106,6 +106,7 @@ class BackupMirror:
             backups=state.backups,
             identity=state.drawn_identity,
             is_kept_current=self._lowest_version() >= LISTS_VERSION,
+            filtered=tuple(state.choice.filtered) if state.choice is not None else (),
         )
 
     async def _read(self) -> tuple[list[str], BackupList | None]:

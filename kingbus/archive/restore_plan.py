@@ -17,7 +17,7 @@ from kingbus.archive.errors import ArchiveError
 from kingbus.archive.origin import numbered, unpacked
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.units import format_size
-from kingbus.pb.command_pb2 import ReceiverSession
+from kingbus.pb.command_pb2 import FilteredReplica, ReceiverSession
 from kingbus.source.server_info import GTID, flavor_of
 from kingbus.state.backups import Backup
 from kingbus.state.by_position import has_only_gtids, passed_on
@@ -51,6 +51,8 @@ class Plan:
     """See `Origin.identity`."""
     backups: Mapping[str, Backup]
     """The registered backups; with `UNKNOWN` among them if there may have been others."""
+    filtered: Sequence[FilteredReplica] | None = None
+    """The servers that have only some tables; None if the archive does not say."""
 
     @property
     def bytes(self) -> int:
@@ -97,6 +99,7 @@ def plan_restore(
         index=max(1, *(file.row.last_index for file in files)),
         identity=listed.identity if listed is not None else fitting[-1].origin.identity,
         backups=backups,
+        filtered=listed.filtered if listed is not None else None,
     )
 
 

@@ -24,7 +24,7 @@ from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.membership.cluster import Cluster
 from kingbus.node.core import conf_state_of
 from kingbus.node.machine import AppliedBatch
-from kingbus.pb.command_pb2 import AcceptGap, Command, EventBatch, ReceiverSession
+from kingbus.pb.command_pb2 import AcceptGap, Command, EventBatch, ReceiverSession, SourceChoice
 from kingbus.raft.types import Entry, EntryType, HardState, Snapshot
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_batch import ServedBatch
@@ -138,6 +138,9 @@ class RestoredLog:
             finally:
                 has_ended.set()
                 threads.shutdown(wait=False, cancel_futures=True)
+        if self._plan.filtered:  # last, because a choice admits only the sessions of its server
+            choice = SourceChoice(number=1, filtered=self._plan.filtered)
+            self._append([encode(Command(source_choice=choice))])
         self._log.note_idle()
         self._database.sync()
 

@@ -91,7 +91,9 @@ class SourceRecords:
         """Who the source is, or would be if this configuration were stored."""
         state = self._relay.state
         if state.choice is not None:
-            return under_config(state.choice, state.executed, state.source_config, config)
+            return under_config(
+                state.choice, state.executed, state.source_config, config, state.source
+            )
         if self._choice is not None:
             return under_config(self._choice[0], state.executed, self._choice[1], config)
         stored = state.source_config

@@ -110,15 +110,23 @@ def replaced(
 
 
 def under_config(
-    choice: SourceChoice, executed: GtidSet, before: SourceConfig | None, now: SourceConfig
+    choice: SourceChoice,
+    executed: GtidSet,
+    before: SourceConfig | None,
+    now: SourceConfig,
+    source: ReceiverSession | None = None,
 ) -> SourceChoice:
-    """The choice once `now` is stored.
+    """The choice once `now` is stored. `source` is that of the log's last session.
 
     An operator names a server by putting it first, or by leaving the chosen one out.
     """
     old, new = list(before.addresses) if before is not None else [], list(now.addresses)
     if not new or new == old or new[0] == choice.address:
         return choice
+    if not choice.address:  # it only carries the filtered replicas of a log without a source
+        first = amended(choice)
+        first.MergeFrom(implied_choice(now, source, has_session=False))
+        return first
     if new[:1] == old[:1] and (choice.address in new or choice.address not in old):
         return choice
     return replaced(choice, executed, address=new[0], server_uuid="", reason=NAMED)

@@ -25,7 +25,9 @@ def apply_source_config(state: RelayContents, changes: Changes, config: SourceCo
     if not config.started or _source_of(config) != _source_of(state.source_config):
         end_session(state, changes)
     if state.choice is not None:
-        state.choice = under_config(state.choice, state.executed, state.source_config, config)
+        state.choice = under_config(
+            state.choice, state.executed, state.source_config, config, state.source
+        )
     state.source_config = copy_of(config)
     return ""
 

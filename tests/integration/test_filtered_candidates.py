@@ -3,11 +3,13 @@
 import json
 import shlex
 
+import pymysql
 import pytest
 
 from tests.support import servers
-from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57
+from tests.support.lost_cluster import is_archived
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -77,3 +79,51 @@ def test_no_way_leads_to_a_filtered_replica(world: World, name: str, nodes: int)
     attach(LISTENER_USER, LISTENER_PASSWORD)
     run(listed["hint"].rpartition("kingbus ")[2])
     run(f"source failover --to {second} --promote {ADMIN_USER}")
+
+
+@thorough
+def test_the_record_outlives_the_cluster(world: World) -> None:
+    source = world.server(servers.modern(), "source", server_id=1)
+    replica = world.server(servers.modern(), "replica", server_id=2)
+    archive = world.directory / "archive"
+    archive.mkdir()
+    settings = {"archive": {"to": str(archive), "open-every": "1s"}}
+    lost, restored = (
+        KingbusCluster(world.directory / name, count=1, settings=settings) for name in "ab"
+    )
+    world.started.extend([lost, restored])
+    lost.start()
+    lost.start_receiver(source)
+    lost.start_listeners()
+    source.execute("CREATE DATABASE shop")
+    wait_for(lambda: is_archived(lost, source, source.gtid_executed()), what="the archive")
+    (node,) = lost
+    created = node.command("user", "create", "part", "--role=replication", "--tables=shop.*")
+    password = created.stdout.strip()
+    replica.change_source(host="127.0.0.1", port=node.listen_port, user="part", password=password)
+    replica.start_replica()
+    replica.wait_for_gtids(source.gtid_executed())
+    replica.stop_replica()
+    replica.execute("RESET REPLICA ALL")
+    wait_for(
+        lambda: any('"part"' in each.read_text() for each in archive.glob("backups/*.json")),
+        what="the record in the archive",
+        tolerate=(FileNotFoundError,),
+    )
+    node.kill9()
+
+    (node,) = restored
+    node.write_config()
+    words = "--from", str(archive), "--config", str(node.config_file)
+    run_kingbus("storage", "restore", *words).check_returncode()
+    restored.start()
+    with pytest.raises(Exception, match=REFUSAL):
+        restored.start_receiver(replica)
+    restored.start_receiver(source)
+    restored.start_listeners()
+    source.execute("CREATE DATABASE crm")
+    restored.wait_for_gtids(source.gtid_executed(), source)
+    second = f"--to={replica.host}:{replica.port}"
+    assert REFUSAL in node.command("source", "failover", second, "--accept-loss").stderr
+    with pytest.raises(pymysql.OperationalError, match="Access denied"):
+        pymysql.connect(host="127.0.0.1", port=node.listen_port, user="part", password=password)

@@ -70,6 +70,11 @@ def restored(
     }
     is_growing = newest.size > plan.files[-1].size
     notes = [UNKNOWN_TEXT] if UNKNOWN in plan.backups else []
+    if plan.filtered is None:
+        notes.append(
+            "the archive does not say whether any server has only some tables, from --tables or "
+            "recover run --only: such a server would be accepted as the source, so do not name one"
+        )
     if not takes_over and place_of(configured.archive) != place_of(config.archive):
         notes.append(f"unless archive.to names that archive at the first start, {TRIAL_TEXT}")
     return summary, [

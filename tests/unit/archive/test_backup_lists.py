@@ -8,8 +8,16 @@ from kingbus.archive.backup_lists import UNKNOWN, BackupList, list_keys
 from kingbus.archive.errors import ConflictError, StoreError
 from kingbus.archive.restore_plan import Plan, plan_restore
 from kingbus.archive.verify import faults_of
-from kingbus.pb.command_pb2 import BackupNote, Command
+from kingbus.pb.command_pb2 import (
+    BackupNote,
+    Command,
+    FilteredReplica,
+    ReceiverSession,
+    SourceChoice,
+    SourceConfig,
+)
 from kingbus.state.backups import Backup
+from kingbus.state.choice import implied_choice, under_config
 from tests.support.archive.restore import Restored
 from tests.support.archive.retention import Kept, kept_archive
 from tests.support.relay_logs import gtids
@@ -36,6 +44,34 @@ async def test_a_restore_brings_the_backups_back(tmp_path: Path) -> None:
     restored.close()
     restored.directory.close()
     assert restored.relay.state.backups == {"monthly": Backup(gtids("a:1-5"), 1)}
+
+
+async def test_a_restore_brings_the_filtered_replicas_back(tmp_path: Path) -> None:
+    kept = await kept_archive()
+    assert planned(kept).filtered is None
+    filtered = [
+        FilteredReplica(server_uuid="mariadb-server-2", user="shop"),
+        FilteredReplica(server_uuid="b", user="r", tables=["a.*"], since=gtids("a:1").encode()),
+    ]
+    for number, some in enumerate((filtered[:1], [], filtered), 1):
+        kept.node.node.command(Command(source_choice=SourceChoice(number=number, filtered=some)))
+        await kept.mirror.refresh()
+        assert planned(kept).filtered == tuple(some)
+    restored = Restored(tmp_path, planned(kept), kept.node.store)
+    restored.close()
+    restored.directory.close()
+    assert restored.relay.state.choice == SourceChoice(number=1, filtered=filtered)
+
+
+@pytest.mark.parametrize("address", ["former:1", "other:1"])
+def test_filtered_replicas_do_not_affect_the_first_source_after_a_restore(address: str) -> None:
+    """Another server at the former address must not count as named by the operator."""
+    source = ReceiverSession(source_address="former:1", source_uuid="a")
+    config, filtered = SourceConfig(addresses=[address]), [FilteredReplica(user="shop")]
+    expected = implied_choice(config, source, has_session=False)
+    expected.MergeFrom(SourceChoice(number=2, filtered=filtered))
+    restored = SourceChoice(number=1, filtered=filtered)
+    assert under_config(restored, gtids("a:1"), None, config, source) == expected
 
 
 async def test_a_forgotten_backup_stays_forgotten_where_nothing_may_be_deleted(
