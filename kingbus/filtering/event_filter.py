@@ -288,6 +288,7 @@ class EventFilter:
             patterns=self._patterns,
             sql_mode=query.sql_mode,
             charset=query.charset,
+            was_not_run=query.was_not_run(self._out.server_version),
         )
 
     def _add_empty(self, event: BytesLike, end: int) -> None:

@@ -77,6 +77,8 @@ class Outbox:
 
     def __init__(self) -> None:
         self.crc_bytes = 0
+        self.server_version = ""
+        """Of the server that wrote the current file."""
         self.pads = False
         self.stamps = False
         self.is_for_mysql = False

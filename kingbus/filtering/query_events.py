@@ -23,6 +23,7 @@ from kingbus.binlog.table_map import TRUNCATED, uncompressed
 
 TEXT_BYTES_MAX: Final = 16 << 20
 _SQL_MODE, _CHARSETS, _INVOKER, _DATABASES = 1, 4, 11, 12
+_CHARSETS_BYTES: Final = 6
 _ANY_DATABASE: Final = bytes((_DATABASES, 254))
 """In place of a list of databases: a parallel replica applies the statement alone."""
 _NO_VARIABLE: Final = b"\xff"
@@ -93,6 +94,17 @@ class Query:
     def charset(self) -> int:
         """The number of the client's collation; 0 if unknown."""
         return self._number(_CHARSETS, 2)
+
+    def was_not_run(self, server_version: str) -> bool:
+        """For a change: whether MySQL 5 has only logged it, as it does to empty a MEMORY table.
+
+        It lists the databases of every change that it runs, somewhere after the character sets.
+        The bytes are searched because an unknown variable would hide that list.
+        """
+        if not server_version.startswith(("5.6.", "5.7.")):
+            return False
+        at = status_places(self.status).get(_CHARSETS)
+        return at is not None and _DATABASES not in self.status[at + _CHARSETS_BYTES :]
 
     def _number(self, variable: int, size: int) -> int:
         at = status_places(self.status).get(variable)

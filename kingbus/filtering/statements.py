@@ -85,12 +85,22 @@ _AS_STATEMENT: Final = (
 
 
 def judge(
-    text: bytes, *, database: str, patterns: TablePatterns, sql_mode: int, charset: int
+    text: bytes,
+    *,
+    database: str,
+    patterns: TablePatterns,
+    sql_mode: int,
+    charset: int,
+    was_not_run: bool = False,
 ) -> Verdict:
-    """`database`, `sql_mode` and `charset` (the client's; 0 if unknown) are the event's."""
+    """`database`, `sql_mode` and `charset` (the client's; 0 if unknown) are the event's.
+
+    For `was_not_run`, see `Query`.
+    """
+    is_generated = was_not_run or text.endswith(_EMPTIED)
     try:
         verdict, *others = (
-            _Judge(StatementReader(text, database, dialect), patterns).verdict(text)
+            _Judge(StatementReader(text, database, dialect), patterns).verdict(is_generated)
             for dialect in _dialects(text, sql_mode, charset)
         )
     except RefusedStatementError as error:
@@ -149,7 +159,7 @@ class _Judge:
         self._reader = reader
         self._patterns = patterns
 
-    def verdict(self, text: bytes) -> Verdict:
+    def verdict(self, is_generated: bool) -> Verdict:
         reader = self._reader
         while reader.take_all("SET", "STATEMENT"):
             reader.skip_past("FOR")
@@ -164,7 +174,7 @@ class _Judge:
             case "ANALYZE" | "OPTIMIZE" | "REPAIR":
                 return self._maintenance()
             case _ if verb in _CHANGES:
-                return self._change(is_emptying=verb == "DELETE" and text.endswith(_EMPTIED))
+                return self._change(is_emptying=verb == "DELETE" and is_generated)
             case "SET":
                 reader.expect("PASSWORD", "DEFAULT")
             case _ if verb not in _ADMINISTRATION:
@@ -181,18 +191,12 @@ class _Judge:
         reader = self._reader
         if reader.take("INTO", "FROM"):
             name = reader.name()
-            is_whole = not reader.has_more
-            if is_whole and is_emptying:
+            if is_emptying and not reader.has_more:
                 return _KEEP if self._is_own(name) else _DROP
             # Amazon RDS keeps its books so. Tables of this database cannot have triggers.
             is_bookkeeping = name.db == "mysql" and name.table.startswith("rds_")
             if is_bookkeeping and not self._is_own(name) and self._has_only_values():
                 return _DROP
-            if is_whole:  # without the server's comment, it may be anyone's
-                raise RefusedStatementError(
-                    "it empties a table in statement format, as MySQL 5 does with MEMORY tables "
-                    "after a restart even with binlog_format=ROW"
-                )
         raise RefusedStatementError(_AS_STATEMENT)
 
     def _has_only_values(self) -> bool:

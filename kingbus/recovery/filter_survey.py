@@ -75,17 +75,24 @@ class _Reader:
                 event, _, is_whole = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
                 if is_whole and gtid and gtid[0] and self._gtids.contains_gtid(*gtid):
                     with suppress(MalformedEventError):  # the dump ends at it
-                        self._statement(format_gtid(*gtid), event)
+                        self._statement(format_gtid(*gtid), event, file.start.server_version)
             self._last = batch.transaction_before(row.row.packets) or self._last
 
-    def _statement(self, gtid: str, event: bytes) -> None:
+    def _statement(self, gtid: str, event: bytes, server_version: str) -> None:
         decoded, database = query_of(event)
         statement = read_statement(decoded, database)
         if not statement.kind:
             return
         query, patterns = Query.decode(event), self._patterns
         text, mode, charset = query.text(), query.sql_mode, query.charset
-        verdict = judge(text, database=database, patterns=patterns, sql_mode=mode, charset=charset)
+        verdict = judge(
+            text,
+            database=database,
+            patterns=patterns,
+            sql_mode=mode,
+            charset=charset,
+            was_not_run=query.was_not_run(server_version),
+        )
         names = [(each.schema, each.name) for each in statement.tables if each.name != ALL_TABLES]
         own = [name for name in names if patterns.matches(*name)]
         if verdict.action is Action.REFUSE:

@@ -89,6 +89,8 @@ class FilteredOutput(Output):
         # The session is ahead of what is sent: it has the next file's name before the last batch.
         self._names = copy(self._session.made)
         out, request = self.stream.out, self._request
+        file = self._relay.state.file(self._session.file)
+        out.server_version = file.start.server_version if file is not None else ""
         out.crc_bytes = CRC_BYTES if self._names.crc else 0
         out.is_for_mysql = request.is_server and not self._names.is_mariadb
         out.stamps = request.is_server and request.kind == "position"

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support import servers
 from tests.support.cluster import KingbusCluster
-from tests.support.installations import MARIADB
+from tests.support.installations import MARIADB, MYSQL_57
 from tests.support.raw_reader import RawReader, Seen
 from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
@@ -216,3 +216,49 @@ def test_a_dump_starts_anywhere_in_a_transaction_of_many_batches(world: World) -
             assert len(inside) == 1, "one at 64 MiB, whatever the time"
         # A ROTATE and a FORMAT_DESCRIPTION come first.
         assert seen.events - 2 == sum(end > position for end in kept), seen
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("by_gtid", [True, False])
+@pytest.mark.parametrize("flavor", ["old", MYSQL_57, "mariadb"])
+def test_memory_tables_are_emptied_after_a_restart(
+    world: World, flavor: str, by_gtid: bool
+) -> None:
+    """The same text from a client runs triggers, and so ends the dump."""
+    installation = servers.release(flavor) if flavor == MYSQL_57 else getattr(servers, flavor)()
+    source = world.server(installation, "source", server_id=1)
+    replica = world.server(installation, "replica", server_id=2)
+    node = _relay(world, source, flavor).nodes[0]
+    login: dict[str, Any] = {"port": node.listen_port, "user": "shop", "password": PASSWORD}
+    file, position = source.binlog_position()
+    for database in ("shop", "other"):
+        source.execute(f"CREATE DATABASE {database}")
+        source.execute(f"CREATE TABLE {database}.t (id INT) ENGINE=MEMORY")
+        source.execute(f"INSERT INTO {database}.t VALUES (1)")
+    place: dict[str, Any] = {} if by_gtid else {"file": file, "position": position}
+    replica.change_source(host="127.0.0.1", auto_position=by_gtid, **login, **place)
+    replica.start_replica()
+    _assert_follows(replica, source)
+    source.restart()
+    source.execute("SELECT * FROM other.t")
+    if flavor == "old":  # 5.6.24 logs rows without BEGIN and COMMIT if a write opens the table
+        source.execute("SELECT * FROM shop.t")
+    source.execute("INSERT INTO shop.t VALUES (2)")
+    _assert_follows(replica, source)
+
+    delete = "DELETE FROM `other`.`t`"
+    source.execute(f"CREATE PROCEDURE other.p() {delete}")
+    source.execute("SET binlog_format = MIXED")
+    for statements in (
+        [delete],
+        ["CALL other.p()"],
+        [f"PREPARE s FROM '{delete}'", "EXECUTE s"],
+        ["LOCK TABLES other.t WRITE", delete, "UNLOCK TABLES"],
+    ):
+        file, position = source.binlog_position()
+        for statement in statements:
+            source.execute(statement)
+        if flavor != "mariadb":
+            with RawReader(gtid_set=None, file=file, position=position, **login) as reader:
+                assert "logged as a statement" in str(reader.join())
+    wait_for(lambda: "1236" in _status(replica, "Last_IO_Error"), what="the refusal")

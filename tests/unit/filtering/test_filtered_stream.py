@@ -15,6 +15,7 @@ from kingbus.binlog.checksum import is_intact
 from kingbus.binlog.event_types import EventType as Type
 from kingbus.binlog.header import EventHeader
 from kingbus.filtering.outbox import Packets, UnfilterableError
+from kingbus.filtering.query_events import Query
 from kingbus.filtering.savepoints import Savepoints
 from kingbus.filtering.stream import FilteredStream
 from kingbus.inputs.table_patterns import TablePatterns
@@ -219,3 +220,18 @@ def test_a_savepoint_is_found_under_its_new_name(name):
     assert points.renamed(b"SAVEPOINT `x`") != renamed
     back = points.renamed(f"ROLLBACK TO `{name.upper()}`".encode())
     assert back.split()[-1] == renamed.split()[-1]
+
+
+@pytest.mark.parametrize(
+    ("version", "more", "expected"),
+    [
+        ("5.7.20-log", b"", True),
+        ("5.7.20-log", b"\x0c\1shop\0", False),
+        ("5.6.24-log", b"\xc8\0\x0c\xfe", False),
+        ("10.11.18-MariaDB", b"", False),
+    ],
+)
+def test_only_mysql_5_shows_that_a_change_was_not_run(version, more, expected):
+    event = query(b"DELETE FROM `shop`.`a`", status=b"\4" + b"\x0c\0" * 3 + more)
+    decoded = Query.decode(build_event(*event, server_id=1, crc=False))
+    assert decoded.was_not_run(version) == expected
