@@ -5,5 +5,6 @@
 | `changes` | the routes, and the leader's side of all changes, including those by SQL |
 | `plan` | the command for a change; pure |
 | `capture_checks` | trying a user's tables and its account at the source |
+| `cascades` | warnings about foreign keys to other tables; pure |
 | `logins` | checking names and passwords |
 """

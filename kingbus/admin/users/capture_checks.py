@@ -10,8 +10,10 @@ from typing import Final
 import trio
 
 from kingbus.accounts.users import SourceAccount, stored_user
+from kingbus.admin.users import cascades
 from kingbus.errors import KingbusError
-from kingbus.inputs.table_patterns import TablePatterns, pattern_for
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import User
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
@@ -22,12 +24,15 @@ from kingbus.relay.served_rows import Readable
 from kingbus.replicas.source_access import SourceAccess, source_of
 from kingbus.source.driver import ClientTraits
 from kingbus.source.server_info import SourceUnreachableError
+from kingbus.source.statement_link import StatementLink
 from kingbus.texts import plain
 
 SOURCE_SECONDS_MAX: Final = 10.0
 SEARCH_SECONDS_MAX: Final = 4.0
 _FOUND_MAX: Final = 20
 _CASE_ERRORS_MAX: Final = 5
+_MISSING_TABLE: Final = "kingbus_no_such_table"
+_NO_SUCH_TABLE: Final = 1146
 
 _Names = list[tuple[str, str]]
 
@@ -35,23 +40,21 @@ _Names = list[tuple[str, str]]
 async def slips(
     user: User, log: ChannelLog, access: SourceAccess | None, *, ignore_case: bool
 ) -> list[str]:
-    """What seems wrong with the user's options; nothing if the channel has no source yet."""
-    if access is None or source_of(log.state) is None:
-        return []
+    """What seems wrong with the user's options, and what could not be checked."""
     patterns = TablePatterns.of(user.tables, ignore_case) if user.tables else None
+    unchecked = [cascades.unchecked(patterns)] if patterns else []
+    if access is None or source_of(log.state) is None:
+        return unchecked
     warnings = []
     if account := stored_user(user).queries:
         try:
-            names, keys = await _names_at_source(access, account, patterns)
+            return await _slips_at_source(access, account, patterns)
         except KingbusError as error:
             warnings.append(f"--queries-as does not work at present: {error.explain()}")
-        else:
-            where = f"that {plain(account.user)} can see at the source: check spelling and grants"
-            return [*_misses(patterns, names, where), *_blind(patterns, keys)] if patterns else []
     if patterns:
         where = "in a short search of the log: check the spelling, unless it is idle or yet to come"
         warnings += _misses(patterns, await _names_in_log(log, patterns), where)
-    return warnings
+    return warnings + unchecked
 
 
 def _misses(patterns: TablePatterns, names: Sequence[tuple[str, str]], where: str) -> Iterator[str]:
@@ -60,44 +63,53 @@ def _misses(patterns: TablePatterns, names: Sequence[tuple[str, str]], where: st
         yield f"--tables {plain(','.join(unmatched), 1000)} matches no table {where}"
 
 
-def _blind(patterns: TablePatterns, keys: list[ForeignKey]) -> Iterator[str]:
-    outward = [
-        (str(key.child), pattern_for(key.parent.schema, key.parent.name))
-        for key in keys
-        if key.may_change_rows
-        and patterns.matches(key.child.schema, key.child.name)
-        and not patterns.matches(key.parent.schema, key.parent.name)
-    ]
-    if outward:
-        children, parents = (
-            plain(",".join(sorted(set(names))), 1000) for names in zip(*outward, strict=True)
-        )
-        yield (
-            f"foreign keys may cascade to {children} from other tables, and the log lacks the "
-            f"rows that a cascade changes: for a replica, add {parents} to --tables"
-        )
-
-
-async def _names_at_source(
+async def _slips_at_source(
     access: SourceAccess, account: SourceAccount, patterns: TablePatterns | None
-) -> tuple[_Names, list[ForeignKey]]:
-    """The tables and keys of the patterns' databases, in any case. Without any it only logs in."""
+) -> list[str]:
+    """Without patterns it only logs in."""
     server = access.present()
     with trio.move_on_after(SOURCE_SECONDS_MAX):
         with closing(await access.open(server, account, ClientTraits())) as link:
             if patterns is None:
-                return [], []
-            databases = {f"_utf8mb4 X'{db.lower().encode().hex()}'" for db, _ in patterns.names}
-            found = await link.ask(
-                "SELECT table_schema, table_name FROM information_schema.tables"  # noqa: S608
-                " WHERE LOWER(CONVERT(table_schema USING utf8mb4))"
-                f" IN ({','.join(databases)}) AND table_type <> 'VIEW'"
-            )
-            names = [(str(row[0]), str(row[-1])) for row in found.rows] if found else []
-            own = f" AND LOWER(CONVERT(constraint_schema USING utf8mb4)) IN ({','.join(databases)})"
-            keys, rules = await link.ask(KEYS + own), await link.ask(RULES + own)
-            return names, keys_of(keys.rows if keys else (), rules.rows if rules else ())
+                return []
+            names, keys = await _names_at_source(link, patterns)
+            where = f"that {plain(account.user)} can see at the source: check spelling and grants"
+            warnings = [*_misses(patterns, names, where), *cascades.among(keys, patterns)]
+            if patterns.unmatched(names) or not await _reads_all(link, patterns):
+                warnings.append(cascades.unchecked(patterns))
+            return warnings
     raise SourceUnreachableError(f"{server.address}: no answer within {SOURCE_SECONDS_MAX:.0f} s")
+
+
+async def _names_at_source(
+    link: StatementLink, patterns: TablePatterns
+) -> tuple[_Names, list[ForeignKey]]:
+    """The tables and keys of the patterns' databases, in any case."""
+    databases = {f"_utf8mb4 X'{db.lower().encode().hex()}'" for db, _ in patterns.names}
+    found = await link.ask(
+        "SELECT table_schema, table_name FROM information_schema.tables"  # noqa: S608
+        " WHERE LOWER(CONVERT(table_schema USING utf8mb4))"
+        f" IN ({','.join(databases)}) AND table_type <> 'VIEW'"
+    )
+    names = [(str(row[0]), str(row[-1])) for row in found.rows] if found else []
+    own = f" AND LOWER(CONVERT(constraint_schema USING utf8mb4)) IN ({','.join(databases)})"
+    keys, rules = await link.ask(KEYS + own), await link.ask(RULES + own)
+    return names, keys_of(keys.rows if keys else (), rules.rows if rules else ())
+
+
+async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
+    """Whether the account may read all of these tables; the keys of others are hidden from it.
+
+    Only an account that may read a whole database is told that a table is missing there.
+    """
+    for db, table in patterns.names:
+        name = ".".join(f"`{each.replace('`', '``')}`" for each in (db, table or _MISSING_TABLE))
+        try:
+            await link.ask(f"SELECT * FROM {name} LIMIT 0")  # noqa: S608
+        except MySQLError as error:
+            if error.code != _NO_SUCH_TABLE:
+                return False
+    return True
 
 
 async def _names_in_log(log: Readable, patterns: TablePatterns) -> _Names:

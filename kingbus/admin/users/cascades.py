@@ -1,0 +1,62 @@
+"""Warnings about foreign keys that cascade into a user's tables from other tables. Pure.
+
+InnoDB does not log the rows that a cascade changes, so a replica without the parent misses them.
+"""
+
+import re
+from collections.abc import Iterable, Iterator
+
+from kingbus.inputs.table_patterns import TablePatterns, pattern_for
+from kingbus.recovery.foreign_keys import ForeignKey
+from kingbus.texts import plain
+
+
+def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
+    """A warning if any of these keys is one."""
+    outward = [
+        (str(key.child), pattern_for(key.parent.schema, key.parent.name))
+        for key in keys
+        if key.may_change_rows
+        and patterns.matches(key.child.schema, key.child.name)
+        and not patterns.matches(key.parent.schema, key.parent.name)
+    ]
+    if outward:
+        children, parents = (
+            plain(",".join(sorted(set(names))), 1000) for names in zip(*outward, strict=True)
+        )
+        yield (
+            f"foreign keys may cascade to {children} from other tables, and the log lacks the "
+            f"rows that a cascade changes: for a replica, add {parents} to --tables"
+        )
+
+
+def unchecked(patterns: TablePatterns) -> str:
+    """The warning for a source that cannot be asked. It ends with the query to run there."""
+    parent = "unique_constraint_schema", "referenced_table_name"
+    return (
+        "could not check for foreign keys that cascade from other tables, whose changes a replica "  # noqa: S608
+        "would miss. Run this at the source as an administrator, and add the tables that it lists "
+        f"to --tables: SELECT DISTINCT {', '.join(parent)}"
+        " FROM information_schema.referential_constraints"
+        " WHERE CONCAT(update_rule, delete_rule) REGEXP 'CASCADE|SET'"
+        f" AND ({_is_listed(patterns, 'constraint_schema', 'table_name')})"
+        f" AND NOT ({_is_listed(patterns, *parent)});"
+    )
+
+
+def _is_listed(patterns: TablePatterns, *columns: str) -> str:
+    # As bytes, because most servers' information_schema ignores case and accents.
+    form = "CAST(LOWER({}) AS BINARY)" if patterns.ignore_case else "CAST({} AS BINARY)"
+    db_column, table_column = map(form.format, columns)
+    lists = {
+        db_column: [_literal(db) for db, table in patterns.names if table is None],
+        f"({db_column}, {table_column})": [
+            f"({_literal(db)}, {_literal(table)})" for db, table in patterns.names if table
+        ],
+    }
+    return " OR ".join(f"{what} IN ({', '.join(each)})" for what, each in lists.items() if each)
+
+
+def _literal(name: str) -> str:
+    """Means the same in any SQL mode and character set, and within a shell's double quotes."""
+    return f"'{name}'" if re.fullmatch(r"[\w-]+", name, re.ASCII) else f"X'{name.encode().hex()}'"
