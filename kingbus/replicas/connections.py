@@ -295,7 +295,9 @@ class ConnectionRegistry:
         dump = self.acknowledging().get(label)
         if dump is None:
             return math.nan
-        lag = _lag(_bytes_from(self._properties, dump.acks.file), dump.acks.position)
+        names = dump.request.rising_names
+        file = names().served_name(dump.acks.file) if names else dump.acks.file
+        lag = _lag(_bytes_from(self._properties, file), dump.acks.position)
         return math.nan if lag is None else lag
 
     @property

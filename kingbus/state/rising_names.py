@@ -72,6 +72,11 @@ class RisingNames:
         run = self._runs[at]
         return at if run.offset and (run.stem, self._numbers[at]) == (stem, number) else 0
 
+    def served_name(self, name: str) -> str:
+        """The served name of the file that a client with rising names calls `name`."""
+        ordinal = self.ordinal(name)
+        return next(islice(self.used, ordinal - 1, None)) if ordinal else name
+
     def is_ambiguous(self, file: FileRow) -> bool:
         """Whether its served name is also that of a first source's file that never arrived."""
         self._catch_up()

@@ -57,6 +57,7 @@ def test_names_rise_and_are_known_in_advance(sources: list[tuple[str, int, int]]
             seen.append(rising)
             row = FileRow(ordinal=len(seen), epoch=epoch, served_name=served)
             assert names.of(row) == rising
+            assert names.served_name(rising) == served
             assert names.ordinal(rising) == (0 if rising == served else row.ordinal)
         assert [names.at_source(epoch, name) for name in files] == promised
     numbers = [int(name.rpartition(".")[2]) for name in seen]
