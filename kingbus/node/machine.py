@@ -129,6 +129,10 @@ class Log(Storage, Protocol):
         """Nothing was written for a second. Blocks; never called during a `write`."""
         ...
 
+    def note_applied(self, index: int) -> None:
+        """Entries up to this one are applied, so fewer of them need to stay in memory."""
+        ...
+
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
         """The membership as applied, and the index of the change that made it."""
         ...

@@ -556,6 +556,7 @@ class RaftDriver:
 
     def _note_applied(self, index: int, size: int) -> None:
         self._applied = index
+        self._log.note_applied(index)
         self._compaction.note_applied(index)
         self.peers.applied(index, size)
         self._progressed.notify()

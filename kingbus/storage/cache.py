@@ -10,6 +10,8 @@ ENTRY_BYTES = 300
 """What an entry costs besides its data: object, numbers and dictionary slot."""
 ENTRIES_MAX = 8192
 """The garbage collector visits each entry: 2 ms for these, 35 ms for 64 MiB of small ones."""
+APPLIED_BYTES_MAX = 36 << 20
+"""A little more than a follower may lack while it counts as caught up."""
 
 
 class EntryCache:
@@ -49,6 +51,18 @@ class EntryCache:
         while held and (self.bytes > self._bytes_max or self._last - self._first >= ENTRIES_MAX):
             self.bytes -= len(held[self._first].data) + ENTRY_BYTES
             del held[self._first]
+            self._first += 1
+
+    def trim(self, applied: int) -> None:
+        """Drop old applied entries. The full size is needed only while commits lag."""
+        excess, held = self.bytes - APPLIED_BYTES_MAX, self._entries
+        index = self._last
+        while excess > 0 and index > applied:
+            excess -= len(held[index].data) + ENTRY_BYTES
+            index -= 1
+        while excess > 0:
+            excess -= len(held[self._first].data) + ENTRY_BYTES
+            self._forget(self._first)
             self._first += 1
 
     def get(self, lo: int, hi: int, max_size: int) -> list[Entry] | None:

@@ -420,6 +420,10 @@ class LogStore(StoredEntries):
                 self._set_segments(change.segments)
         self._obsolete.extend(change.obsolete)
 
+    def note_applied(self, index: int) -> None:
+        """Entries up to this one are applied, so fewer of them need to stay in memory."""
+        self._cache.trim(index)
+
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
         """Note the configuration as of an applied index, unless a newer one is known.
 

@@ -82,6 +82,9 @@ class MemoryLog(MemoryStorage):
     def note_idle(self) -> bool:
         return False
 
+    def note_applied(self, index: int) -> None:
+        """Everything stays in memory."""
+
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
         self.conf = (index, conf_state)
 

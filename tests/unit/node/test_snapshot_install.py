@@ -134,6 +134,8 @@ class CutLog(MemoryStorage):
     def note_idle(self):
         return False
 
+    def note_applied(self, index): ...
+
     def set_conf_state(self, index, conf_state): ...
 
     def set_snapshot_source(self, source):

@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.raft.types import Entry, entry_size, limit_size
-from kingbus.storage.cache import ENTRIES_MAX, ENTRY_BYTES, EntryCache
+from kingbus.raft.types import Entry, EntryType, entry_size, limit_size
+from kingbus.storage.cache import APPLIED_BYTES_MAX, ENTRIES_MAX, ENTRY_BYTES, EntryCache
 from tests.support.storage.logs import entry
 
 
@@ -47,3 +47,12 @@ def test_small_entries_are_limited_by_their_number():
     assert [cache.get(index, index + 1, 1) for index in (1, 2)] == [None, [Entry(1, 2)]]
     cache.add_steady(Entry(1, ENTRIES_MAX + 2))
     assert [cache.get(index, index + 1, 1) for index in (2, 3)] == [None, [Entry(1, 3)]]
+
+
+def test_only_applied_entries_are_trimmed() -> None:
+    cache, data = EntryCache(1 << 30), bytes(APPLIED_BYTES_MAX // 8 - ENTRY_BYTES)
+    cache.add([Entry(1, index, EntryType.NORMAL, data) for index in range(5, 21)])
+    for applied, first in ((0, 5), (12, 5), (13, 6), (20, 13)):
+        cache.trim(applied)
+        assert cache.get(first, 21, 0)
+        assert cache.get(first - 1, 21, 0) is None
