@@ -194,14 +194,14 @@ class SourceSession:
         def is_overdue() -> bool:
             return self.is_busy and link.silent_seconds >= PROBE_SECONDS
 
-        while not (
-            is_overdue() and await self._access.is_frozen(server, self._account()) and is_overdue()
-        ):
+        while True:
             await trio.sleep(_CHECK_SECONDS)
-        raise SourceUnreachableError(
-            f"{server.address} has sent nothing for {link.silent_seconds:.0f} s, "
-            "and does not answer a new login"
-        )
+            is_frozen = is_overdue() and await self._access.is_frozen(server, self._account())
+            if is_frozen and is_overdue():  # the answer may have come meanwhile
+                raise SourceUnreachableError(
+                    f"{server.address} has sent nothing for {link.silent_seconds:.0f} s, "
+                    "and does not answer a new login"
+                )
 
     # Commands ------------------------------------------------------------------------------------
 
