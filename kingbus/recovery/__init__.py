@@ -15,5 +15,5 @@ recovered.
     dump_contents, plan_statements         the rows and the end of a dump; the SQL to type
     dependence, dependents                 which transactions depend on some that are left out
     filter_survey, foreign_keys            what stands in the way of recovering only some tables
-    ranges                                 the bytes of chosen transactions, for an undo
+    ranges, table_log                      the bytes of chosen transactions or tables, for an undo
 """

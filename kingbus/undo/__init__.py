@@ -1,6 +1,11 @@
 """What it takes to undo transactions; `cli.recover.undo` talks to relay and server.
 
-`mistakes` keeps their events, `logged_tables` decodes those of one table, and `changes` finds the
-net change of each row. `shapes` describes the server's tables, `hazards` says what forbids an undo,
-`errors` has the refusal, and `stages` the SQL.
+| module | job |
+|---|---|
+| `mistakes`, `later_log` | the transactions to undo, and what others have done to their tables |
+| `event_cutter`, `spools` | their bytes as events, and their row events in a file |
+| `logged_tables`, `changes` | the rows of one table, and the net change of each |
+| `shapes` | the server's tables |
+| `hazards`, `errors` | what forbids an undo |
+| `stages` | the SQL |
 """

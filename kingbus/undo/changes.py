@@ -8,11 +8,33 @@ import hashlib
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing
-from typing import NamedTuple
+from enum import IntEnum
+from itertools import groupby
+from typing import Final, NamedTuple
 
 Image = list[str]
 Step = tuple[Image, Image]
 """A row before and after one change; empty where it does not exist."""
+
+_INDEX_OLD: Final = "CREATE INDEX IF NOT EXISTS o ON r (old)"
+
+
+class LaterStep(NamedTuple):
+    """A `Step` of a transaction that is not undone."""
+
+    before: Image
+    after: Image
+
+
+class Fate(IntEnum):
+    """What later steps have done with a row of the mistake."""
+
+    LEFT = 0
+    """Nothing, or only to other columns."""
+    REWRITTEN = 1
+    """If it now is as the mistake left it, then that is somebody else's work."""
+    MOVED = 2
+    """It lives on under a key that the mistake does not know."""
 
 
 class Change(NamedTuple):
@@ -28,6 +50,7 @@ class Change(NamedTuple):
     """In a table without a key: how many equal rows there are, each with a `Change`."""
     copy: int = 0
     """How many of them came right before this one."""
+    fate: int = Fate.LEFT
 
 
 def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
@@ -41,7 +64,20 @@ def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
             else:
                 is_broken = True
     after = [new or old for new, old in zip(after, change.left, strict=False)]
-    return Change(former, after, is_broken)
+    return Change(former, after, is_broken, fate=change.fate)
+
+
+def compared(change: Change, clocks: Collection[int]) -> set[int]:
+    """The columns that must be as the mistake left them."""
+    if change.is_replaced or not change.former:
+        return set(range(len(change.left)))
+    changed = {at for at, left in enumerate(change.left) if left != change.former[at]}
+    return changed.difference(clocks) or changed
+
+
+def _differences(one: Image, other: Image) -> set[int]:
+    """As far as both have the values."""
+    return {at for at, value in enumerate(one) if value != other[at] and value and other[at]}
 
 
 class KeyedRows:
@@ -56,10 +92,16 @@ class KeyedRows:
     def changes(self, steps: Iterable[Step]) -> Iterator[Change]:
         """Takes the steps oldest first."""
         with closing(_database()) as rows:
-            rows.execute("CREATE TABLE r (old, new UNIQUE, former, latter, broken)")
-            for step in steps:
-                self._take(rows, step)
-            rows.execute("CREATE INDEX o ON r (old)")
+            # A row's keys: `old` before the mistake, `new` after it, `now` after later steps.
+            rows.execute("CREATE TABLE r (old, new UNIQUE, now, former, latter, broken, fate)")
+            for kind, run in groupby(steps, type):
+                if kind is LaterStep:  # building an index is faster than keeping it current
+                    rows.execute(_INDEX_OLD)
+                    rows.execute("CREATE INDEX IF NOT EXISTS n ON r (now) WHERE now IS NOT NULL")
+                take = self._take_later if kind is LaterStep else self._take
+                for step in run:
+                    take(rows, step)
+            rows.execute(_INDEX_OLD)
             # Of several rows that once had one key, only the newest can get it back.
             rows.execute(
                 "UPDATE r SET broken = 1 WHERE EXISTS"
@@ -73,58 +115,89 @@ class KeyedRows:
     def _take(self, rows: sqlite3.Connection, step: Step) -> None:
         old, new = map(self._key_of, step)
         change, number = Change(*step), None
-        query = "SELECT rowid, former, latter, broken FROM r WHERE new = ?"
+        query = "SELECT rowid, former, latter, broken, fate FROM r WHERE new = ?"
         if old and (known := rows.execute(query, (old,)).fetchone()):
-            number, former, left, is_broken = known
-            change = followed(Change(_image(former), _image(left), is_broken), step, self._clocks)
+            number, former, left, is_broken, fate = known
+            so_far = Change(_image(former), _image(left), is_broken, fate=fate)
+            change = followed(so_far, step, self._clocks)
         if new and new != old:  # the key was free, so somebody else has removed what we had there
             rows.execute("UPDATE r SET new = NULL, broken = 1 WHERE new = ?", (new,))
         images = "\t".join(change.former), "\t".join(change.left)
         rows.execute(
-            "REPLACE INTO r (rowid, old, new, former, latter, broken) VALUES (?, ?, ?, ?, ?, ?)",
-            (number, self._key_of(change.former), new, *images, change.is_broken),
+            "REPLACE INTO r (rowid, old, new, now, former, latter, broken, fate)"
+            " VALUES (?1, ?2, ?3, ?3, ?4, ?5, ?6, ?7)",
+            (number, self._key_of(change.former), new, *images, change.is_broken, int(change.fate)),
         )
+
+    def _take_later(self, rows: sqlite3.Connection, step: Step) -> None:
+        """A different row that has held a deleted row's key for a while is no obstacle."""
+        after = step[1]
+        start, end = map(self._key_of, step)
+        for number, old, new, now, former, left in rows.execute(
+            "SELECT rowid, old, new, now, former, latter FROM r WHERE now = ? OR old = ?",
+            (start, end),
+        ).fetchall():
+            change, key = Change(_image(former), _image(left)), now
+            if now and now == start and change.left:
+                key = end
+                is_hit = end != start or not compared(change, self._clocks).isdisjoint(
+                    _differences(change.left, after)
+                )
+            else:  # it may be back, as after an undo
+                is_hit = bool(old) and old == end and not _differences(change.former, after)
+            if is_hit:
+                fate = Fate.REWRITTEN if key in {None, old, new} else Fate.MOVED
+                rows.execute("UPDATE r SET now = ?, fate = ? WHERE rowid = ?", (key, fate, number))
 
     def _net(self, rows: sqlite3.Connection) -> Iterator[Change]:
         """Where a key has passed from one row to another, the change is that of the key.
 
         Otherwise nothing would show whether two rows that swapped keys are swapped back already.
         """
-        for former, left, is_broken, heir, is_heir in rows.execute(
-            "SELECT former, latter, broken,"
-            " (SELECT latter FROM r s WHERE r.old IS NOT r.new AND s.new = r.old AND NOT s.broken),"
+        for former, left, is_broken, fate, heir, heirs_fate, is_heir in rows.execute(
+            "SELECT r.former, r.latter, r.broken, r.fate, h.latter, IFNULL(h.fate, 0),"
             " (SELECT 1 FROM r s WHERE r.old IS NOT r.new AND s.old = r.new AND NOT s.broken)"
-            " FROM r ORDER BY rowid"
+            " FROM r LEFT JOIN r h ON r.old IS NOT r.new AND h.new = r.old AND NOT h.broken"
+            " ORDER BY r.rowid"
         ):
             if is_broken or not (heir or is_heir):
                 if former != left or (is_broken and former):
-                    yield Change(_image(former), _image(left), bool(is_broken))
+                    yield Change(_image(former), _image(left), bool(is_broken), fate=fate)
                 continue
             self.is_entangled |= bool(former and left)
             if former and (former != heir or "" in _image(former)):
-                yield Change(_image(former), _image(heir), is_replaced=bool(heir))
+                worse = max(fate, heirs_fate)
+                yield Change(_image(former), _image(heir), is_replaced=bool(heir), fate=worse)
             if left and not is_heir:
-                yield Change([], _image(left))
+                yield Change([], _image(left), fate=fate)
+
+
+_COUNT: Final = (
+    "INSERT INTO r VALUES (?1, ?2, ?3, 0) ON CONFLICT (digest) DO UPDATE SET added = added + ?2"
+)
+_NOTE_REVERSAL: Final = (
+    f"UPDATE r SET fate = {Fate.REWRITTEN} WHERE digest = ?1 AND added * ?2 < 0 AND image = ?3"  # noqa: S608
+)
 
 
 def keyless_changes(steps: Iterable[Step]) -> Iterator[Change]:
     """Without a key a row is its values: the mistake has added some and taken others away."""
     with closing(_database()) as rows:
-        rows.execute("CREATE TABLE r (digest UNIQUE, added, image)")
-        rows.executemany(
-            "INSERT INTO r VALUES (?1, ?2, ?3)"
-            " ON CONFLICT (digest) DO UPDATE SET added = added + ?2",
-            (
-                (hashlib.sha256(text.encode()).digest(), added, text)
-                for step in steps
-                for added, text in zip((-1, 1), map("\t".join, step), strict=True)
-                if text
-            ),
-        )
-        for added, text in rows.execute("SELECT added, image FROM r ORDER BY rowid"):
+        rows.execute("CREATE TABLE r (digest UNIQUE, added, image, fate)")
+        for kind, run in groupby(steps, type):
+            rows.executemany(
+                _NOTE_REVERSAL if kind is LaterStep else _COUNT,
+                (
+                    (hashlib.sha256(text.encode()).digest(), added, text)
+                    for step in run
+                    for added, text in zip((-1, 1), map("\t".join, step), strict=True)
+                    if text
+                ),
+            )
+        for added, text, fate in rows.execute("SELECT added, image, fate FROM r ORDER BY rowid"):
             sides: Step = ([], _image(text)) if added > 0 else (_image(text), [])
             for copy in range(abs(added)):
-                yield Change(*sides, copies=abs(added), copy=copy)
+                yield Change(*sides, copies=abs(added), copy=copy, fate=fate)
 
 
 def _database() -> sqlite3.Connection:

@@ -1,4 +1,4 @@
-"""What would keep an undo from being exact: triggers, cascading keys, and later DDL."""
+"""What would keep an undo from being exact: triggers, cascading keys, and the later log."""
 
 import re
 from collections.abc import Collection, Iterator, Mapping
@@ -11,6 +11,7 @@ from kingbus.undo.shapes import ForeignKey, Shape, in_sql
 RUN_TRIGGERS: Final = "--run-triggers"
 ACCEPT_CASCADES: Final = "--accept-cascades"
 ASSUME_UNALTERED: Final = "--assume-unaltered"
+VALUES_ONLY: Final = "--values-only"
 
 _COMMENT: Final = re.compile(r"/\*M?!\d*|/\*.*?\*/|\*/", re.DOTALL)
 _HARMLESS: Final = re.compile(
@@ -27,6 +28,18 @@ class Hazard:
     text: str
     option: str
     does: str
+
+
+REWRITTEN: Final = Hazard(
+    "only the log shows that for some", VALUES_ONLY, "undoes those that look unchanged"
+)
+
+
+def of_unread(unread: Mapping[Table, str]) -> Iterator[Hazard]:
+    """For `LaterLog.unread`."""
+    for table, why in unread.items():
+        text = f"later changes of {table} cannot be followed: {why}"
+        yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")
 
 
 def may_alter(statement: str) -> bool:

@@ -1,28 +1,35 @@
 """The mistake's rows of one table, as SQL literals for the columns that the server has now."""
 
+import heapq
 from collections.abc import Callable, Iterator
 from itertools import zip_longest
 
 from kingbus.recovery.statements import DELETE, INSERT
+from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import decode_table_map
-from kingbus.undo.changes import Change, Image, KeyedRows, Step, keyless_changes
+from kingbus.undo.changes import Change, Image, KeyedRows, LaterStep, Step, keyless_changes
 from kingbus.undo.errors import RefusedError
+from kingbus.undo.later_log import LaterLog
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.shapes import Shape
+from kingbus.undo.spools import Kept
 
 
 class LoggedTable:
     """Raises RefusedError, InexactError and MalformedEventError."""
 
-    def __init__(self, mistake: Mistake, shape: Shape, *, is_mariadb: bool) -> None:
+    def __init__(
+        self, mistake: Mistake, later: LaterLog, shape: Shape, *, is_mariadb: bool
+    ) -> None:
         self.shape = shape
         self.use = mistake.uses[shape.table]
         self._mistake = mistake
+        self._later = later
         self._is_mariadb = is_mariadb
         self._decoders: dict[bytes, ExactTable] = {}
-        every = self._decoder(next(mistake.events(shape.table))[0]).columns
+        every = self._decoder(next(mistake.events(shape.table)).table_map).columns
         needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
         self._kept = [
             at
@@ -42,10 +49,11 @@ class LoggedTable:
 
     def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
         """The net changes. `advance` is told the size of each event."""
-        steps = self.steps(advance)
+        steps = self._all_steps(advance)
+        is_plain = len(self.use.gtids) == 1 and self.use.kinds in ({DELETE}, {INSERT})
         if not self.key:
             changes = keyless_changes(steps)
-        elif len(self.use.gtids) == 1 and self.use.kinds in ({DELETE}, {INSERT}):
+        elif is_plain and not self._later.has_rows_of(self.shape.table):
             changes = (Change(*step) for step in steps)  # no row can occur twice
         else:
             changes = self.rows.changes(steps)
@@ -56,28 +64,66 @@ class LoggedTable:
             yield each
 
     def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
-        """Every logged change, oldest first."""
-        nothing: Image = []
-        for table_map, event in self._mistake.events(self.shape.table):
-            decoder = self._decoder(table_map)
-            rows = decoder.decode(event)
-            before, after = rows.before, rows.after
-            if len(self._kept) < len(decoder.columns):
-                before = [[image[at] for at in self._kept] for image in before]
-                after = [[image[at] for at in self._kept] for image in after]
-            if before and after:
-                yield from map(self._update, before, after)
+        """Every change of the mistake, oldest first."""
+        for kept in self._mistake.events(self.shape.table):
+            yield from self._own_steps(kept)
+            advance(len(kept.event))
+
+    def frees_keys_later(self, advance: Callable[[int], None]) -> bool:
+        """Whether any row was deleted since, or given another key."""
+        for kept in self._later.events(self.shape.table):
+            for before, after in self._later_steps(kept):
+                if before and (not after or any(before[at] != after[at] for at in self.key)):
+                    return True
+            advance(len(kept.event))
+        return False
+
+    def _all_steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
+        """In the order of the log: within a turn, `merge` takes the mistake's first."""
+        own = ((kept, self._own_steps) for kept in self._mistake.events(self.shape.table))
+        later = ((kept, self._later_steps) for kept in self._later.events(self.shape.table))
+        for kept, steps_of in heapq.merge(own, later, key=lambda each: each[0].turn):
+            yield from steps_of(kept)
+            advance(len(kept.event))
+
+    def _own_steps(self, kept: Kept) -> Iterator[Step]:
+        before, after = self._images(kept)
+        if before and after:
+            return map(self._update, before, after)
+        self._require((before or after or [[""]])[0])
+        return zip_longest(before, after, fillvalue=Image())
+
+    def _later_steps(self, kept: Kept) -> Iterator[Step]:
+        """They are not undone, so their keys are enough."""
+        try:
+            sides = self._images(kept)
+        except InexactError as error:
+            self._later.unread[self.shape.table] = str(error)
+            return
+        for before, after in zip_longest(*sides, fillvalue=Image()):
+            known = before or after
+            if not all([known[at] for at in self.key] or known):
+                self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
+            elif before and "" in after:
+                yield LaterStep(before, _filled(before, after))
             else:
-                self._require((before or after or [[""]])[0])
-                yield from zip_longest(before, after, fillvalue=nothing)
-            advance(len(event))
+                yield LaterStep(before, after)
+
+    def _images(self, kept: Kept) -> tuple[list[Image], list[Image]]:
+        decoder = self._decoder(kept.table_map)
+        rows = decoder.decode(kept.event)
+        before, after = rows.before, rows.after
+        if len(self._kept) < len(decoder.columns):
+            before = [[image[at] for at in self._kept] for image in before]
+            after = [[image[at] for at in self._kept] for image in after]
+        return before, after
 
     def _update(self, before: Image, after: Image) -> Step:
         if "" in before or "" in after:
             for at, (old, new) in enumerate(zip(before, after, strict=True)):
                 if not old and (new or at in self.key or not self.key):
                     raise self._lacking(at)
-            after = [new or old for old, new in zip(before, after, strict=True)]
+            after = _filled(before, after)
         for name in self._referenced:
             if before[self.places[name]] != after[self.places[name]]:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
@@ -98,3 +144,8 @@ class LoggedTable:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
             self._decoders[table_map] = ExactTable(logged, self.shape.columns)
         return self._decoders[table_map]
+
+
+def _filled(before: Image, after: Image) -> Image:
+    """An update has not changed the columns that its second image lacks."""
+    return [new or old for old, new in zip(before, after, strict=True)]

@@ -16,7 +16,7 @@ from enum import IntEnum
 from typing import Final
 
 from kingbus.recovery.statements import DELETE, INSERT, UPDATE
-from kingbus.undo.changes import Change
+from kingbus.undo.changes import Change, Fate, compared
 from kingbus.undo.logged_tables import LoggedTable
 from kingbus.undo.shapes import ForeignKey, in_sql, quoted
 
@@ -35,6 +35,8 @@ class Mark(IntEnum):
     TAKEN = 4
     BETWEEN = 5
     AMBIGUOUS = 6
+    REWRITTEN = 7
+    MOVED = 8
 
 
 class Stage:
@@ -60,7 +62,7 @@ class Stage:
             return f"CREATE TEMPORARY TABLE {self._names[alias]} ({columns}) ENGINE=InnoDB"
 
         mask = f"mask VARBINARY({len(self._all)})"
-        yield table("p", f", kind BINARY(6), {mask}, copies BIGINT, model BIGINT")
+        yield table("p", f", kind BINARY(6), {mask}, copies BIGINT, model BIGINT, fate TINYINT")
         yield table("m", ", mark TINYINT")
         yield table("d", ", digest BIGINT, KEY (digest)")
         for alias in "lfwh":
@@ -87,22 +89,26 @@ class Stage:
         if former and left:
             kind = UPDATE
             changed = {at for at in self._all if change.is_replaced or former[at] != left[at]}
-            compared = changed if change.is_replaced else changed - self._logged.clocks or changed
+            fixed = compared(change, self._logged.clocks)
             mask = "".join(
-                _PUT_BACK if at in compared else _CLOCK if at in changed else _KEPT
-                for at in self._all
+                _PUT_BACK if at in fixed else _CLOCK if at in changed else _KEPT for at in self._all
             )
             self._masked |= changed
             sent = changed.union(self._key)
             former = [former[at] if at in sent else "NULL" for at in self._all]
             left = [left[at] if at in sent else "NULL" for at in self._all]
-        yield "p", f"{number},'{kind}','{mask}',{change.copies},{number - change.copy}"
+        yield (
+            "p",
+            f"{number},'{kind}','{mask}',{change.copies},{number - change.copy},{change.fate}",
+        )
         if former:
             yield "f" if left else "w", f"{number},{','.join(former)}"
         if left:
             yield "l", f"{number},{','.join(left)}"
         if change.is_broken:
             yield "m", f"{number},{Mark.BETWEEN}"
+        elif change.fate == Fate.MOVED:
+            yield "m", f"{number},{Mark.MOVED}"
 
     # -- comparing --------------------------------------------------------------------------
 
@@ -110,6 +116,11 @@ class Stage:
         """Mark the rows that are not as the mistake left them, and work out the wanted ones."""
         yield self.drop_marked()
         yield from self._compare_by_key(lock) if self._key else self._compare_by_values(lock)
+        yield self.drop_marked()
+        yield (
+            f"{self.insert('m')} SELECT n, {Mark.REWRITTEN} FROM {self._from('p')}"
+            f" WHERE fate = {Fate.REWRITTEN}"
+        )
         yield self.drop_marked()
         if self._held:
             held = self._list("t" if self._key else "l", self._held)

@@ -71,6 +71,8 @@ class Shop:
             catch_exceptions=False,
         )
         assert done.exit_code == bool(refused) and refused in done.stderr, done.stderr
+        sessions = "SELECT 1 FROM information_schema.processlist WHERE user = 'dba'"
+        wait_for(lambda: not self.run(sessions), what="the session's end, which 5.7 logs")
         if refused or "--apply" not in words:
             assert self.rows() == before
         return dict(json.loads(done.stdout))
@@ -107,6 +109,29 @@ def later_changes(shop: Shop) -> None:
     shop.undo(gtid, "--apply", "--skip-changed")
     assert shop.run("SELECT a, b FROM t LIMIT 3") == [("a", 9), ("X", 9), ("x", 9)]
     assert shop.run("SELECT at FROM t") == times
+
+
+def changes_that_only_the_log_shows(shop: Shop) -> None:
+    gtid = shop.mistake("INSERT t (id) VALUES (3)")
+    shop.run("FLUSH LOCAL BINARY LOGS; UPDATE t SET id = 4 WHERE id = 3")
+    shop.undo(gtid, "--apply", refused="1 row changed since")
+
+    gtid = shop.mistake("UPDATE t SET a = 'x'")
+    shop.run("DELETE FROM t WHERE id = 1; INSERT t (id, a, b) VALUES (1, 'x', 77)")
+    shop.run("SET binlog_row_image = MINIMAL; UPDATE t SET b = b + 1; SET binlog_row_image = FULL")
+    shop.undo(gtid, "--apply", "--skip-changed")
+    assert shop.run("SELECT a, b FROM t LIMIT 3") == [("a", 1), ("x", 78), ("c", 3)]
+
+    shop.run("CREATE TABLE p (id INT PRIMARY KEY); INSERT p VALUES (1)")
+    gtid = shop.mistake("DELETE FROM p")
+    shop.undo(gtid, "--apply")
+    shop.run("DELETE FROM p")
+    shop.undo(gtid, "--apply", refused="--values-only")
+    assert shop.undo(gtid, "--apply", "--values-only")["applied"]
+
+    gtid = shop.mistake("INSERT p VALUES (2)")
+    shop.run("SET binlog_format = STATEMENT; UPDATE p SET id = -id; SET binlog_format = ROW")
+    shop.undo(gtid, "--apply", refused="logged as statements")
 
 
 def foreign_keys(shop: Shop) -> None:
@@ -157,6 +182,7 @@ def refusals(shop: Shop) -> None:
 
 def unlogged_ddl(shop: Shop) -> None:
     gtid = shop.mistake("DELETE FROM t")
+    shop.run("ANALYZE TABLE t")  # logged DDL, which does not explain a later rebuild
     ((then,),) = shop.run("SELECT UNIX_TIMESTAMP()")
     wait_for(lambda: shop.run("SELECT UNIX_TIMESTAMP()")[0][0] > then + 2, what="a later second")
     shop.run("SET sql_log_bin = 0; ALTER TABLE t MODIFY b INT AFTER id, MODIFY u INT AFTER a")
@@ -197,6 +223,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
         for case in (
             chains_and_swaps,
             later_changes,
+            changes_that_only_the_log_shows,
             foreign_keys,
             lost_children,
             triggers,

@@ -203,8 +203,10 @@ class Drill:
 
     def _judge(self) -> str:
         damaged = self._checksums(self._source)
+        executed = self._stage.source.gtid_executed()
         is_promised = self._undo()
         self._expect(damaged, "changed without --apply")
+        assert self._stage.source.gtid_executed() == executed, "logged without --apply"
         writes = self._work(_CONCURRENT_WRITES if self.case == "busy" else 0)
         with ThreadPoolExecutor(1) as thread:
             undoing = thread.submit(self._undo, "--apply")

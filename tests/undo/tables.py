@@ -146,18 +146,22 @@ class Table:
     def collision(self) -> tuple[list[str], list[str]]:
         """Statements of the mistake, and later ones whose effect an undo would destroy.
 
-        Most differences are ones that the column's collation ignores.
+        Most differences are ones that the column's collation ignores, or that only the log shows.
         """
         note = self._chance.choice(["'WRONG'", "'wrong '", "'wröng'", "NULL"])
         where = f"WHERE id IN ({DISPUTED}, {DISPUTED + 1})"
         delete = f"DELETE FROM {self.name} {where}"
         wrong, later = (f"UPDATE {self.name} SET note = {to} {where}" for to in ("'wrong'", note))
         added = self.insert([DISPUTED + 1], "REPLACE")
+        moved = f"id = {DISPUTED + 2}, k = {self._key_form.format(DISPUTED + 2)}"
         return self._chance.choice(
             [
                 ([wrong], [later]),
                 ([wrong], [delete]),
                 ([delete], [self.insert([DISPUTED], "REPLACE"), later]),
                 ([added], [added, later]),
+                ([wrong], [later, wrong]),
+                ([wrong], [delete, self.insert([DISPUTED]), wrong]),
+                ([added], [added, f"UPDATE {self.name} SET {moved} WHERE id = {DISPUTED + 1}"]),
             ]
         )

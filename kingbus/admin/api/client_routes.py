@@ -247,6 +247,26 @@ class RouteMethods(BaseClient):
         """Stop listening on this node."""
         return self.ask("PUT", "/binlog/server/stop", with_channel(body, channel), seconds=seconds)
 
+    def get_binlog_since(
+        self,
+        take: Callable[[Any], object],
+        *,
+        file: str,
+        position: int,
+        tables: str | None = None,
+        channel: str = "",
+        seconds: float = REPLY_SECONDS_MAX,
+    ) -> dict[str, Any]:
+        """The transactions from a position on that may change some tables."""
+        return self.ask_lines(
+            with_query(
+                "/binlog/since",
+                {"channel": channel, "file": file, "position": position, "tables": tables},
+            ),
+            take,
+            seconds=seconds,
+        )
+
     def put_binlog_syncer_accept_gap(
         self, body: api_types.AcceptGap, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:

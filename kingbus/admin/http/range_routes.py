@@ -1,10 +1,12 @@
-"""`GET /binlog/ranges`: the events of transactions that a search has found."""
+"""`GET /binlog/ranges` and `/binlog/since`: the events that an undo needs."""
 
 import base64
 import json
 import re
-from collections.abc import Mapping
-from typing import Annotated, Final
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import asdict
+from functools import partial
+from typing import Annotated, Any, Final
 
 import trio
 from fastapi.responses import Response
@@ -18,16 +20,28 @@ from kingbus.admin.http.find_routes import MEDIA_TYPE, QUERY_CHARACTERS_MAX
 from kingbus.admin.http.long_reply import LongReply
 from kingbus.admin.service.operations import Operations
 from kingbus.errors import KingbusError
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.ranges import read_ranges
+from kingbus.recovery.statements import ALL_TABLES, Table
+from kingbus.recovery.table_log import Part, read_table_log
 from kingbus.recovery.whole_log import whole_log
+from kingbus.relay.served_rows import Readable
 
 READERS_MAX: Final = 2
 _LINE_BYTES: Final = 96 << 10
 _RANGES: Final = re.compile(r"[0-9]{1,19}-[0-9]{1,19}(,[0-9]{1,19}-[0-9]{1,19})*")
+_RESPONSES: Final[dict[int, dict[str, Any]]] = {
+    200: {"content": {MEDIA_TYPE: {}}},
+    **{status: {"model": replies.Failure} for status in (400, 404, 503)},
+}
+
+_SendLine = Callable[[Mapping[str, object]], Awaitable[None]]
+_Read = Callable[[Readable, FileRow, _SendLine], Awaitable[None]]
 
 
 class Ranges:
-    """The route, and the limit on simultaneous readers."""
+    """The routes, and the limit on simultaneous readers."""
 
     TAG = "binlog"
 
@@ -41,11 +55,9 @@ class Ranges:
         role=Role.REPLICATION,
         summary="Parts of a file in log or archive",
         description="`ranges` is `START-END,…` with rising positions of events. One JSON object "
-        'per line: `{"has_checksums"}`, then `{"data"}` in base64, and at the end `{"message"}`.',
-        responses={
-            200: {"content": {MEDIA_TYPE: {}}},
-            **{status: {"model": replies.Failure} for status in (400, 404, 503)},
-        },
+        'per line: `{"has_checksums", "created"}` of the file, then `{"data"}` in base64, and at '
+        'the end `{"message"}`.',
+        responses=_RESPONSES,
     )
     def ranges(
         self,
@@ -58,7 +70,54 @@ class Ranges:
         if not ends or ends != sorted(ends):
             raise BadRequestError("ranges must be START-END,… with rising positions")
         pairs = list(zip(ends[::2], ends[1::2], strict=True))
-        return _Answer(self._operations, channel, file, pairs, self._running)
+        return _Answer(self._operations, channel, file, partial(_ranges, pairs), self._running)
+
+    @Route(
+        "GET",
+        "/binlog/since",
+        role=Role.REPLICATION,
+        summary="The transactions from a position on that may change some tables",
+        description="`tables` is `DB.TABLE,DB.*,…`, or empty for all. It is no access control: "
+        'other transactions may be included. One JSON object per line: `{"has_checksums", "read", '
+        '"size"}` before each part, `{"data"}` in base64, and at the end `{"message"}`.',
+        responses=_RESPONSES,
+    )
+    def since(
+        self,
+        file: str,
+        position: Annotated[int, Query(ge=0, le=1 << 53)],
+        tables: Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)] = "",
+        channel: ChannelName = "",
+    ) -> Response:
+        try:
+            names = TablePatterns.parse(tables).names if tables else []
+        except ValueError as error:
+            raise BadRequestError(f"tables {error}") from error
+        read = partial(_since, position, [Table(db, name or ALL_TABLES) for db, name in names])
+        return _Answer(self._operations, channel, file, read, self._running)
+
+
+async def _ranges(
+    ranges: list[tuple[int, int]], log: Readable, file: FileRow, send: _SendLine
+) -> None:
+    start = file.start
+    await send({"has_checksums": bool(start.checksum_algorithm), "created": start.created})
+    await read_ranges(log, file, ranges, partial(_send_data, send))
+
+
+async def _since(
+    position: int, tables: list[Table], log: Readable, file: FileRow, send: _SendLine
+) -> None:
+    async def take(part: Part) -> None:
+        await send({"has_checksums": part.has_checksums, **asdict(part.progress)})
+        await _send_data(send, part.data)
+
+    await read_table_log(log, file, position, tables, take)
+
+
+async def _send_data(send: _SendLine, data: bytes) -> None:
+    for at in range(0, len(data), _LINE_BYTES):
+        await send({"data": base64.b64encode(data[at : at + _LINE_BYTES]).decode()})
 
 
 class _Answer(LongReply):
@@ -69,7 +128,7 @@ class _Answer(LongReply):
         operations: Operations,
         channel: str,
         file: str,
-        ranges: list[tuple[int, int]],
+        read: _Read,
         readers: trio.Semaphore,
     ) -> None:
         busy = UnavailableError(
@@ -79,16 +138,12 @@ class _Answer(LongReply):
         super().__init__(places=readers, busy=busy, media_type=MEDIA_TYPE)
         self._channel = operations.channel(channel)
         self._file = file
-        self._ranges = ranges
+        self._read = read
 
     async def write(self, send: Send) -> None:
         async def send_line(line: Mapping[str, object], *, is_last: bool = False) -> None:
             body = json.dumps(line).encode() + b"\n"
             await send({"type": "http.response.body", "body": body, "more_body": not is_last})
-
-        async def send_data(data: bytes) -> None:
-            for at in range(0, len(data), _LINE_BYTES):
-                await send_line({"data": base64.b64encode(data[at : at + _LINE_BYTES]).decode()})
 
         relay = self._channel.relay
         held = relay.state.file_named(self._file)
@@ -98,9 +153,8 @@ class _Answer(LongReply):
         if file is None:
             raise NotFoundError(f"no such file: {self._file}")
         await self.begin(send)
-        await send_line({"has_checksums": bool(file.start.checksum_algorithm)})
         try:
-            await read_ranges(log, file, self._ranges, send_data)
+            await self._read(log, file, send_line)
         except KingbusError as error:
             await send_line(body_of(error), is_last=True)
         else:

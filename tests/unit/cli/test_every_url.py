@@ -24,7 +24,9 @@ GIVEN = {
     "--config": "{directory}/node.yaml",
 }
 """For options that are required; others are just `x`."""
-ARGUMENTS = {"source give-up": "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"}
+ARGUMENTS = dict.fromkeys(
+    ("source give-up", "recover undo"), "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"
+)
 """Those that a command checks before it asks; others are just `x`."""
 ALSO = {
     "backup note": ["--gtids", "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5"],
@@ -49,7 +51,7 @@ NONE = {
     "archive decrypt",
 }
 """Their URL is a source's, an archive's, or only a name in a file."""
-OWN = {"join", "login", "recover run", "recover undo", "storage repair"}
+OWN = {"join", "login", "recover run", "storage repair"}
 """They need a node, a server or a data directory first, and have tests of their own."""
 PUBLIC = {"ca show"}
 

@@ -1,9 +1,10 @@
 """Net changes lead back to the table as it was, whatever happened on the way."""
 
+import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from kingbus.undo.changes import Change, KeyedRows, Step, keyless_changes
+from kingbus.undo.changes import Change, Fate, KeyedRows, LaterStep, Step, keyless_changes
 
 KEYS = st.sampled_from(["", "1", "2", "3", "4"])
 
@@ -43,3 +44,37 @@ def test_only_the_newest_of_two_deleted_rows_gets_their_key() -> None:
 def test_rows_without_a_key_are_counted() -> None:
     changes = keyless_changes([(["a"], ["b"]), (["b"], []), (["a"], [])])
     assert list(changes) == [Change(["a"], [], copies=2, copy=number) for number in (0, 1)]
+
+
+def history(text: str) -> list[Step]:
+    """`1ab>1xb` is a step of the mistake, `1xb~` one of somebody else; a letter is a column."""
+    return [
+        LaterStep(*map(list, each.split("~"))) if "~" in each else tuple(map(list, each.split(">")))
+        for each in text.split()
+    ]
+
+
+@pytest.mark.parametrize(
+    ("steps", "fate"),
+    [
+        ("1ab>1xb 1xb~1xc ~2xb 2xb~", Fate.LEFT),
+        ("1ab>1xb 1xb~1yb 1yb~1xb", Fate.REWRITTEN),
+        ("1ab>1xb 1xb~ ~1xb", Fate.REWRITTEN),
+        ("1ab>1xb 1xb~2xb ~1ab", Fate.MOVED),
+        ("1ab>2ab 2ab~1ab", Fate.REWRITTEN),
+        (">1ab 1ab~2ab 2ab~3ab", Fate.MOVED),
+        (">1ab 1ab~2ab 2ab~", Fate.REWRITTEN),
+        ("1ab> ~1ab 1ab~", Fate.REWRITTEN),
+        ("1ab> ~1zz 1zz~", Fate.LEFT),
+        ("1ab> >1xy 1xy~ ~1xy", Fate.REWRITTEN),
+        ("~1ab 1ab>1xb 1xb~1xc 1xc>1xd", Fate.LEFT),
+        ("1ab>1xb 1xb~ ~1xb 1xb>1yb", Fate.REWRITTEN),
+    ],
+)
+def test_rows_are_followed_through_later_steps(steps: str, fate: Fate) -> None:
+    assert [each.fate for each in KeyedRows([0]).changes(history(steps))] == [fate]
+
+
+def test_a_row_without_a_key_that_was_undone_once_is_rewritten() -> None:
+    changes = keyless_changes(history("a> >b c> ~a a~ b~ ~b"))
+    assert [each.fate for each in changes] == [Fate.REWRITTEN, Fate.REWRITTEN, Fate.LEFT]

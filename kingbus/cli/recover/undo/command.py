@@ -64,6 +64,13 @@ def undo(
             help="Go on although a table was rebuilt since, and the log does not show how.",
         ),
     ] = False,
+    values_only: Annotated[
+        bool,
+        typer.Option(
+            "--values-only",
+            help="Judge rows by their present values alone, without reading later row events.",
+        ),
+    ] = False,
     limit: Annotated[
         int,
         typer.Option(
@@ -88,12 +95,13 @@ def undo(
     from kingbus.cli.recover.undo.session import Session
     from kingbus.inputs.addresses import Address
     from kingbus.security.secrets import Secret
-    from kingbus.undo.hazards import ACCEPT_CASCADES, ASSUME_UNALTERED, RUN_TRIGGERS
+    from kingbus.undo.hazards import ACCEPT_CASCADES, ASSUME_UNALTERED, RUN_TRIGGERS, VALUES_ONLY
 
     accepts = {
         RUN_TRIGGERS: run_triggers,
         ACCEPT_CASCADES: accept_cascades,
         ASSUME_UNALTERED: assume_unaltered,
+        VALUES_ONLY: values_only,
     }
     options = UndoOptions(
         gtids=gtids,
@@ -104,13 +112,13 @@ def undo(
     )
     secret = Secret(option_values.password(target_password_file, "KINGBUS_TARGET_PASSWORD") or "")
     report = Report(target=address)
-    with (
-        client(admin, token_file) as api,
-        closing(Session(Address.parse(address), user=user, password=secret)) as session,
-    ):
-        needs_backup = _perform(
-            Undo(session, options, report), History(api, channel), report, as_json=as_json
-        )
+    with client(admin, token_file) as api:
+        history = History(api, channel)
+        history.received()  # fails for a wrong node or channel, before the source sees a login
+        with closing(Session(Address.parse(address), user=user, password=secret)) as session:
+            needs_backup = _perform(
+                Undo(session, options, report), history, report, as_json=as_json
+            )
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
         words += ["--channel", channel] * bool(channel)
@@ -188,4 +196,4 @@ def _show(report: Report) -> None:
     elif report.planned:
         say(f"Would undo {rows}{skipped}. Nothing was changed: add --apply to do it.")
     else:
-        say(f"Nothing to do{skipped or ': by their keys, all rows are as before the mistake'}.")
+        say(f"Nothing to do{skipped or ': all rows are as before the mistake'}.")

@@ -3,14 +3,16 @@
 import base64
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
 from typing import Any, Final
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
+from kingbus.cli.common.progress_bar import Update
 from kingbus.errors import KingbusError
+from kingbus.inputs.table_patterns import pattern_for
 from kingbus.recovery.plan_statements import each_gtid
 from kingbus.recovery.question import transactions
 from kingbus.recovery.statements import DDL, Table
@@ -18,6 +20,7 @@ from kingbus.recovery.xa_outcomes import COMMITTED
 from kingbus.texts import plain
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.hazards import may_alter
+from kingbus.undo.later_log import LaterLog
 from kingbus.undo.mistakes import Mistake
 
 Found = Mapping[str, Any]
@@ -26,6 +29,7 @@ _LINE_SECONDS_MAX: Final = 600.0
 _CATCH_UP_SECONDS_MAX: Final = 5.0
 _RANGES_AT_ONCE: Final = 300
 _SET_CHARS_MAX: Final = 8000
+_NAMES_BYTES_MAX: Final = 2000
 
 
 class History:
@@ -34,13 +38,18 @@ class History:
     def __init__(self, api: AdminClient, channel: str) -> None:
         self._api = api
         self._channel = channel
+        self.created: dict[str, int] = {}
+        """When the source began the files that were read."""
+
+    def received(self) -> GtidSet:
+        status = self._api.get_binlog_server_status(channel=self._channel)
+        return GtidSet.parse(status["executed_gtid_set"])
 
     def lacking(self, executed: GtidSet) -> GtidSet:
         """What the relay does not have of these, after a moment to receive them."""
         give_up_at = time.monotonic() + _CATCH_UP_SECONDS_MAX
         while True:
-            status = self._api.get_binlog_server_status(channel=self._channel)
-            lacking = executed.subtract(GtidSet.parse(status["executed_gtid_set"]))
+            lacking = executed.subtract(self.received())
             if not lacking or time.monotonic() > give_up_at:
                 return lacking
             time.sleep(0.05)
@@ -75,7 +84,7 @@ class History:
         def take(line: Mapping[str, Any]) -> None:
             nonlocal has_checksums, left
             if "data" not in line:
-                has_checksums = line["has_checksums"]
+                has_checksums, self.created[file] = line["has_checksums"], line["created"]
                 return
             if not left:  # no line has parts of two ranges
                 left = ahead[0]["size"]
@@ -94,6 +103,29 @@ class History:
         )
         if ahead or left:
             raise KingbusError(f"the node has not sent all of the transactions in {file}")
+
+    def read_later(
+        self, first: Found, tables: Iterable[Table], into: LaterLog, bar: Update
+    ) -> None:
+        """All that may have changed these tables after a transaction."""
+
+        def take(line: Mapping[str, Any]) -> None:
+            if "data" in line:
+                into.cutter.take(base64.b64decode(line["data"]))
+            else:
+                into.cutter.has_checksums = line["has_checksums"]
+                bar(description="reading the later log", completed=line["read"], total=line["size"])
+
+        names = ",".join(pattern_for(each.schema, each.name) for each in tables)
+        self._api.get_binlog_since(
+            take,
+            file=first["file"],
+            position=first["position"] + first["size"],
+            tables=names if len(names.encode()) < _NAMES_BYTES_MAX else "",
+            channel=self._channel,
+            seconds=_LINE_SECONDS_MAX,
+        )
+        into.cutter.end()
 
     def later_ddl(self, first: Found, executed: GtidSet) -> tuple[list[Found], str]:
         """The DDL among `executed` that follows a transaction, and why some may be missing.

@@ -65,7 +65,7 @@ def show_rows(report: Report) -> None:
             [{name: getattr(each, name) for name in _COLUMNS} for each in report.tables], _COLUMNS
         )
     if report.differing:
-        say("Not as the mistake left them:")
+        say("Changed since the mistake:")
         for each in report.tables:
             count = each.changed + each.undone * bool(report.planned)
             say(*(f"  {each.table} ({row['key']}): {row['reason']}" for row in each.rows[:count]))

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import IO, Final
 
 from kingbus.binlog.gtid import GtidSet
@@ -18,6 +19,7 @@ from kingbus.rows.sessions import LAX_MODE
 from kingbus.texts import plain
 from kingbus.undo import hazards
 from kingbus.undo.errors import RefusedError
+from kingbus.undo.later_log import LaterLog
 from kingbus.undo.logged_tables import LoggedTable
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.shapes import Catalogue, in_sql, is_granted
@@ -44,7 +46,8 @@ class Undo:
         self._options = options
         self._report = report
         self._tables: list[TableWork] = []
-        self._size = 0
+        self._own_size = self._size = 0
+        self._unread: Mapping[Table, str] = {}
         self._of_ddl: list[hazards.Hazard] = []
 
     def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
@@ -58,7 +61,7 @@ class Undo:
         mistake = Mistake(file)
         size = sum(each["size"] for each in found.values())
         history.read(list(found.values()), mistake, _phase(bar, "reading the log", size))
-        self._size = mistake.size
+        self._own_size = mistake.spool.size
         self._check_rows(found, mistake)
         # Read before the search for DDL, and again under lock, so that no change slips between.
         catalogue = Catalogue(session.ask, is_mariadb=session.is_mariadb)
@@ -71,17 +74,25 @@ class Undo:
         schemas = tuple(
             f"{t.schema}." for t, use in mistake.uses.items() if DELETE in use.cascading
         )
-        for later in ddl:
-            if any(name.startswith(schemas) for name in later["tables"]):
-                self._of_ddl += hazards.of_later_ddl(later["gtid"], later["statement"] or "")
+        for each in ddl:
+            if any(name.startswith(schemas) for name in each["tables"]):
+                self._of_ddl += hazards.of_later_ddl(each["gtid"], each["statement"] or "")
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
-            report.warnings.append(f"{unseen}, so later DDL may have gone unnoticed")
-        explained = {name for each in ddl for name in each["tables"]}
-        doubted = {t: f for t, f in firsts.items() if unseen or str(t) not in explained}
-        self._check_ages(doubted, mistake, is_log_whole=not unseen)
+            report.warnings.append(
+                f"{unseen}, so later DDL and changes of keys may have gone unnoticed"
+            )
+        later = LaterLog(mistake)
+        if hazards.VALUES_ONLY not in self._options.accepted:
+            history.read_later(found[report.gtids[-1]], mistake.uses, later, bar)
+        self._size, self._unread = mistake.spool.size, later.unread
+        for table, first in firsts.items():
+            known = [first, *(each for each in ddl if str(table) in each["tables"])]
+            if self._is_newer(table, max(map(time_of, known))):
+                stamp = EventHeader.decode(next(mistake.events(table)).event).timestamp
+                self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
         for number, shape in enumerate(reversed(shapes)):
-            logged = LoggedTable(mistake, shape, is_mariadb=session.is_mariadb)
+            logged = LoggedTable(mistake, later, shape, is_mariadb=session.is_mariadb)
             self._tables.append(TableWork(session, logged, number))
             report.triggers += [
                 f"trigger {each.name} on {each.kind.upper()} of {shape.table}"
@@ -174,25 +185,31 @@ class Undo:
                 raise KingbusError(text, hint=hint)
             self._report.warnings.append(f"{text} ({hint})")
 
-    def _check_ages(
-        self, firsts: Mapping[Table, Found], mistake: Mistake, *, is_log_whole: bool
-    ) -> None:
+    def _is_newer(self, table: Table, moment: datetime) -> bool:
         """The log lacks DDL that ran with sql_log_bin off, so the server is asked too."""
-        uptime = int(self._session.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
-        started = self._session.ask("SELECT UNIX_TIMESTAMP()")[0][0] - uptime - 1
-        for table, first in firsts.items():
-            if self._session.ask(
+        return bool(
+            self._session.ask(
                 "SELECT 1 FROM information_schema.tables WHERE table_schema = %s"
                 " AND table_name = %s AND UNIX_TIMESTAMP(create_time) > %s",
-                (table.schema, table.name, time_of(first).timestamp() + 1),
-            ):
-                text = f"{table} was created or altered since, and the log does not show how"
-                does = "goes on, if you know that its columns and their order are the same"
-                stamp = EventHeader.decode(next(mistake.events(table))[1]).timestamp
-                if is_log_whole and stamp < started:  # SET timestamp, or a server copied since
-                    self._report.warnings.append(f"by its time, {text}")
-                else:
-                    self._of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED, does))
+                (table.schema, table.name, moment.timestamp() + 1),
+            )
+        )
+
+    def _doubt_age(
+        self, table: Table, first: Found, stamp: int, history: History, *, is_log_whole: bool
+    ) -> None:
+        """A table's age proves nothing after SET timestamp, or on a server copied since."""
+        uptime = int(self._session.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
+        now, server_id = self._session.ask("SELECT UNIX_TIMESTAMP(), @@server_id")[0]
+        is_explained = stamp < now - uptime - 1 and (
+            stamp < history.created[first["file"]] or server_id != first["server_id"]
+        )
+        text = f"{table} was created or altered since, and the log does not show how"
+        if is_log_whole and is_explained:
+            self._report.warnings.append(f"by its time, {text}")
+        else:
+            does = "goes on, if you know that its columns and their order are the same"
+            self._of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED, does))
 
     def _begin(self) -> None:
         """Begin the transaction, which keeps DDL away from the tables."""
@@ -209,11 +226,15 @@ class Undo:
 
     def _insert_directly(self, bar: Update) -> bool:
         """The short way for a plain DELETE. If anything is in the way, the long one names it."""
-        is_accepted = all(each.option in self._options.accepted for each in self._hazards())
-        if not (is_accepted and all(each.is_plain_delete for each in self._tables)):
+        if not all(each.is_plain_delete for each in self._tables):
+            return False
+        advance = _phase(bar, "following rows", self._size)
+        if any(each.was_deleted_again(advance) for each in self._tables):
+            return False
+        if not all(each.option in self._options.accepted for each in self._hazards()):
             return False
         self._begin()
-        advance = _phase(bar, "undoing", self._size)
+        advance = _phase(bar, "undoing", self._own_size)
         try:
             tables = [each.insert_directly(advance) for each in self._tables]
         except ServerError as error:
@@ -229,6 +250,7 @@ class Undo:
 
     def _hazards(self) -> Iterable[hazards.Hazard]:
         yield from self._of_ddl
+        yield from hazards.of_unread(self._unread)
         tables = [each.shape.table for each in self._tables]
         for each in self._tables:
             logged = each.logged
@@ -248,6 +270,8 @@ class Undo:
         if report.differing and not options.skips_changed:
             text = f"{rows_text(report.differing)} changed since the mistake"
             against.append(hazards.Hazard(text, "--skip-changed", "undoes the other rows"))
+            if any(each.has_rewritten_rows for each in self._tables):
+                against.append(hazards.REWRITTEN)
         if against:
             raise RefusedError(
                 "; ".join(h.text for h in against),

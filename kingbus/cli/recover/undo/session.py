@@ -68,6 +68,7 @@ class Session:
         version, packet = self.ask("SELECT VERSION(), @@max_allowed_packet")[0]
         cast("Any", self._connection)._read_timeout = _ANSWER_SECONDS_MAX  # noqa: SLF001
         self.is_mariadb = "mariadb" in version.lower()
+        self._is_mysql_5 = version.startswith("5.")
         self._packet_bytes = int(packet)
         self._statement_bytes = min(_STATEMENT_BYTES, self._packet_bytes // 4)
         self.run(
@@ -85,6 +86,9 @@ class Session:
 
     def close(self) -> None:
         """The server rolls back what was not committed."""
+        if self._is_mysql_5:  # it may log the end of temporary tables, even in row format
+            with suppress(ServerError):
+                self.run("ROLLBACK", "SET sql_log_bin = 0")
         with suppress(pymysql.err.Error, OSError):
             self._connection.close()
 

@@ -20,6 +20,8 @@ _REASONS: Final = {
     Mark.TAKEN: "another row now has its key or one of its unique values",
     Mark.BETWEEN: "was changed by others between the transactions",
     Mark.AMBIGUOUS: "cannot be told from equal rows",
+    Mark.REWRITTEN: "was changed since, and then again made what the mistake left",
+    Mark.MOVED: "was given another key since",
 }
 
 
@@ -45,6 +47,15 @@ class TableWork:
             and not any(each.kind == INSERT for each in self.shape.triggers)
             and not any(each.is_generated for each in self.logged.columns)
         )
+
+    @property
+    def has_rewritten_rows(self) -> bool:
+        return Mark.REWRITTEN in self._marked
+
+    def was_deleted_again(self, advance: Callable[[int], None]) -> bool:
+        """For a plain DELETE: whether a row may have come back and gone, which no key shows."""
+        logged = self.logged
+        return logged.frees_keys_later(advance) and any(c.fate for c in logged.changes(advance))
 
     def insert_directly(self, advance: Callable[[int], None]) -> TableReport:
         rows = (("t", ",".join(before)) for before, _ in self.logged.steps(advance))
@@ -94,7 +105,7 @@ class TableWork:
         """Refuse what no option makes right. The proof is that of other tables."""
         table = self.shape.table
         if not self.shape.key and self._marked:
-            if self.planned or Mark.AMBIGUOUS in self._marked:
+            if self.planned or self._marked.keys() != {Mark.UNDONE}:
                 raise RefusedError(
                     f"{table} has no usable key, and its rows are ambiguous: some have changed "
                     "since, or equal others"

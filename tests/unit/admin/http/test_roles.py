@@ -29,7 +29,7 @@ ROUTES = {
     "GET /live, GET /members, GET /metrics, GET /recoveries, GET /status, "
     "GET /storage/hash, GET /storage/state, GET /tokens",
     "replication": "GET /binlog/content, GET /binlog/events, GET /binlog/find, "
-    "GET /binlog/ranges, POST /recovery/plan",
+    "GET /binlog/ranges, GET /binlog/since, POST /recovery/plan",
     "operate": "DELETE /backups, DELETE /recoveries, DELETE /replicas, "
     "GET /binlog/syncer/candidates, DELETE /binlog/syncer/candidates, PUT /binlog/syncer/give-up, "
     "PUT /binlog/syncer/left-out, PUT /binlog/syncer/reseeded, PATCH /binlog/syncer/config, "
@@ -49,7 +49,7 @@ ROUTES = {
 """The least role for each route. Stated apart from the records, so that none changes unnoticed."""
 
 OF_ONE_CHANNEL = (
-    "GET /binlog/server/newest, GET /binlog/ranges, "
+    "GET /binlog/server/newest, GET /binlog/ranges, GET /binlog/since, "
     "GET /binlog/content, GET /binlog/events, GET /binlog/files, GET /binlog/find, "
     "GET /binlog/server/nodes, GET /binlog/server/status, GET /binlog/syncer/status, GET /users, "
     "DELETE /replicas, DELETE /users, GET /binlog/purge, GET /binlog/syncer/candidates, "

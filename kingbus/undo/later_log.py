@@ -1,0 +1,72 @@
+"""Keeps what other transactions have done to the mistake's tables since it changed them.
+
+Present values do not show that a row has another key now, or is another row with the same values.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.recovery.descriptions import HEAD_CHARS, QUERIES, query_of
+from kingbus.recovery.row_counts import ROW_EVENTS
+from kingbus.recovery.statements import DDL, Table, read_statement
+from kingbus.undo.event_cutter import EventCutter
+from kingbus.undo.mistakes import Mistake
+from kingbus.undo.spools import Kept
+
+_FIRST_EVENTS: Final = frozenset(
+    {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
+)
+
+
+class LaterLog:
+    """`cutter` takes the log after the mistake's first transaction.
+
+    Rows that were logged and then rolled back count too, which can only refuse more.
+    """
+
+    def __init__(self, mistake: Mistake) -> None:
+        self.cutter = EventCutter(self._read, "the later log")
+        self.unread: dict[Table, str] = {}
+        """Why some changes of a table are unknown."""
+        self._mistake = mistake
+        self._spool = mistake.spool
+        self._start = self._spool.size
+        self._ends: dict[Table, int] = {}
+        self._turn = 1
+        self._is_mistake = False
+
+    def has_rows_of(self, table: Table) -> bool:
+        return table in self._ends
+
+    def events(self, table: Table) -> Iterator[Kept]:
+        return self._spool.events(table, self._start, self._ends.get(table, 0))
+
+    def _read(self, event: bytes) -> None:
+        type_ = event[EVENT_TYPE_AT]
+        if type_ in _FIRST_EVENTS:
+            self._is_mistake = event in self._mistake.turns
+            self._turn = self._mistake.turns.get(event, self._turn)
+            self._spool.begin()
+        elif self._is_mistake:
+            pass
+        elif type_ == EventType.TABLE_MAP:
+            self._spool.note_map(event)
+        elif type_ in ROW_EVENTS:
+            if (table := self._spool.table_of(event)) and self._matters(table):
+                self._spool.add(event, self._turn)
+                self._ends[table] = self._spool.size
+        elif type_ in QUERIES and not event.endswith(b"\0BEGIN"):
+            self._read_statement(*query_of(event))
+
+    def _matters(self, table: Table) -> bool:
+        use = self._mistake.uses.get(table)
+        return use is not None and use.turn <= self._turn
+
+    def _read_statement(self, text: str, schema: str) -> None:
+        statement = read_statement(text[:HEAD_CHARS], schema)
+        if statement.kind != DDL:
+            for table in filter(self._matters, self._mistake.uses):
+                if any(map(table.meets, statement.tables)):
+                    self.unread[table] = "they were logged as statements"

@@ -1,0 +1,63 @@
+"""Keeps row events in a file, so that memory does not grow with their number."""
+
+from collections.abc import Iterator
+from struct import Struct
+from typing import IO, Final, NamedTuple
+
+from kingbus.binlog.events import table_id
+from kingbus.binlog.table_map import BODY_AT, table_names
+from kingbus.recovery.statements import Table
+
+_HEAD: Final = Struct("III")
+"""The turn, the number of the table map, and the size of the event."""
+
+
+class Kept(NamedTuple):
+    """A row event. `turn` counts the mistake's transactions up to it."""
+
+    turn: int
+    table_map: bytes
+    event: bytes
+
+
+class Spool:
+    """Everything is added before anything is read."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self.size = 0
+        self._file = file
+        self._maps: list[tuple[Table, bytes]] = []
+        self._numbers: dict[bytes, int] = {}
+        self._mapped: dict[int, int] = {}
+
+    def begin(self) -> None:
+        """A transaction begins, in which table ids may have another meaning."""
+        self._mapped = {}
+
+    def note_map(self, event: bytes) -> None:
+        number = self._numbers.setdefault(event[BODY_AT:], len(self._maps))
+        if number == len(self._maps):
+            names = (each.decode(errors="replace") for each in table_names(event)[:2])
+            self._maps.append((Table(*names), event))
+        self._mapped[table_id(event)] = number
+
+    def table_of(self, event: bytes) -> Table | None:
+        number = self._mapped.get(table_id(event))
+        return None if number is None else self._maps[number][0]
+
+    def add(self, event: bytes, turn: int) -> None:
+        self.size += self._file.write(_HEAD.pack(turn, self._mapped[table_id(event)], len(event)))
+        self.size += self._file.write(event)
+
+    def cut_back(self, size: int) -> None:
+        self.size = self._file.seek(size)
+
+    def events(self, table: Table, start: int, end: int) -> Iterator[Kept]:
+        """Those of a table that were added between these two sizes, oldest first."""
+        while start < end:
+            self._file.seek(start)
+            turn, number, size = _HEAD.unpack(self._file.read(_HEAD.size))
+            start += _HEAD.size + size
+            mapped, table_map = self._maps[number]
+            if mapped == table:
+                yield Kept(turn, table_map, self._file.read(size))
