@@ -51,6 +51,8 @@ class Change(NamedTuple):
     copy: int = 0
     """How many of them came right before this one."""
     fate: int = Fate.LEFT
+    is_tied: bool = False
+    """It may belong to the rows that `KeyedRows.is_entangled` is about."""
 
 
 def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
@@ -162,14 +164,17 @@ class KeyedRows:
         ):
             if is_broken or not (heir or is_heir):
                 if former != left or (is_broken and former):
-                    yield Change(_image(former), _image(left), bool(is_broken), fate=fate)
+                    broken = bool(is_broken)
+                    yield Change(_image(former), _image(left), broken, fate=fate, is_tied=broken)
                 continue
             self.is_entangled |= bool(former and left)
             if former and (former != heir or "" in _image(former)):
                 worse = max(fate, heirs_fate)
-                yield Change(_image(former), _image(heir), is_replaced=bool(heir), fate=worse)
+                yield Change(
+                    _image(former), _image(heir), is_replaced=bool(heir), fate=worse, is_tied=True
+                )
             if left and not is_heir:
-                yield Change([], _image(left), fate=fate)
+                yield Change([], _image(left), fate=fate, is_tied=True)
 
 
 _COUNT: Final = (

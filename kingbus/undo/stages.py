@@ -62,7 +62,8 @@ class Stage:
             return f"CREATE TEMPORARY TABLE {self._names[alias]} ({columns}) ENGINE=InnoDB"
 
         mask = f"mask VARBINARY({len(self._all)})"
-        yield table("p", f", kind BINARY(6), {mask}, copies BIGINT, model BIGINT, fate TINYINT")
+        facts = "copies BIGINT, model BIGINT, fate TINYINT, tied BOOL"
+        yield table("p", f", kind BINARY(6), {mask}, {facts}")
         yield table("m", ", mark TINYINT")
         yield table("d", ", digest BIGINT, KEY (digest)")
         for alias in "lfwh":
