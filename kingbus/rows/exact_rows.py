@@ -4,6 +4,7 @@ An event is first cut into values, which are then written a column at a time: th
 for each value small. The literals need the settings of `sessions`.
 """
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -50,11 +51,39 @@ class ExactTable:
         self._formats = list(map(format_of, table.columns, defined))
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
 
-    def decode(self, event: BytesLike) -> Rows:
-        """`event` has no checksum. Raises MalformedEventError or InexactError."""
-        rows = decode_rows_event(memoryview(event), len(self._formats), bytes_max=VALUE_BYTES_MAX)
+    def decode_all(self, events: Sequence[BytesLike]) -> list[Rows]:
+        """Events without their checksums; small ones are several times faster together.
+
+        Raises MalformedEventError or InexactError.
+        """
+        alike: dict[object, list[tuple[int, RowsEvent]]] = {}
+        found: dict[int, Rows] = {}
+        width = len(self._formats)
+        for number, event in enumerate(events):
+            rows = decode_rows_event(memoryview(event), width, bytes_max=VALUE_BYTES_MAX)
+            if 0 < len(rows.data) <= len(event):
+                form = rows.kind, rows.is_partial, *map(tuple, rows.present)
+                alike.setdefault(form, []).append((number, rows))
+            else:  # a row without bytes, or compressed ones
+                found[number] = self._decode(rows, [])
+        for group in alike.values():
+            ends: list[int] = []
+            data = b"".join(rows.data for _, rows in group)
+            whole, first, size = self._decode(group[0][1]._replace(data=data), ends), 0, 0
+            for number, rows in group:
+                size += len(rows.data)
+                own = slice(first, first := bisect_right(ends, size))
+                if ends[first - 1] != size:
+                    raise MalformedEventError(TRUNCATED)
+                found[number] = Rows(
+                    kind=rows.kind, before=whole.before[own], after=whole.after[own]
+                )
+        return [found[number] for number in range(len(events))]
+
+    def _decode(self, rows: RowsEvent, ends: list[int]) -> Rows:
+        """Appends the end of each row to `ends`."""
         try:
-            count, sides, partial = self._cut(rows)
+            count, sides, partial = self._cut(rows, ends)
         except IndexError:
             raise MalformedEventError(TRUNCATED) from None
         width = len(self.columns)
@@ -75,7 +104,9 @@ class ExactTable:
             after=images[-1] if has_after else [],
         )
 
-    def _cut(self, rows: RowsEvent) -> tuple[int, list[dict[int, _Values]], dict[int, int]]:
+    def _cut(
+        self, rows: RowsEvent, ends: list[int]
+    ) -> tuple[int, list[dict[int, _Values]], dict[int, int]]:
         """The number of rows, each image's values by column, and by row its partial JSON bits."""
         sides: list[dict[int, _Values]] = [
             {at: [] for at, is_there in enumerate(present) if is_there} for present in rows.present
@@ -110,6 +141,7 @@ class ExactTable:
                     else:
                         keep(data[at : (at := at + size)])
             count += 1
+            ends.append(at)
         if at > len(data):
             raise MalformedEventError(TRUNCATED)
         return count, sides, partial

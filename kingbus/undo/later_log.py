@@ -13,7 +13,7 @@ from kingbus.recovery.row_counts import ROW_EVENTS
 from kingbus.recovery.statements import DDL, Table, read_statement
 from kingbus.undo.event_cutter import EventCutter
 from kingbus.undo.mistakes import Mistake
-from kingbus.undo.spools import Kept
+from kingbus.undo.spools import Run
 
 _FIRST_EVENTS: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
@@ -40,8 +40,8 @@ class LaterLog:
     def has_rows_of(self, table: Table) -> bool:
         return table in self._ends
 
-    def events(self, table: Table) -> Iterator[Kept]:
-        return self._spool.events(table, self._start, self._ends.get(table, 0))
+    def runs(self, table: Table) -> Iterator[Run]:
+        return self._spool.runs(table, self._start, self._ends.get(table, 0))
 
     def _read(self, event: bytes) -> None:
         type_ = event[EVENT_TYPE_AT]

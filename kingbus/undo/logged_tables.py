@@ -14,7 +14,7 @@ from kingbus.undo.errors import RefusedError
 from kingbus.undo.later_log import LaterLog
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.shapes import Shape
-from kingbus.undo.spools import Kept
+from kingbus.undo.spools import Run
 
 
 class LoggedTable:
@@ -29,7 +29,7 @@ class LoggedTable:
         self._later = later
         self._is_mariadb = is_mariadb
         self._decoders: dict[bytes, ExactTable] = {}
-        every = self._decoder(next(mistake.events(shape.table)).table_map).columns
+        every = self._decoder(next(mistake.runs(shape.table)).table_map).columns
         needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
         self._kept = [
             at
@@ -65,58 +65,61 @@ class LoggedTable:
 
     def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
         """Every change of the mistake, oldest first."""
-        for kept in self._mistake.events(self.shape.table):
-            yield from self._own_steps(kept)
-            advance(len(kept.event))
+        for run in self._mistake.runs(self.shape.table):
+            yield from self._own_steps(run)
+            advance(run.size)
 
     def frees_keys_later(self, advance: Callable[[int], None]) -> bool:
         """Whether any row was deleted since, or given another key."""
-        for kept in self._later.events(self.shape.table):
-            for before, after in self._later_steps(kept):
+        for run in self._later.runs(self.shape.table):
+            for before, after in self._later_steps(run):
                 if before and (not after or any(before[at] != after[at] for at in self.key)):
                     return True
-            advance(len(kept.event))
+            advance(run.size)
         return False
 
     def _all_steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
         """In the order of the log: within a turn, `merge` takes the mistake's first."""
-        own = ((kept, self._own_steps) for kept in self._mistake.events(self.shape.table))
-        later = ((kept, self._later_steps) for kept in self._later.events(self.shape.table))
-        for kept, steps_of in heapq.merge(own, later, key=lambda each: each[0].turn):
-            yield from steps_of(kept)
-            advance(len(kept.event))
+        own = ((run, self._own_steps) for run in self._mistake.runs(self.shape.table))
+        later = ((run, self._later_steps) for run in self._later.runs(self.shape.table))
+        for run, steps_of in heapq.merge(own, later, key=lambda each: each[0].turn):
+            yield from steps_of(run)
+            advance(run.size)
 
-    def _own_steps(self, kept: Kept) -> Iterator[Step]:
-        before, after = self._images(kept)
-        if before and after:
-            return map(self._update, before, after)
-        self._require((before or after or [[""]])[0])
-        return zip_longest(before, after, fillvalue=Image())
+    def _own_steps(self, run: Run) -> Iterator[Step]:
+        for before, after in self._images(run):
+            if before and after:
+                yield from map(self._update, before, after)
+            else:
+                self._require((before or after or [[""]])[0])
+                yield from zip_longest(before, after, fillvalue=Image())
 
-    def _later_steps(self, kept: Kept) -> Iterator[Step]:
+    def _later_steps(self, run: Run) -> Iterator[Step]:
         """They are not undone, so their keys are enough."""
         try:
-            sides = self._images(kept)
+            events = list(self._images(run))
         except InexactError as error:
             self._later.unread[self.shape.table] = str(error)
             return
-        for before, after in zip_longest(*sides, fillvalue=Image()):
-            known = before or after
-            if not all([known[at] for at in self.key] or known):
-                self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
-            elif before and "" in after:
-                yield LaterStep(before, _filled(before, after))
-            else:
-                yield LaterStep(before, after)
+        for sides in events:
+            for before, after in zip_longest(*sides, fillvalue=Image()):
+                known = before or after
+                if not all([known[at] for at in self.key] or known):
+                    self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
+                elif before and "" in after:
+                    yield LaterStep(before, _filled(before, after))
+                else:
+                    yield LaterStep(before, after)
 
-    def _images(self, kept: Kept) -> tuple[list[Image], list[Image]]:
-        decoder = self._decoder(kept.table_map)
-        rows = decoder.decode(kept.event)
-        before, after = rows.before, rows.after
-        if len(self._kept) < len(decoder.columns):
-            before = [[image[at] for at in self._kept] for image in before]
-            after = [[image[at] for at in self._kept] for image in after]
-        return before, after
+    def _images(self, run: Run) -> Iterator[tuple[list[Image], list[Image]]]:
+        """The rows before and after each event."""
+        decoder = self._decoder(run.table_map)
+        for rows in decoder.decode_all(run.events):
+            before, after = rows.before, rows.after
+            if len(self._kept) < len(decoder.columns):
+                before = [[image[at] for at in self._kept] for image in before]
+                after = [[image[at] for at in self._kept] for image in after]
+            yield before, after
 
     def _update(self, before: Image, after: Image) -> Step:
         if "" in before or "" in after:

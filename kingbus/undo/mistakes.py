@@ -15,7 +15,7 @@ from kingbus.recovery.statements import DDL, Table, read_statement
 from kingbus.texts import plain
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.event_cutter import EventCutter
-from kingbus.undo.spools import Kept, Spool
+from kingbus.undo.spools import Run, Spool
 
 _NO_FOREIGN_KEY_CHECKS: Final = 2
 _CASCADES_ARE_LOGGED: Final = 16
@@ -64,10 +64,10 @@ class Mistake:
     def end(self) -> None:
         self._cutter.end()
 
-    def events(self, table: Table) -> Iterator[Kept]:
+    def runs(self, table: Table) -> Iterator[Run]:
         """The row events of a table, oldest first."""
         use = self.uses[table]
-        return self.spool.events(table, use.start, use.end)
+        return self.spool.runs(table, use.start, use.end)
 
     def _read(self, event: bytes) -> None:
         if len(self.turns) < self._turn:

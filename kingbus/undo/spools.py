@@ -10,14 +10,20 @@ from kingbus.recovery.statements import Table
 
 _HEAD: Final = Struct("III")
 """The turn, the number of the table map, and the size of the event."""
+_RUN_BYTES: Final = 16 << 10
 
 
-class Kept(NamedTuple):
-    """A row event. `turn` counts the mistake's transactions up to it."""
+class Run(NamedTuple):
+    """Row events of one table. `turn` counts the mistake's transactions up to them."""
 
     turn: int
     table_map: bytes
-    event: bytes
+    events: list[bytes]
+
+    @property
+    def size(self) -> int:
+        """Their share of `Spool.size`."""
+        return sum(_HEAD.size + len(each) for each in self.events)
 
 
 class Spool:
@@ -52,12 +58,22 @@ class Spool:
     def cut_back(self, size: int) -> None:
         self.size = self._file.seek(size)
 
-    def events(self, table: Table, start: int, end: int) -> Iterator[Kept]:
-        """Those of a table that were added between these two sizes, oldest first."""
+    def runs(self, table: Table, start: int, end: int) -> Iterator[Run]:
+        """The events of a table that were added between these two sizes, oldest first."""
+        run, room = Run(0, b"", []), 0
         while start < end:
             self._file.seek(start)
             turn, number, size = _HEAD.unpack(self._file.read(_HEAD.size))
             start += _HEAD.size + size
             mapped, table_map = self._maps[number]
-            if mapped == table:
-                yield Kept(turn, table_map, self._file.read(size))
+            if mapped != table:
+                continue
+            event = self._file.read(size)
+            if size > room or (turn, table_map) != run[:2]:
+                if run.events:
+                    yield run
+                run, room = Run(turn, table_map, []), _RUN_BYTES
+            run.events.append(event)
+            room -= size
+        if run.events:
+            yield run

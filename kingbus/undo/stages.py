@@ -48,6 +48,7 @@ class Stage:
         self._all = range(len(logged.columns))
         self._written = [at for at in self._all if not self._columns[at].is_generated]
         self._masked: set[int] = set()
+        self._tied = 0
         referenced = (logged.places[c] for key in logged.shape.children for c in key.referenced)
         self._held = sorted({*self._key, *referenced})
         schema = logged.shape.table.schema
@@ -98,10 +99,9 @@ class Stage:
             sent = changed.union(self._key)
             former = [former[at] if at in sent else "NULL" for at in self._all]
             left = [left[at] if at in sent else "NULL" for at in self._all]
-        yield (
-            "p",
-            f"{number},'{kind}','{mask}',{change.copies},{number - change.copy},{change.fate}",
-        )
+        self._tied += change.is_tied
+        facts = f"{change.copies},{number - change.copy},{change.fate},{change.is_tied:d}"
+        yield "p", f"{number},'{kind}','{mask}',{facts}"
         if former:
             yield "f" if left else "w", f"{number},{','.join(former)}"
         if left:
@@ -199,6 +199,10 @@ class Stage:
 
     def count_planned(self) -> str:
         return f"SELECT kind, COUNT(*) FROM {self._from('p')} GROUP BY kind"
+
+    def parts_tied(self) -> str:
+        """Whether some of the tied rows have left the plan, and not all."""
+        return f"SELECT COUNT(*) NOT IN (0, {self._tied}) FROM {self._from('p')} WHERE tied"
 
     def count_marked(self) -> str:
         return f"SELECT mark, COUNT(*) FROM {self._from('m')} GROUP BY mark"

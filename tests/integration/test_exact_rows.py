@@ -73,7 +73,7 @@ def minimal_and_truncated_images(trips: Trips) -> None:
     table, (rows,) = trips.decode(events)
     assert (rows.before, rows.after) == ([["1", ABSENT, ABSENT]], [[ABSENT, ABSENT, "4"]])
     with pytest.raises(MalformedEventError):
-        table.decode(next(each for each in events if each[4] in ROWS_TYPES)[:-1])
+        table.decode_all([next(each for each in events if each[4] in ROWS_TYPES)[:-1]])
 
 
 def partial_json(trips: Trips) -> None:

@@ -95,6 +95,15 @@ def chains_and_swaps(shop: Shop) -> None:
     shop.undo(shop.mistake("DELETE FROM n LIMIT 1"), "--apply", refused="ambiguous")
 
 
+def a_chain_is_undone_whole_or_not_at_all(shop: Shop) -> None:
+    shop.run("UPDATE t SET u = NULL")
+    gtid = shop.mistake("UPDATE t SET a = 'x', id = id + SIGN(id) ORDER BY id DESC")
+    shop.run("UPDATE t SET a = 'y' WHERE id = 0")
+    assert shop.undo(gtid, "--skip-changed")["tables"][0]["changed"] == 1
+    shop.run("UPDATE t SET a = 'y' WHERE id = 3")
+    shop.undo(gtid, "--apply", "--skip-changed", refused="each other's keys")
+
+
 def later_changes(shop: Shop) -> None:
     gtid = shop.mistake("UPDATE t SET a = 'x', u = u + 10")
     shop.run(
@@ -222,6 +231,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
     with contextlib.closing(shop.connection):
         for case in (
             chains_and_swaps,
+            a_chain_is_undone_whole_or_not_at_all,
             later_changes,
             changes_that_only_the_log_shows,
             foreign_keys,

@@ -50,7 +50,7 @@ class Trips:
         )
         described = next(memoryview(each) for each in events if each[4] == EventType.TABLE_MAP)
         table = ExactTable(decode_table_map(described, is_mariadb=self.is_mariadb), defined)
-        return table, [table.decode(e) for e in events if e[4] in {*ROWS_TYPES, *COMPRESSED}]
+        return table, table.decode_all([e for e in events if e[4] in {*ROWS_TYPES, *COMPRESSED}])
 
     def there_and_back(self) -> tuple[ExactTable, list[Image]]:
         """Delete all rows and insert them from the log: table and log must be the same again."""

@@ -29,7 +29,7 @@ def kept(data: bytes) -> list[bytes]:
     for at in range(0, len(data), 7):
         mistake.take(data[at : at + 7])
     mistake.end()
-    return [each.event[-1:] for each in mistake.events(Table("s", "t"))]
+    return [each[-1:] for run in mistake.runs(Table("s", "t")) for each in run.events]
 
 
 def test_rows_that_were_rolled_back_to_a_savepoint_do_not_count() -> None:

@@ -89,7 +89,7 @@ class Undo:
         for table, first in firsts.items():
             known = [first, *(each for each in ddl if str(table) in each["tables"])]
             if self._is_newer(table, max(map(time_of, known))):
-                stamp = EventHeader.decode(next(mistake.events(table)).event).timestamp
+                stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
                 self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
         for number, shape in enumerate(reversed(shapes)):
             logged = LoggedTable(mistake, later, shape, is_mariadb=session.is_mariadb)

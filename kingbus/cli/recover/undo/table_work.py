@@ -115,7 +115,7 @@ class TableWork:
                     f"{table} has no usable key, and its rows are ambiguous: it looks undone "
                     "already, but equal rows or later changes would look the same"
                 )
-        if self.logged.rows.is_entangled and self.planned and self._marked:
+        if self.logged.rows.is_entangled and self._session.ask(self._stage.parts_tied())[0][0]:
             raise RefusedError(
                 f"rows of {table} have taken each other's keys, and some have changed since"
             )
