@@ -167,7 +167,7 @@ class Search:
     def _scan(self, parts: Sequence[tuple[Row, ServedBatch]]) -> list[Found]:
         assert self._scanner is not None
         found: list[Found] = []
-        for row, batch in parts:
+        for row, batch in self._scanner.narrowed(parts):
             found += self._scanner.take(row, batch, self.left - len(found))
             if len(found) >= self.left:
                 break

@@ -5,6 +5,7 @@ None that does is missed. Compressed ones, and those that span batches, are kept
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from itertools import groupby
 from typing import NamedTuple
 
 import numpy as np
@@ -14,6 +15,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.prefilter import Relevant
 from kingbus.recovery.search import STEP_BYTES, STEP_ROWS, Progress
+from kingbus.recovery.small_batches import is_small, joined
 from kingbus.recovery.statements import Table
 from kingbus.recovery.walk import FileWalk
 from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch, event_bytes
@@ -73,7 +75,17 @@ class _Picker:
         self._keeps_last = False
 
     def pick(self, batches: _Batches) -> bytes:
-        return b"".join(self._of_batch(*each) for each in batches)
+        picked = []
+        for can_join, run in groupby(batches, self._can_join):
+            if can_join:
+                batch = joined([each for each, _ in run])
+                picked.append(self._of_batch(batch, batch.count))
+            else:
+                picked += [self._of_batch(*each) for each in run]
+        return b"".join(picked)
+
+    def _can_join(self, part: tuple[ServedBatch, int]) -> bool:
+        return is_small(*part) and part[0].meta.start_position >= self._position
 
     def _of_batch(self, batch: ServedBatch, count: int) -> bytes:
         starts = batch.transaction_packets[batch.transaction_packets < count]
