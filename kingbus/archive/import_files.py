@@ -39,7 +39,8 @@ ANOTHER_COPY: Final = "replace it with an intact copy"
 
 _FLAGS_AT: Final = FIRST_POSITION + HEADER_BYTES - 2
 _ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")  # or a skippable frame
-_NUMBERED: Final = re.compile(r"(.+?)\.(\d{6,10})(?:[._-].*)?")
+_NUMBER: Final = re.compile(r"(?<=(.))\.(\d{6,10})(?![^\W_])")
+_PACKED: Final = re.compile(r"(?i)\.(tar(\.gz|\.zstd?)?|tgz|t?xz|t?bz2|zip|7z|rar|lz4|xbstream)$")
 _COMPANIONS: Final = frozenset({".idx", ".json", ".md5", ".sha1", ".sha256", ".meta"})
 
 
@@ -73,8 +74,8 @@ class FoundFile:
     @property
     def name(self) -> str:
         """The server's name for it, going by the stored one; "" if that has no number."""
-        found = _NUMBERED.fullmatch(self.path.name)
-        return f"{found[1]}.{found[2]}" if found else ""
+        found = min(_NUMBER.finditer(self.path.name), key=_unlike_a_servers, default=None)
+        return self.path.name[: found.end()] if found else ""
 
     def chunks(self, size: int = CHUNK_BYTES) -> Iterator[bytes]:
         """Its bytes as a server sends them: not marked as in use. Raises ImportRefusedError."""
@@ -105,6 +106,12 @@ class Found:
     """The names in the servers' index files."""
     uuids: dict[Path, str] = field(default_factory=dict)
     """The uuid in `auto.cnf`, by folder."""
+
+
+def _unlike_a_servers(number: re.Match[str]) -> tuple[bool, bool, bool]:
+    """Scripts put dates and times before and after the server's name for a file."""
+    before, digits = number.groups()
+    return len(digits) >= len("YYYYMMDD"), not before.isalpha(), not digits.startswith("0")
 
 
 def base_of(name: str) -> str:
@@ -161,7 +168,7 @@ def _sort_out(others: Iterable[FoundFile], found: Found) -> None:
     """A file that is named like one of the sequence counts as one, whatever it contains."""
     names = {file.name for file in found.files}
     bases = set(map(base_of, names))
-    unread = []
+    unread, packed = [], []
     for file in others:
         is_absent = file.name and file.name not in names and file.path.suffix not in _COMPANIONS
         if is_absent and (not bases or base_of(file.name) in bases):
@@ -172,6 +179,8 @@ def _sort_out(others: Iterable[FoundFile], found: Found) -> None:
             found.files.append(file)
         elif file.fault is not None:
             unread.append(file.fault)
+        elif _PACKED.search(file.path.name):
+            packed.append(file.shown)
         elif file.path.suffix == ".index":
             found.indexed.update(
                 re.findall(r"([^/\\\n]+\.\d{6,10})\r?$", _text(file), re.MULTILINE)
@@ -179,6 +188,9 @@ def _sort_out(others: Iterable[FoundFile], found: Found) -> None:
         elif file.path.name == "auto.cnf":
             for uuid in re.findall(r"server-uuid\s*=\s*([0-9a-f-]{36})", _text(file)):
                 found.uuids[file.path.parent] = uuid
+    if packed:
+        more = f" and {len(packed) - 1} more" if len(packed) > 1 else ""
+        found.notes.append(f"did not look into {packed[0]}{more}: unpack any binlog files in there")
     if unread:
         more = f" (and {len(unread) - 1} more)" if len(unread) > 1 else ""
         found.notes.append(f"left out: {unread[0]}{more}")

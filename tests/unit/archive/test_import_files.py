@@ -1,0 +1,31 @@
+"""Binlog files are found under the names that people and scripts give them."""
+
+from pathlib import Path
+
+import pytest
+
+from kingbus.archive.import_files import FoundFile, find_files
+
+
+@pytest.mark.parametrize(
+    ("name", "rest"),
+    [
+        ("binlog.000003", " (1)"),
+        ("binlog.000003", "~"),
+        ("binlog.1000003", "_old.gz"),
+        ("db1.000003", ".20261227.010203"),
+        ("binlog.100003", ".20261227.010203"),
+        ("db.20261227.binlog.000003", ".zst"),
+        ("db.261227.binlog.000003", ""),
+        ("", "binlog.000003f"),
+    ],
+)
+def test_a_name_ends_with_the_servers_number(name: str, rest: str) -> None:
+    assert FoundFile(path=Path(name + rest), shown="").name == name
+
+
+def test_bundles_are_named(tmp_path: Path) -> None:
+    for name in ("monday.tar.gz", "tuesday.ZIP", "shop.sql.gz"):
+        (tmp_path / name).touch()
+    (note,) = find_files(tmp_path).notes
+    assert "monday.tar.gz and 1 more" in note
