@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.backup_lists import UNKNOWN, BackupList, newest_list
+from kingbus.archive.backup_lists import UNKNOWN, BackupList, list_keys, newest_list
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError
 from kingbus.archive.origin import numbered, unpacked
@@ -99,8 +99,19 @@ def plan_restore(
         index=max(1, *(file.row.last_index for file in files)),
         identity=listed.identity if listed is not None else fitting[-1].origin.identity,
         backups=backups,
-        filtered=listed.filtered if listed is not None else None,
+        filtered=listed.filtered if listed is not None else _unlisted(catalogue, files[-1]),
     )
+
+
+def _unlisted(catalogue: Catalogue, newest: ArchivedFile) -> Sequence[FilteredReplica] | None:
+    """The filtered replicas without a usable list: none, unless a list may have been lost.
+
+    Neither an import nor a version from before table filters writes one.
+    """
+    source = newest.origin.source
+    is_imported = source is not None and not source.source_address
+    is_expected = is_imported or not newest.origin.identity
+    return () if is_expected and not list_keys(catalogue.store) else None
 
 
 def _own_list(catalogue: Catalogue) -> BackupList | None:

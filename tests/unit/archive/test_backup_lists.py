@@ -48,7 +48,6 @@ async def test_a_restore_brings_the_backups_back(tmp_path: Path) -> None:
 
 async def test_a_restore_brings_the_filtered_replicas_back(tmp_path: Path) -> None:
     kept = await kept_archive()
-    assert planned(kept).filtered is None
     filtered = [
         FilteredReplica(server_uuid="mariadb-server-2", user="shop"),
         FilteredReplica(server_uuid="b", user="r", tables=["a.*"], since=gtids("a:1").encode()),
@@ -61,6 +60,13 @@ async def test_a_restore_brings_the_filtered_replicas_back(tmp_path: Path) -> No
     restored.close()
     restored.directory.close()
     assert restored.relay.state.choice == SourceChoice(number=1, filtered=filtered)
+
+
+async def test_filtered_replicas_are_unknown_only_if_a_list_was_lost() -> None:
+    kept = await kept_archive()
+    assert planned(kept).filtered == ()  # as version 0.2.0 leaves it
+    kept.node.store.put("backups/0000000001.json", b"damaged")
+    assert planned(kept).filtered is None
 
 
 @pytest.mark.parametrize("address", ["former:1", "other:1"])
