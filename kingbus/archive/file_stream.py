@@ -23,6 +23,8 @@ from kingbus.state.batch_rows import row_of
 
 ROW_BITS: Final = 24
 """Bits of an index for the number of a row in its file: sixteen million batches of a megabyte."""
+_AFTER_FIRST_EVENT: Final = 3
+"""The number of the packet that follows a dump's ROTATE and FORMAT_DESCRIPTION."""
 
 
 def first_index(ordinal: int) -> int:
@@ -98,6 +100,7 @@ class FileStream:
         try:
             if self._packets.is_inside:
                 raise self._damaged("ends inside an event")
+            self._stream.receive(self._packets.ending())
             rows = self._rows(self._stream.take(idle=True), is_last=True)
         except SourceError as error:
             raise self._damaged(str(error)) from error
@@ -178,6 +181,16 @@ class FilePackets:
             if not (self._packet_left and at < len(unread)):
                 break
         del unread[:at]
+
+    def ending(self) -> bytes:
+        """What a stream needs after the last byte to hand out a file that has only one event.
+
+        It waits for the list of GTIDs, which MySQL 5.6 does not write without them.
+        """
+        if self._sequence != _AFTER_FIRST_EVENT:
+            return b""
+        following = f"after {self._row.name}"
+        return self._packet(fake_rotate(following, FIRST_POSITION, server_id=1, crc=self._crc))
 
     def _damaged(self, why: str) -> DamagedError:
         return DamagedError(f"{self._shown} {why}")

@@ -81,6 +81,7 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
     head = file.head
     assert head is not None
     row = FileRow(name="the file")  # its real name is only known from its end
+    row.start.checksum_algorithm = head.description.checksum
     if head.position is not None:
         row.fallen = fallen_of(head.listed, head.position)
     scan, executed = Scan(file=file, head=head, row=row), head.listed.copy()
@@ -97,6 +98,8 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
         for part in packets.feed(chunk):
             stream.receive(part)
         take(idle=False)
+    if head.description.server_version.startswith("5.6."):  # all others write a second event
+        stream.receive(packets.ending())
     take(idle=True)
     if not scan.size:
         raise ImportRefusedError(f"{file.shown} ends within its first events", hint=ANOTHER_COPY)

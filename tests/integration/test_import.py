@@ -70,6 +70,7 @@ def pulls_on(cluster: KingbusCluster, to: str, source: MySQLServer, **receiver: 
     (node,) = cluster
     done = run_kingbus("storage", "restore", "--from", to, "--config", str(node.config_file))
     assert done.returncode == 0, done.stderr
+    assert "only some tables" not in done.stdout + done.stderr
     cluster.start()
     workload.small_transactions(source, 3)
     source.execute("FLUSH BINARY LOGS")
@@ -83,6 +84,24 @@ def pulls_on(cluster: KingbusCluster, to: str, source: MySQLServer, **receiver: 
     wait_for(lambda: archived() == source.binlog_files()[:-1], what="the archive")
     done = node.command("archive", "verify")
     assert done.returncode == 0, done.stdout
+
+
+class ForkingMachines(Machines):
+    """Saves the second that each `kingbus` command takes to start from a shell."""
+
+    def typed(self, script: str, *, codes: tuple[int, ...] = (0,)) -> str:
+        environment, output = self.environment, ""
+        for line in script.replace("\\\n", "").strip().splitlines():
+            program, *words = shlex.split(line)
+            if program == "export":
+                environment.update(word.split("=", 1) for word in words)
+            elif program == "kingbus":
+                done = run_kingbus(*words, environment=environment, seconds=180)
+                assert done.returncode in codes, f"{line}\n{done.stdout}\n{done.stderr}"
+                output += done.stdout
+            else:
+                output += super().typed(line, codes=codes)
+        return output
 
 
 def test_from_files_and_a_dump_to_a_recovered_server(world: World, modern: Installation) -> None:
@@ -103,7 +122,7 @@ def test_from_files_and_a_dump_to_a_recovered_server(world: World, modern: Insta
     workload.small_transactions(source, 2)
     target = world.server(modern, "target", server_id=2)
 
-    machines = Machines(world.directory / "machine", source)
+    machines = ForkingMachines(world.directory / "machine", source)
     reader, place = Reader(machines, PAGE), {"/backup/": f"{backup}/"}
     config = block(text_of(PAGE), "From files and a dump to a recovered server", "yaml")
     config = machines.fitted(config.replace(":2728", ":METRICS").replace("/backup/", f"{backup}/"))
@@ -248,6 +267,28 @@ def test_a_servers_directory(world: World, kind: str) -> None:
     pulls_on(cluster, to, source, mode="gtid" if has_gtids else "position")
     if has_gtids:
         replicates(world, cluster, source)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_last", [False, True])
+def test_files_with_only_their_first_event(world: World, *, is_last: bool) -> None:
+    """An idle MySQL 5.6 without GTIDs leaves one when it is killed."""
+    source, to = with_files(world, servers.old(), gtid=False), str(world.directory / "archive")
+    source.execute("FLUSH BINARY LOGS")
+    for _ in range(2):
+        source.kill9()
+        source.start()
+    workload.small_transactions(source, 0 if is_last else 2)
+    imported(source.binlog_dir, to, "--server-uuid", source.server_uuid())
+    cluster, _ = unstarted(world, {"to": to})
+    pulls_on(cluster, to, source, mode="position")
+    node, names = cluster.leader(), source.binlog_files()
+    node.ask("POST", "/binlog/purge", {"to": names[-1]})
+    node.start_listener(user=servers.REPLICATION_USER, password=servers.REPLICATION_PASSWORD)
+    served = world.directory / "served"
+    servers.fetch_binlogs(["--to-last-log", names[0]], served, port=node.listen_port)
+    for name in names[:-1]:
+        servers.assert_same_binlog(served / name, source.binlog_path(name), is_open=True)
 
 
 @pytest.mark.thorough
