@@ -274,6 +274,11 @@ class Archiver:
                 return True
         return False
 
+    def require_key(self) -> None:
+        """Raise ArchiveKeyError if the files are unknown for lack of a key."""
+        if isinstance(error := self._not_read, ArchiveKeyError):
+            raise error.with_traceback(None)
+
     async def refresh(self) -> None:
         """Read changes of the catalogue. Raises StoreError.
 

@@ -68,7 +68,11 @@ def list_backups(
 ) -> None:
     """List the registered backups."""
     with client(admin, token_file) as api:
-        _show(api.get_backups(), as_json=as_json)
+        backups = api.get_backups()
+        _show(backups, as_json=as_json)
+        archive = None if all(each["complete"] for each in backups) else api.get_archive()
+    if archive is not None and archive["error"]:
+        complain(f"kingbus: the archive may have what seems to be missing: {archive['error']}")
 
 
 @backup_group.command()

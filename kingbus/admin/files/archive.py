@@ -74,9 +74,13 @@ class ArchiveOperations:
         archive = self._channel("").archive
         return views.archive_end(archive) if archive is not None else None
 
-    @Route("GET", "/archive/files", role=Role.READ, summary="The files in the archive")
+    @Route(
+        "GET", "/archive/files", role=Role.READ, summary="The files in the archive", failures=(503,)
+    )
     def archived(self) -> AsyncIterator[Sequence[replies.ArchivedFileData]]:
-        return self._lists.archived(self._channel("").archive)
+        if (archive := self._channel("").archive) is not None:
+            archive.require_key()
+        return self._lists.archived(archive)
 
     @Route(
         "POST",

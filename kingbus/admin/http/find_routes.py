@@ -25,7 +25,7 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.http.access import Send
 from kingbus.admin.http.long_reply import LongReply
 from kingbus.admin.service.operations import Operations
-from kingbus.archive.errors import StoreError
+from kingbus.archive.errors import ArchiveKeyError, StoreError
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.recovery.commit_times import MICROSECONDS
@@ -33,6 +33,7 @@ from kingbus.recovery.question import FOUND_MAX, Question, answer
 from kingbus.recovery.search_limits import not_received
 from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.served_rows import Readable
+from kingbus.state.gaps import before_files
 
 SEARCHES_MAX: Final = 2
 """Simultaneous searches of one node: each keeps a processor busy, and replicas have priority."""
@@ -123,13 +124,28 @@ class _Answer(LongReply):
     async def _searched_log(self) -> tuple[Readable, str]:
         """The channel's log with the archive before it.
 
-        If the archive is unavailable, only the log, and the reason.
+        If the archive is unavailable, only the log, and the reason. A wrong key does not go away
+        by itself, so that is raised if the archive may have part of the answer.
         """
         found = self._operations.channel(self._channel)
         try:
             return await whole_log(found.relay, found.archive, retry_for_seconds=0), ""
         except StoreError as error:
+            if isinstance(error, ArchiveKeyError) and await self._reaches_before(found.relay):
+                raise
             return found.relay, f"only the log was searched, not the archive: {error}"
+
+    async def _reaches_before(self, log: Readable) -> bool:
+        """Whether files that the log no longer holds may have what is asked for."""
+        criteria, files = self._question.criteria, log.state.files
+        if not files or files[0].ordinal == 1:
+            return False
+        since = self._question.moment or criteria.since
+        if since is not None and since >= (files[0].first_time + 1) * MICROSECONDS:
+            return False
+        return criteria.gtids is None or await log.in_thread(
+            partial(criteria.gtids.overlaps, before_files(log.state))
+        )
 
     async def write(self, send: Send) -> None:
         is_begun = False

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from kingbus.admin.http import find_routes
+from kingbus.archive.errors import ArchiveKeyError
 from kingbus.cli.main import invoke
 from kingbus.recovery import question, search
 from kingbus.recovery.search_limits import not_received
@@ -227,6 +228,34 @@ def test_an_unreachable_archive_is_reported(
     output = capsys.readouterr()
     assert len(json.loads(output.out)) == 2
     assert "only the log was searched, not the archive: " in output.err
+
+
+def test_a_wrong_archive_key_fails_what_needs_the_archive(
+    api: RunningApi, capsys: Captured, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def load() -> None:
+        raise ArchiveKeyError("the archive has another key")
+
+    old = BinlogFile("binlog.000001", UUID_A, gtids(""), time=START)
+    run(old, 1, "CREATE TABLE orders (id INT)")
+    new = BinlogFile("binlog.000002", UUID_A, gtids("a:1"), time=START)
+    run(new, 2, "DROP TABLE orders")
+    old.rotate(new.name)
+    node = RelayNode()
+    node.hold(old, new)
+    archived = ArchivedNode(node)
+    monkeypatch.setattr(archived.catalogue, "load", load)
+    api.pair.n2.channel.relay, api.pair.n2.channel.archive = node.relay, archived.archiver
+    assert invoke(["binlog", "find"]) == 0
+    archived.purge(1)
+    began = node.relay.state.files[0].first_time
+    for options in (f"--gtid {gtids('a:2')}", f"--from {began + 1}"):
+        assert invoke(f"binlog find {options}".split()) == 0
+        assert "only the log was searched" in capsys.readouterr().err
+    older = ("", f"--gtid {gtids('a:1-2')}", f"--from {began}", f"--time {began}")
+    for command in (*(f"binlog find {each}" for each in older), "archive list"):
+        assert invoke(command.split()) == 1
+        assert tuple(capsys.readouterr()) == ("", "kingbus: the archive has another key\n")
 
 
 def test_a_client_that_leaves_ends_its_search(
