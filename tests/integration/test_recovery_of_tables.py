@@ -221,12 +221,22 @@ def test_case_is_ignored_if_the_source_ignores_it(world: World, flavor: str) -> 
 @pytest.mark.thorough
 def test_a_server_is_attached_by_hand(world: World) -> None:
     scene = Scene(world, "modern", "binlog_transaction_compression=ON")
+    scene.write(
+        "CREATE TABLE shop.child (id INT, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)"
+    )
     scene.restore()
     last = scene.write("UPDATE shop.t a JOIN crm.t b USING (id) SET a.v = 7, b.v = 8")
     wanted, executed = shop_of(scene.source), scene.source.gtid_executed()
-    scene.write("DROP TABLE shop.t")
-    done = scene.node.command("recover", "begin", "--after", last, "--only", "shop.*", "--json")
-    begun = json.loads(done.stdout)
+    renamed = scene.write("RENAME TABLE crm.t TO shop.other")
+    assert scene.node.command("recover", "begin", "--after", last, "--only", "a.*").returncode == 2
+    for options, why in {
+        f"--after {last} --only shpo.*": "matches no table",
+        f"--after {last} --only shop.child": "cascade to shop.child",
+        f"--after {renamed} {SHOP}": "cannot be filtered",
+    }.items():
+        assert why in scene.recover(options, code=1, command="begin")
+    assert not scene.node.get("/recoveries")
+    begun = json.loads(scene.recover(f"--after {last} {SHOP} --json", command="begin"))
     host, port = begun["addresses"][0].split(":")
     scene.restored.change_source(
         host=host,

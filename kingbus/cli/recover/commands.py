@@ -1,7 +1,7 @@
 """`kingbus recover ...`: brings a restored server to a chosen end."""
 
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,19 +12,20 @@ import typer
 from kingbus.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import password
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import complain, say, show_fields, show_json
-from kingbus.cli.common.server_url import SERVER_URL, server_url
 from kingbus.cli.recover import recoveries
 from kingbus.cli.recover.options import (
     After,
     Before,
     Only,
+    TargetPassword,
+    TargetUrl,
     Until,
     chosen_end,
     chosen_tables,
     left_out_by,
+    opened_target,
 )
 from kingbus.cli.recover.undo.command import undo
 from kingbus.inputs.values import quoted
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.binlog.gtid import GtidSet
     from kingbus.cli.recover.runner import Recovery
-    from kingbus.cli.recover.target import Target
     from kingbus.inputs.addresses import Address
     from kingbus.recovery.plan_backup import BackupState
 
@@ -57,14 +57,6 @@ BackupGtids = Annotated[
 Backup = Annotated[
     Path | None,
     typer.Option("--backup", help="The backup itself (directory, dump or its info file)."),
-]
-TargetUrl = Annotated[str, typer.Option("--target", help=f"The restored server: {SERVER_URL}.")]
-TargetPassword = Annotated[
-    Path | None,
-    typer.Option(
-        "--target-password-file",
-        help="File with the password for --target (or KINGBUS_TARGET_PASSWORD).",
-    ),
 ]
 Listener = Annotated[
     list[str] | None,
@@ -143,7 +135,7 @@ def plan(
         body["listed"] = LISTED_MAX
     named, status = _named_backup(backup_gtids, backup, counts=False), None
     if target:
-        with _opened(target, target_password_file) as server:
+        with opened_target(target, target_password_file) as server:
             status = server.status()
     if named is not None:
         body |= backup_fields(named) | {"tells_backup": True}
@@ -157,7 +149,7 @@ def plan(
         body["listener"] = str(addresses[0])
     with (
         client(admin, token_file) as api,
-        _opened(target, target_password_file) if target else nullcontext() as restored,
+        opened_target(target, target_password_file) if target else nullcontext() as restored,
     ):
         end, behind = (end, "") if end else _newest(api, channel)
 
@@ -235,7 +227,7 @@ def run(
     )
     with (
         client(admin, token_file) as api,
-        _opened(target, target_password_file) as server,
+        opened_target(target, target_password_file) as server,
         showing() as shown,
     ):
         end, behind = (end, "") if end else _newest(api, channel)
@@ -296,7 +288,7 @@ def _show_result(
         say(f"with {names} left out,")
     say(f"which is the state of {done['time'] or 'an unknown time'}; it is no longer a replica.")
     if done["from"] and not recovery.is_compared:
-        say("This run has not checked that the backup was restored whole.")
+        say("This run has not checked that the backup is of one moment and was restored whole.")
     if done["from"] and recovery.was_set_to_backup:
         say("Its GTID set was taken from the backup that you named. No values were compared, so")
         say("another day's backup on the server would not show if it had as many rows.")
@@ -374,24 +366,6 @@ def _named_backup(gtids: str | None, backup: Path | None, *, counts: bool) -> "B
     if gtids is not None:
         return BackupState(gtids=_gtids(gtids, "--backup-gtids"))
     return read_backup(backup, counts=counts) if backup is not None else None
-
-
-@contextmanager
-def _opened(url: str, password_file: Path | None) -> "Iterator[Target]":
-    """The restored server, without a connection yet."""
-    _, user, address = server_url(
-        url, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
-    )
-    from kingbus.cli.recover.target import Target
-    from kingbus.inputs.addresses import Address
-    from kingbus.security.secrets import Secret
-
-    secret = Secret(password(password_file, "KINGBUS_TARGET_PASSWORD") or "")
-    server = Target(Address.parse(address), user=user, password=secret)
-    try:
-        yield server
-    finally:
-        server.close()
 
 
 def _show_left_out(plan: RecoveryPlanData) -> None:

@@ -1,15 +1,20 @@
-"""The options for the end and the tables of a recovery."""
+"""The options for the end, the tables and the server of a recovery."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from kingbus.api_types import BeginRecovery
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import moment_of
+from kingbus.cli.common.option_values import moment_of, password
+from kingbus.cli.common.server_url import SERVER_URL, server_url
 
 if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
+    from kingbus.cli.recover.target import Target
 
 Before = Annotated[str, typer.Option("--before", help="End right before this transaction (GTID).")]
 After = Annotated[str, typer.Option("--after", help="End right after this transaction (GTID).")]
@@ -21,6 +26,32 @@ Only = Annotated[
     list[str] | None,
     typer.Option("--only", help="Apply only these tables: 'DB.TABLE,DB.*'; may be repeated."),
 ]
+TargetUrl = Annotated[str, typer.Option("--target", help=f"The restored server: {SERVER_URL}.")]
+TargetPassword = Annotated[
+    Path | None,
+    typer.Option(
+        "--target-password-file",
+        help="File with the password for --target (or KINGBUS_TARGET_PASSWORD).",
+    ),
+]
+
+
+@contextmanager
+def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
+    """The restored server, without a connection yet."""
+    _, user, address = server_url(
+        url, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
+    )
+    from kingbus.cli.recover.target import Target
+    from kingbus.inputs.addresses import Address
+    from kingbus.security.secrets import Secret
+
+    secret = Secret(password(password_file, "KINGBUS_TARGET_PASSWORD") or "")
+    server = Target(Address.parse(address), user=user, password=secret)
+    try:
+        yield server
+    finally:
+        server.close()
 
 
 def chosen_tables(only: list[str] | None) -> list[str]:

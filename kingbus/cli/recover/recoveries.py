@@ -4,10 +4,22 @@ from typing import Annotated
 
 import typer
 
+from kingbus.api_types import PlanRecovery, RecoveryPlanData
 from kingbus.cli.common.connection import client
+from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import complain, say, show_json, show_table
-from kingbus.cli.recover.options import After, Before, Only, Until, chosen_end, chosen_tables
+from kingbus.cli.recover.options import (
+    After,
+    Before,
+    Only,
+    TargetPassword,
+    TargetUrl,
+    Until,
+    chosen_end,
+    chosen_tables,
+    opened_target,
+)
 
 COLUMNS = {
     "name": "NAME",
@@ -16,6 +28,10 @@ COLUMNS = {
     "position": "POS",
     "expires": "EXPIRES",
 }
+_UNCHECKED = (
+    "nothing was checked: a misspelled pattern, or a foreign key that cascades from a table "
+    "outside --only, leaves wrong rows without any error"
+)
 
 
 def begin(
@@ -23,6 +39,11 @@ def begin(
     after: After = "",
     until: Until = "",
     only: Only = None,
+    target: TargetUrl = "",
+    target_password_file: TargetPassword = None,
+    unchecked: Annotated[
+        bool, typer.Option("--unchecked", help="Allow --only without --target.")
+    ] = False,
     tls: Annotated[bool, typer.Option("--tls", help="For nodes that require TLS.")] = False,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
@@ -32,27 +53,50 @@ def begin(
     """Create a user that sees the log up to an end.
 
     Prints the statements that attach a server with this user. The server never receives anything
-    later.
+    later. With --only, the tables and foreign keys of --target are checked first.
     """
     end = chosen_end(before, after, until)
     if tables := chosen_tables(only):
         end["only"] = tables
+    elif target or unchecked:
+        raise UsageError("--target and --unchecked go with --only")
+    if tables and not (target or unchecked):
+        raise UsageError(
+            "--only needs --target, to check the patterns and the foreign keys",
+            hint="if the server cannot be reached from here, add --unchecked",
+        )
     from kingbus.cli.recover.checks import uncertain
-    from kingbus.cli.recover.runner import PLAN_SECONDS_MAX
+    from kingbus.cli.recover.runner import PLAN_SECONDS_MAX, uuid_of
+    from kingbus.cli.recover.scope import check_for_attaching
     from kingbus.inputs.addresses import Address
     from kingbus.recovery.plan_statements import HOST, Dialect
     from kingbus.texts import plain
 
+    warnings = [_UNCHECKED] if tables else []
     with client(admin, token_file) as api:
+
+        def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
+            return api.post_recovery_plan(
+                {**fields, **end}, channel=channel, seconds=PLAN_SECONDS_MAX
+            )
+
+        if target:
+            with opened_target(target, target_password_file) as server:
+                status = server.status()
+                warnings = check_for_attaching(
+                    tables,
+                    plan_with,
+                    target=server,
+                    status=status,
+                    server_uuid=uuid_of(status),
+                    channel=channel,
+                )
         source = api.get_binlog_server_nodes(channel=channel)
         recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_SECONDS_MAX)
     if error := uncertain(recovery):
         complain(f"kingbus: {error}")
-    if tables:
-        complain(
-            "kingbus: the patterns and foreign keys are not checked here; for that, use "
-            "`kingbus recover plan` with --target and the same options"
-        )
+    for each in warnings:
+        complain(f"kingbus: warning: {each}")
     if as_json:
         show_json(recovery)
         return

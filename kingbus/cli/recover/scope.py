@@ -6,7 +6,9 @@ from dataclasses import dataclass, field
 from kingbus.api_types import PlanRecovery, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.recover import selection
+from kingbus.cli.recover.checks import own_writes
 from kingbus.cli.recover.target import Target
+from kingbus.cli.recover.target_status import TargetError, TargetStatus
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.recovery.plan import text_of
 from kingbus.texts import shell_word
@@ -53,3 +55,44 @@ def checked_scope(
     if target is None:
         warnings.append("without --target, the patterns and the foreign keys are not checked")
     return Scope(patterns=patterns, since=since, warnings=warnings)
+
+
+def check_for_attaching(
+    only: Sequence[str],
+    plan_with: Callable[[PlanRecovery], RecoveryPlanData],
+    *,
+    target: Target,
+    status: TargetStatus,
+    server_uuid: str,
+    channel: str,
+) -> list[str]:
+    """The same checks for a server that is attached by hand; returns the warnings.
+
+    It will ask for what its own GTID set lacks, so no backup is named.
+    """
+    start = status.executed.subtract(own_writes(status))
+    if status.tables and not start:
+        raise TargetError(
+            "the server has tables, but no GTID set for their content",
+            hint="set it to that of the backup, or use kingbus recover run with --backup",
+        )
+    plan = plan_with({"backup_gtids": text_of(start), "only": list(only)})
+    if not plan["complete"]:
+        raise TargetError(
+            "the server lacks transactions that are in neither log nor archive",
+            hint="restore a later backup",
+        )
+    try:
+        scope = checked_scope(
+            only,
+            plan,
+            plan_with,
+            left_out=GtidSet(),
+            target=target,
+            server_uuid=server_uuid,
+            channel=channel,
+        )
+    except TargetError as error:
+        error.hint = error.hint.replace("add --without", "use kingbus recover run with --without")
+        raise
+    return scope.warnings if scope else []
