@@ -85,6 +85,12 @@ _MYDUMPER_POSITION: Final = re.compile(
     r"(?im)^[ \t#]*(?:SOURCE_LOG_POS[ \t]*=|Position[ \t]*=|Pos:)[ \t]*(\d+)"
 )
 
+_UNLOCKED: Final = (
+    "the dump does not show that it is of one moment: unless mysqldump ran with "
+    "--single-transaction or --lock-all-tables, what was written meanwhile may be applied twice. "
+    "A dump with --source-data=2 (5.7: --master-data=2) shows it"
+)
+
 _UNPACKING: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
     b"\x1f\x8b": lambda packed: gzip.GzipFile(fileobj=packed),
     b"\xfd7zXZ\0": lzma.LZMAFile,
@@ -108,7 +114,7 @@ class BackupState:
     """What a backup contains: a GTID set, or else everything before a position of the source.
 
     `claimed` is what a dump tells the server that loads it, if that may be more. `doubt` says why
-    the dump may lack some of the set. `tables` are those of a dump with their numbers of rows, if
+    the dump may differ from the set. `tables` are those of a dump with their numbers of rows, if
     they were counted, and `schemas` those of a backup of files.
     """
 
@@ -163,8 +169,11 @@ def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     """
     by = _DUMPED_BY.search(text, 0, _HEADING_MAX)
     version = tuple(map(int, by.groups())) if by is not None else ()
-    if not gtids or version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
-        return BackupState(gtids=gtids)  # looked up under a lock, even if it is written later
+    if not gtids:
+        return BackupState(gtids=gtids)
+    if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
+        # Looked up at the start, even if it is written later; under a lock only with some options.
+        return BackupState(gtids=gtids, doubt="" if _DUMPED_POSITION.search(text) else _UNLOCKED)
     is_late = _DUMPED_TABLE.search(text, 0, at) is not None
     position = _DUMPED_POSITION.search(text) if version or is_late else None
     if is_late and position is not None:
@@ -180,7 +189,8 @@ def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     if by is not None and position is None:
         doubt = (
             f"mysqldump {'.'.join(by.groups())} looks up GTID_PURGED without a lock, unless it "
-            "writes the source's position, too: the dump may lack the last transactions"
+            "writes the source's position, too: the dump may lack the last transactions, or have "
+            "later ones"
         )
     return BackupState(gtids=gtids, doubt=doubt)
 

@@ -206,7 +206,7 @@ def test_a_set_that_was_looked_up_after_the_tables_is_not_believed() -> None:
         said_in(without_position)
     assert "--backup-gtids SET" in refused.value.hint
     assert said_in(without_position.replace(f"{A}:1-79", "")) == gtids("")
-    assert said_in(without_position.replace("5.7.40", "5.7.41")) == gtids(f"{A}:1-79")
+    assert said_in(MYSQLDUMP_5_7.replace("5.7.40", "5.7.41")) == gtids(f"{A}:1-79")
 
 
 @pytest.mark.parametrize(
@@ -215,8 +215,9 @@ def test_a_set_that_was_looked_up_after_the_tables_is_not_believed() -> None:
         ("8.0.31", "", False),
         ("5.7.35", "", False),
         ("8.0.31", "CHANGE", True),
-        ("8.0.32", "", True),
-        ("5.7.41", "", True),
+        ("8.0.32", "", False),
+        ("5.7.41", "", False),
+        ("8.0.32", "CHANGE", True),
     ],
 )
 def test_a_set_that_was_looked_up_without_a_lock_is_doubted(
