@@ -77,7 +77,7 @@ class FileScanner:
             if relevant is not None:
                 keeps[small] = False
                 keeps[np.take(small, ends.searchsorted(relevant, side="right"))] = True
-        return [parts[at] for at in np.flatnonzero(keeps)]
+        return [parts[at] for at in np.flatnonzero(keeps).tolist()]
 
     def take(self, row: Row, batch: ServedBatch, limit: int) -> list[Found]:
         """Up to `limit` matching transactions that end in the next batch."""
