@@ -26,6 +26,12 @@ class LaterStep(NamedTuple):
     after: Image
 
 
+class UndoStep(LaterStep):
+    """One of an earlier undo. If it leads back to what the mistake left, nobody has meant that."""
+
+    __slots__ = ()
+
+
 class Fate(IntEnum):
     """What later steps have done with a row of the mistake."""
 
@@ -77,9 +83,11 @@ def compared(change: Change, clocks: Collection[int]) -> set[int]:
     return changed.difference(clocks) or changed
 
 
-def _differences(one: Image, other: Image) -> set[int]:
-    """As far as both have the values."""
-    return {at for at, value in enumerate(one) if value != other[at] and value and other[at]}
+def _is_like(one: Image, other: Image, columns: Collection[int] = ()) -> bool:
+    """In these columns or else in all, as far as both have the values."""
+    if not (one and other):
+        return one == other
+    return all(one[at] == other[at] for at in columns or range(len(one)) if one[at] and other[at])
 
 
 class KeyedRows:
@@ -90,17 +98,21 @@ class KeyedRows:
         """Rows have moved to each other's keys. Skipping one would lose or double another."""
         self._key = key
         self._clocks = clocks
+        self._has_later = False
 
     def changes(self, steps: Iterable[Step]) -> Iterator[Change]:
         """Takes the steps oldest first."""
         with closing(_database()) as rows:
+            self._has_later = False
             # A row's keys: `old` before the mistake, `new` after it, `now` after later steps.
             rows.execute("CREATE TABLE r (old, new UNIQUE, now, former, latter, broken, fate)")
             for kind, run in groupby(steps, type):
-                if kind is LaterStep:  # building an index is faster than keeping it current
+                is_later = issubclass(kind, LaterStep)
+                if is_later:  # building an index is faster than keeping it current
+                    self._has_later = True
                     rows.execute(_INDEX_OLD)
                     rows.execute("CREATE INDEX IF NOT EXISTS n ON r (now) WHERE now IS NOT NULL")
-                take = self._take_later if kind is LaterStep else self._take
+                take = self._take_later if is_later else self._take
                 for step in run:
                     take(rows, step)
             rows.execute(_INDEX_OLD)
@@ -117,13 +129,18 @@ class KeyedRows:
     def _take(self, rows: sqlite3.Connection, step: Step) -> None:
         old, new = map(self._key_of, step)
         change, number = Change(*step), None
-        query = "SELECT rowid, former, latter, broken, fate FROM r WHERE new = ?"
+        query = "SELECT rowid, former, latter, broken, fate FROM r WHERE "
+        query += "now = ?" if self._has_later else "new = ?"
         if old and (known := rows.execute(query, (old,)).fetchone()):
             number, former, left, is_broken, fate = known
             so_far = Change(_image(former), _image(left), is_broken, fate=fate)
             change = followed(so_far, step, self._clocks)
-        if new and new != old:  # the key was free, so somebody else has removed what we had there
-            rows.execute("UPDATE r SET new = NULL, broken = 1 WHERE new = ?", (new,))
+        if self._has_later or (new and new != old):
+            rows.execute(  # somebody else has taken away the rows that we had at these keys
+                "UPDATE r SET new = NULL, now = NULLIF(now, new), broken = 1"
+                " WHERE new IN (?, ?) AND rowid IS NOT ?",
+                (old, new, number),
+            )
         images = "\t".join(change.former), "\t".join(change.left)
         rows.execute(
             "REPLACE INTO r (rowid, old, new, now, former, latter, broken, fate)"
@@ -133,20 +150,24 @@ class KeyedRows:
 
     def _take_later(self, rows: sqlite3.Connection, step: Step) -> None:
         """A different row that has held a deleted row's key for a while is no obstacle."""
-        after = step[1]
         start, end = map(self._key_of, step)
         for number, old, new, now, former, left in rows.execute(
-            "SELECT rowid, old, new, now, former, latter FROM r WHERE now = ? OR old = ?",
+            "SELECT rowid, old, new, now, former, latter FROM r"
+            " WHERE now IN (?1, ?2) OR old IN (?1, ?2) OR new = ?2",
             (start, end),
         ).fetchall():
-            change, key = Change(_image(former), _image(left)), now
-            if now and now == start and change.left:
-                key = end
-                is_hit = end != start or not compared(change, self._clocks).isdisjoint(
-                    _differences(change.left, after)
-                )
+            change = Change(_image(former), _image(left))
+            fixed = compared(change, self._clocks).union(self._key)
+            was_left, is_left = (_is_like(change.left, each, fixed) for each in step)
+            if isinstance(step, UndoStep) and is_left and not was_left:
+                rows.execute("UPDATE r SET now = new, fate = 0 WHERE rowid = ?", (number,))
+                continue
+            if now and now == start:
+                key, is_hit = end, not is_left or end != start
+            elif now and now == end:  # the key was free: a cascade leaves no trace
+                key, is_hit = None, True
             else:  # it may be back, as after an undo
-                is_hit = bool(old) and old == end and not _differences(change.former, after)
+                key, is_hit = now, bool(old) and _is_like(change.former, step[1])
             if is_hit:
                 fate = Fate.REWRITTEN if key in {None, old, new} else Fate.MOVED
                 rows.execute("UPDATE r SET now = ?, fate = ? WHERE rowid = ?", (key, fate, number))
@@ -177,32 +198,34 @@ class KeyedRows:
                 yield Change([], _image(left), fate=fate, is_tied=True)
 
 
-_COUNT: Final = (
-    "INSERT INTO r VALUES (?1, ?2, ?3, 0) ON CONFLICT (digest) DO UPDATE SET added = added + ?2"
-)
-_NOTE_REVERSAL: Final = (
-    f"UPDATE r SET fate = {Fate.REWRITTEN} WHERE digest = ?1 AND added * ?2 < 0 AND image = ?3"  # noqa: S608
-)
-
-
 def keyless_changes(steps: Iterable[Step]) -> Iterator[Change]:
     """Without a key a row is its values: the mistake has added some and taken others away."""
     with closing(_database()) as rows:
         rows.execute("CREATE TABLE r (digest UNIQUE, added, image, fate)")
-        for kind, run in groupby(steps, type):
-            rows.executemany(
-                _NOTE_REVERSAL if kind is LaterStep else _COUNT,
-                (
-                    (hashlib.sha256(text.encode()).digest(), added, text)
-                    for step in run
-                    for added, text in zip((-1, 1), map("\t".join, step), strict=True)
-                    if text
-                ),
-            )
+        for step in steps:
+            for added, text in zip((-1, 1), map("\t".join, step), strict=True):
+                if text:
+                    _count(rows, step, added, text)
         for added, text, fate in rows.execute("SELECT added, image, fate FROM r ORDER BY rowid"):
             sides: Step = ([], _image(text)) if added > 0 else (_image(text), [])
             for copy in range(abs(added)):
                 yield Change(*sides, copies=abs(added), copy=copy, fate=fate)
+
+
+def _count(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
+    """One image of a step, which has added a row without a key (1) or taken it away (-1)."""
+    digest = hashlib.sha256(text.encode()).digest()
+    if not isinstance(step, LaterStep):
+        rows.execute(
+            "INSERT INTO r VALUES (?1, ?2, ?3, 0)"
+            " ON CONFLICT (digest) DO UPDATE SET added = added + ?2",
+            (digest, added, text),
+        )
+        return
+    note = "UPDATE r SET fate = ? WHERE digest = ? AND added * ? < 0"
+    rows.execute(note, (Fate.MOVED if added < 0 and step.after else Fate.REWRITTEN, digest, added))
+    if isinstance(step, UndoStep):
+        rows.execute(note, (Fate.LEFT, digest, -added))
 
 
 def _database() -> sqlite3.Connection:

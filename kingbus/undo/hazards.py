@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus.recovery.descriptions import STATEMENT_CHARS_MAX
 from kingbus.recovery.statements import DELETE, UPDATE, Table
 from kingbus.undo.shapes import ForeignKey, Shape, in_sql
 
@@ -19,6 +20,18 @@ _HARMLESS: Final = re.compile(
     r"|CREATE(?!\s+OR\s+REPLACE\s+(TABLE|DATABASE|SCHEMA)))\b",
     re.IGNORECASE,
 )
+_NAME: Final = r"(?:\w++|`[^`]*+`)++"
+_LIST: Final = r"\((?:[^()'\"#]++|'[^'\\]*+'|\((?:[^()'\"#]++|'[^'\\]*+')*+\))*+\)"
+_OF_INDEXES: Final = re.compile(
+    rf"""\s* ALTER \s+ TABLE \s+ {_NAME} (?:\.{_NAME})? (?: \s* (?:
+        ADD \s+ (?:(?:UNIQUE|FULLTEXT|SPATIAL)\s+)? (?:INDEX|KEY|UNIQUE|PARTITION)\b
+            \s* (?:{_NAME})? \s* {_LIST}
+        | DROP \s+ (?:INDEX|KEY) \s+ {_NAME}
+        | (?:ALGORITHM|LOCK) \s*=\s* \w+
+    ) \s* (?:,|\Z) )++""",
+    re.IGNORECASE | re.VERBOSE,
+)
+"""An ALTER TABLE that only adds or drops indexes, or adds partitions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +57,8 @@ def of_unread(unread: Mapping[Table, str]) -> Iterator[Hazard]:
 
 def may_alter(statement: str) -> bool:
     """Whether DDL that names a table may have changed its columns or rows."""
-    return not _HARMLESS.match(_COMMENT.sub(" ", statement))
+    text, is_whole = _COMMENT.sub(" ", statement), len(statement) < STATEMENT_CHARS_MAX
+    return not (_HARMLESS.match(text) or (is_whole and _OF_INDEXES.fullmatch(text)))
 
 
 def of_triggers(shape: Shape, kinds: Collection[str]) -> Iterator[Hazard]:

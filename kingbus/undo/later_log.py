@@ -4,6 +4,7 @@ Present values do not show that a row has another key now, or is another row wit
 """
 
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Final
 
 from kingbus.binlog.event_types import EventType
@@ -15,6 +16,8 @@ from kingbus.undo.event_cutter import EventCutter
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.spools import Run
 
+UNDO_MARK: Final = "kingbus_undo"
+"""The savepoint with which an undo ends. Every server logs it, and it takes no privilege."""
 _FIRST_EVENTS: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
 )
@@ -28,11 +31,14 @@ class LaterLog:
 
     def __init__(self, mistake: Mistake) -> None:
         self.cutter = EventCutter(self._read, "the later log")
+        self.is_whole = False
+        """Whether it has all that the server has logged since."""
         self.unread: dict[Table, str] = {}
         """Why some changes of a table are unknown."""
         self._mistake = mistake
         self._spool = mistake.spool
-        self._start = self._spool.size
+        self._begun = self._spool.size
+        self._borders = [self._begun]  # the start, and then those of each undo's events
         self._ends: dict[Table, int] = {}
         self._turn = 1
         self._is_mistake = False
@@ -41,13 +47,17 @@ class LaterLog:
         return table in self._ends
 
     def runs(self, table: Table) -> Iterator[Run]:
-        return self._spool.runs(table, self._start, self._ends.get(table, 0))
+        last = self._ends.get(table, 0)
+        for number, (start, end) in enumerate(pairwise([*self._borders, last])):
+            for run in self._spool.runs(table, start, min(end, last)):
+                yield run._replace(is_undo=bool(number % 2))
 
     def _read(self, event: bytes) -> None:
         type_ = event[EVENT_TYPE_AT]
         if type_ in _FIRST_EVENTS:
             self._is_mistake = event in self._mistake.turns
             self._turn = self._mistake.turns.get(event, self._turn)
+            self._begun = self._spool.size
             self._spool.begin()
         elif self._is_mistake:
             pass
@@ -65,6 +75,9 @@ class LaterLog:
         return use is not None and use.turn <= self._turn
 
     def _read_statement(self, text: str, schema: str) -> None:
+        if text == f"SAVEPOINT `{UNDO_MARK}`":
+            self._borders += self._begun, self._spool.size
+            self._begun = self._spool.size
         statement = read_statement(text[:HEAD_CHARS], schema)
         if statement.kind != DDL:
             for table in filter(self._matters, self._mistake.uses):

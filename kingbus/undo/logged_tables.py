@@ -9,7 +9,15 @@ from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import decode_table_map
-from kingbus.undo.changes import Change, Image, KeyedRows, LaterStep, Step, keyless_changes
+from kingbus.undo.changes import (
+    Change,
+    Image,
+    KeyedRows,
+    LaterStep,
+    Step,
+    UndoStep,
+    keyless_changes,
+)
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.later_log import LaterLog
 from kingbus.undo.mistakes import Mistake
@@ -25,6 +33,7 @@ class LoggedTable:
     ) -> None:
         self.shape = shape
         self.use = mistake.uses[shape.table]
+        self.is_followed = later.is_whole
         self._mistake = mistake
         self._later = later
         self._is_mariadb = is_mariadb
@@ -101,15 +110,16 @@ class LoggedTable:
         except InexactError as error:
             self._later.unread[self.shape.table] = str(error)
             return
+        step = UndoStep if run.is_undo else LaterStep
         for sides in events:
             for before, after in zip_longest(*sides, fillvalue=Image()):
                 known = before or after
                 if not all([known[at] for at in self.key] or known):
                     self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
                 elif before and "" in after:
-                    yield LaterStep(before, _filled(before, after))
+                    yield step(before, _filled(before, after))
                 else:
-                    yield LaterStep(before, after)
+                    yield step(before, after)
 
     def _images(self, run: Run) -> Iterator[tuple[list[Image], list[Image]]]:
         """The rows before and after each event."""

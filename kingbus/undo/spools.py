@@ -19,6 +19,7 @@ class Run(NamedTuple):
     turn: int
     table_map: bytes
     events: list[bytes]
+    is_undo: bool = False
 
     @property
     def size(self) -> int:

@@ -145,8 +145,10 @@ class Stage:
             f"{mark} {Mark.UNDONE} FROM {self._from('pw')} {self._join('w')}"
             f" WHERE {self._same('t', 'w', self._written)}{lock}"
         )
+        # Unless the log shows its deletion, a cascade or trigger may have given a row another key.
+        unexplained = Mark.GONE if self._logged.is_followed else Mark.UNDONE
         yield (
-            f"{mark} IF({absent}, {Mark.UNDONE}, {Mark.CHANGED})"
+            f"{mark} IF({absent}, IF(p.fate, {Mark.UNDONE}, {unexplained}), {Mark.CHANGED})"
             f" FROM {self._from('pl')} {self._join('l', 'LEFT JOIN')}"
             f" WHERE p.kind = '{DELETE}' AND ({absent}"
             f" OR NOT {self._same('t', 'l', self._written)}){lock}"

@@ -139,8 +139,19 @@ def changes_that_only_the_log_shows(shop: Shop) -> None:
     assert shop.undo(gtid, "--apply", "--values-only")["applied"]
 
     gtid = shop.mistake("INSERT p VALUES (2)")
+    shop.run("SET sql_log_bin = 0; UPDATE p SET id = id + 5; SET sql_log_bin = 1")  # like a cascade
+    shop.undo(gtid, "--apply", refused="1 row changed since")
     shop.run("SET binlog_format = STATEMENT; UPDATE p SET id = -id; SET binlog_format = ROW")
     shop.undo(gtid, "--apply", refused="logged as statements")
+
+
+def one_mistake_after_the_other(shop: Shop) -> None:
+    before = shop.rows()
+    gtids = [shop.mistake(each) for each in ("UPDATE t SET b = 7", "DELETE FROM t")]
+    shop.run("ALTER TABLE t ADD INDEX (b), ALGORITHM = INPLACE")
+    for gtid in reversed(gtids):
+        shop.undo(gtid, "--apply", "--assume-unaltered")  # in case the ALTER was slow
+    assert shop.rows() == before
 
 
 def foreign_keys(shop: Shop) -> None:
@@ -234,6 +245,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             a_chain_is_undone_whole_or_not_at_all,
             later_changes,
             changes_that_only_the_log_shows,
+            one_mistake_after_the_other,
             foreign_keys,
             lost_children,
             triggers,

@@ -1,10 +1,12 @@
 """Net changes lead back to the table as it was, whatever happened on the way."""
 
+import re
+
 import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from kingbus.undo.changes import Change, Fate, KeyedRows, LaterStep, Step, keyless_changes
+from kingbus.undo.changes import Change, Fate, KeyedRows, LaterStep, Step, UndoStep, keyless_changes
 
 KEYS = st.sampled_from(["", "1", "2", "3", "4"])
 
@@ -47,10 +49,11 @@ def test_rows_without_a_key_are_counted() -> None:
 
 
 def history(text: str) -> list[Step]:
-    """`1ab>1xb` is a step of the mistake, `1xb~` one of somebody else; a letter is a column."""
+    """`1ab>1xb` is a mistake in a row of three columns; `~` is others' work, `<` an undo."""
+    kinds = {">": lambda *sides: sides, "~": LaterStep, "<": UndoStep}
     return [
-        LaterStep(*map(list, each.split("~"))) if "~" in each else tuple(map(list, each.split(">")))
-        for each in text.split()
+        kinds[sign](list(before), list(after))
+        for before, sign, after in re.findall(r"(\w*)([>~<])(\w*)", text)
     ]
 
 
@@ -68,7 +71,12 @@ def history(text: str) -> list[Step]:
         ("1ab> ~1zz 1zz~", Fate.LEFT),
         ("1ab> >1xy 1xy~ ~1xy", Fate.REWRITTEN),
         ("~1ab 1ab>1xb 1xb~1xc 1xc>1xd", Fate.LEFT),
-        ("1ab>1xb 1xb~ ~1xb 1xb>1yb", Fate.REWRITTEN),
+        ("1ab>1xb ~1xc", Fate.REWRITTEN),
+        ("1ab>1xb 1xb~7xb 7xb>", Fate.MOVED),
+        ("1ab>1xb 1xb~1yb 1yb<1xb", Fate.LEFT),
+        ("1ab>1xb 1xb~ <1xb", Fate.LEFT),
+        ("1ab>1xb 1xb<1ab 1ab~1xb 1xb~1xc 1xc<1xb", Fate.REWRITTEN),
+        ("1ab> <1ab 1ab<", Fate.LEFT),
     ],
 )
 def test_rows_are_followed_through_later_steps(steps: str, fate: Fate) -> None:
@@ -78,3 +86,9 @@ def test_rows_are_followed_through_later_steps(steps: str, fate: Fate) -> None:
 def test_a_row_without_a_key_that_was_undone_once_is_rewritten() -> None:
     changes = keyless_changes(history("a> >b c> ~a a~ b~ ~b"))
     assert [each.fate for each in changes] == [Fate.REWRITTEN, Fate.REWRITTEN, Fate.LEFT]
+
+
+def test_a_row_of_others_at_a_key_of_the_mistake_is_a_row_of_its_own() -> None:
+    first, second = KeyedRows([0]).changes(history(">4a 4a~ ~4z 4z>"))
+    assert first.is_broken
+    assert second == Change(["4", "z"], [])

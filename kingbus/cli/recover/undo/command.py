@@ -121,6 +121,7 @@ def undo(
             )
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
+        words += ["--backup", "BACKUP"] * session.is_mariadb  # its dumps set no position
         words += ["--channel", channel] * bool(channel)
         words += ["--admin", admin] * (admin != DEFAULT_ADMIN_URL)
         for option, path in {"--token-file": token_file, **given_options()}.items():

@@ -45,8 +45,12 @@ class History:
         status = self._api.get_binlog_server_status(channel=self._channel)
         return GtidSet.parse(status["executed_gtid_set"])
 
-    def lacking(self, executed: GtidSet) -> GtidSet:
+    def lacking(self, executed: GtidSet, *, is_mariadb: bool) -> GtidSet:
         """What the relay does not have of these, after a moment to receive them."""
+        if is_mariadb:  # it tells each server's last number, and earlier ones may be another's
+            runs, executed = executed.runs(), GtidSet()
+            for uuid, tag, _, last in runs:
+                executed.add(uuid, tag, last, last)
         give_up_at = time.monotonic() + _CATCH_UP_SECONDS_MAX
         while True:
             lacking = executed.subtract(self.received())

@@ -19,7 +19,7 @@ from kingbus.rows.sessions import LAX_MODE
 from kingbus.texts import plain
 from kingbus.undo import hazards
 from kingbus.undo.errors import RefusedError
-from kingbus.undo.later_log import LaterLog
+from kingbus.undo.later_log import UNDO_MARK, LaterLog
 from kingbus.undo.logged_tables import LoggedTable
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.shapes import Catalogue, in_sql, is_granted
@@ -54,7 +54,7 @@ class Undo:
         """Read the transactions into `file`, and the definitions of their tables."""
         session, report = self._session, self._report
         executed = session.executed()
-        lacking = history.lacking(executed)
+        lacking = history.lacking(executed, is_mariadb=session.is_mariadb)
         found = {each["gtid"]: each for each in history.find(self._options.gtids)}
         report.gtids = list(reversed(found))
         self._check_server(list(found.values()), executed)
@@ -67,7 +67,7 @@ class Undo:
         catalogue = Catalogue(session.ask, is_mariadb=session.is_mariadb)
         shapes = list(filter(None, map(catalogue.shape, mistake.uses)))
         executed = session.executed()
-        lacking = lacking or history.lacking(executed)
+        lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         firsts = {table: found[use.gtids[0]] for table, use in mistake.uses.items()}
         ddl, unseen = history.later_ddl(found[report.gtids[-1]], executed)
         check_unaltered(firsts, ddl)
@@ -85,6 +85,7 @@ class Undo:
         later = LaterLog(mistake)
         if hazards.VALUES_ONLY not in self._options.accepted:
             history.read_later(found[report.gtids[-1]], mistake.uses, later, bar)
+            later.is_whole = not unseen
         self._size, self._unread = mistake.spool.size, later.unread
         for table, first in firsts.items():
             known = [first, *(each for each in ddl if str(table) in each["tables"])]
@@ -134,6 +135,7 @@ class Undo:
     def _attempt(self, bar: Update) -> None:
         session, report, options = self._session, self._report, self._options
         self._begin()
+        bar(total=len(self._tables) * (3 if options.applies else 1), completed=0)
         for each in _shown(bar, "comparing", self._tables):
             report.tables.append(each.compare(locks=options.applies, limit=options.limit))
         self._judge()
@@ -279,6 +281,7 @@ class Undo:
             )
 
     def _commit(self) -> None:
+        self._session.run(f"SAVEPOINT `{UNDO_MARK}`")
         self._report.applied = None
         self._session.run("COMMIT")
         self._report.applied = True
@@ -290,6 +293,7 @@ def _phase(bar: Update, description: str, total: int) -> Callable[[int], None]:
 
 
 def _shown(bar: Update, verb: str, tables: Sequence[TableWork]) -> Iterable[TableWork]:
-    for done, each in enumerate(tables):
-        bar(description=f"{verb} {each.shape.table}", total=len(tables), completed=done)
+    for each in tables:
+        bar(description=f"{verb} {each.shape.table}")
         yield each
+        bar(advance=1)

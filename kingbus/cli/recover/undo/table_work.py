@@ -21,7 +21,7 @@ _REASONS: Final = {
     Mark.BETWEEN: "was changed by others between the transactions",
     Mark.AMBIGUOUS: "cannot be told from equal rows",
     Mark.REWRITTEN: "was changed since, and then again made what the mistake left",
-    Mark.MOVED: "was given another key since",
+    Mark.MOVED: "lives on under another key",
 }
 
 
