@@ -96,6 +96,8 @@ class KeyedRows:
     def __init__(self, key: Sequence[int], clocks: Collection[int] = ()) -> None:
         self.is_entangled = False
         """Rows have moved to each other's keys. Skipping one would lose or double another."""
+        self.reused = ""
+        """The key of a deleted row that another row has held since, and left again."""
         self._key = key
         self._clocks = clocks
         self._has_later = False
@@ -162,6 +164,8 @@ class KeyedRows:
             if isinstance(step, UndoStep) and is_left and not was_left:
                 rows.execute("UPDATE r SET now = new, fate = 0 WHERE rowid = ?", (number,))
                 continue
+            if not change.left and start and old == start != end:
+                self.reused = self.reused or start.replace("\t", ", ")
             if now and now == start:
                 key, is_hit = end, not is_left or end != start
             elif now and now == end:  # the key was free: a cascade leaves no trace

@@ -43,6 +43,11 @@ class LaterLog:
         self._turn = 1
         self._is_mistake = False
 
+    @property
+    def excludes_undo(self) -> bool:
+        """Whether it shows that no undo has changed these tables."""
+        return self.is_whole and self._borders[1::2] == self._borders[2::2]
+
     def has_rows_of(self, table: Table) -> bool:
         return table in self._ends
 

@@ -145,6 +145,15 @@ def changes_that_only_the_log_shows(shop: Shop) -> None:
     shop.undo(gtid, "--apply", refused="logged as statements")
 
 
+def coincidences(shop: Shop) -> None:
+    gtid = shop.mistake("UPDATE t SET b = b + 1")
+    shop.run("UPDATE t SET b = b - 1")
+    assert "shows no undo" in shop.undo(gtid)["warnings"][-1]
+    gtid = shop.mistake("DELETE FROM t")
+    shop.run("INSERT t (id) VALUES (1); DELETE FROM t")
+    assert "had their keys" in shop.undo(gtid, "--apply")["warnings"][-1]
+
+
 def one_mistake_after_the_other(shop: Shop) -> None:
     before = shop.rows()
     gtids = [shop.mistake(each) for each in ("UPDATE t SET b = 7", "DELETE FROM t")]
@@ -246,6 +255,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             later_changes,
             changes_that_only_the_log_shows,
             one_mistake_after_the_other,
+            coincidences,
             foreign_keys,
             lost_children,
             triggers,

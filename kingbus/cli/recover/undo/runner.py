@@ -48,6 +48,7 @@ class Undo:
         self._tables: list[TableWork] = []
         self._own_size = self._size = 0
         self._unread: Mapping[Table, str] = {}
+        self._is_first = False
         self._of_ddl: list[hazards.Hazard] = []
 
     def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
@@ -87,6 +88,7 @@ class Undo:
             history.read_later(found[report.gtids[-1]], mistake.uses, later, bar)
             later.is_whole = not unseen
         self._size, self._unread = mistake.spool.size, later.unread
+        self._is_first = later.excludes_undo
         for table, first in firsts.items():
             known = [first, *(each for each in ddl if str(table) in each["tables"])]
             if self._is_newer(table, max(map(time_of, known))):
@@ -245,7 +247,7 @@ class Undo:
         else:
             if not self._session.warnings:
                 self._report.tables = tables
-                self._report.warnings += [each.text for each in self._hazards()]
+                self._report.warnings += self._warnings()
                 return True
         self._session.run("ROLLBACK")
         return False
@@ -259,6 +261,18 @@ class Undo:
             yield from hazards.of_cascades(each.shape, logged.use.cascading, logged.updated, tables)
             yield from hazards.of_triggers(each.shape, each.planned)
 
+    def _warnings(self) -> Iterable[str]:
+        report = self._report
+        yield from (each.text for each in self._hazards() if each.option in self._options.accepted)
+        for each, found in zip(self._tables, report.tables, strict=True):
+            if found.insert and (key := each.logged.rows.reused):
+                yield (
+                    f"deleted rows of {found.table} come back although other rows had their keys "
+                    f"meanwhile, such as {plain(key, 100)}"
+                )
+        if self._is_first and not report.planned and any(each.undone for each in report.tables):
+            yield "the log shows no undo, so other changes have made rows look as before"
+
     def _judge(self) -> None:
         report, options = self._report, self._options
         is_undone = not report.planned and any(
@@ -267,7 +281,7 @@ class Undo:
         )
         for each in self._tables:
             each.check(is_proven_undone=is_undone)
-        report.warnings += [h.text for h in self._hazards() if h.option in options.accepted]
+        report.warnings += self._warnings()
         against = [h for h in self._hazards() if h.option not in options.accepted]
         if report.differing and not options.skips_changed:
             text = f"{rows_text(report.differing)} changed since the mistake"

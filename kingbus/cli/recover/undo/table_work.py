@@ -21,7 +21,7 @@ _REASONS: Final = {
     Mark.BETWEEN: "was changed by others between the transactions",
     Mark.AMBIGUOUS: "cannot be told from equal rows",
     Mark.REWRITTEN: "was changed since, and then again made what the mistake left",
-    Mark.MOVED: "lives on under another key",
+    Mark.MOVED: "has another key now",
 }
 
 
@@ -91,6 +91,7 @@ class TableWork:
             )
         self._marked = {mark: count for mark, count, *_ in session.ask(stage.count_marked())}
         named = session.ask(stage.name_marked(limit)) if self._marked else []
+        reasons = _REASONS if self.shape.key else _REASONS | {Mark.MOVED: _REASONS[Mark.CHANGED]}
         return TableReport(
             table=str(self.shape.table),
             insert=self.planned.get(INSERT, 0),
@@ -98,7 +99,7 @@ class TableWork:
             update=self.planned.get(UPDATE, 0),
             changed=sum(count for mark, count in self._marked.items() if mark != Mark.UNDONE),
             undone=self._marked.get(Mark.UNDONE, 0),
-            rows=[{"key": key, "reason": _REASONS[mark]} for mark, key in named],
+            rows=[{"key": key, "reason": reasons[mark]} for mark, key in named],
         )
 
     def check(self, *, is_proven_undone: bool) -> None:
