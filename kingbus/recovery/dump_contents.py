@@ -26,6 +26,7 @@ _NAME: Final = rb"(`(?:[^`]|``)+`|\"(?:[^\"]|\"\")+\"|[^\s(;]+)"
 _USE: Final = re.compile(rb"USE " + _NAME)
 _HOST: Final = re.compile(rb"-- Host: \S* +Database: (.*?)\s*$")
 _CREATE: Final = re.compile(rb"CREATE TABLE (?:IF NOT EXISTS )?" + _NAME)
+_PRIMARY_KEY: Final = b"  PRIMARY KEY "
 _UNCOUNTED: Final = re.compile(
     rb"(?i)\) ENGINE=(?:MRG_MyISAM|FEDERATED|MEMORY|CONNECT|SPIDER|.* WITH SYSTEM VERSIONING)"
 )
@@ -69,6 +70,8 @@ class RowCounter:
         self.tables: dict[Table, int | None] = {}
         self.partial: dict[Table, None] = {}
         """Those of which the dump says that it has no rows, or only some."""
+        self.keyless: dict[Table, None] = {}
+        """Those without a primary key."""
         self.programs: Counter[str] = Counter()
         """The numbers of `triggers`, `routines` and `views`, which come after the rows."""
         self._schema = ""
@@ -106,10 +109,11 @@ class RowCounter:
             self._schema = _unquoted(found[1])
         elif (found := _CREATE.match(line)) and (table := self._table(found[1])):
             self.tables[table], self._last = 0, table
+            self.keyless[table] = None
             self.partial |= {table: None} if self._has_comments else {}
         elif line.startswith(b"-- Table structure for table "):
             self._has_comments, self._last = True, None
-        elif self._last is not None and line.startswith((b"-- ", b") ENGINE=")):
+        elif self._last is not None and line.startswith((b"-- ", b") ENGINE=", _PRIMARY_KEY)):
             self._describe(self._last, line)
         elif (found := _INSERT.match(line)) and (table := self._table(found[1])):
             self._filled = table
@@ -121,6 +125,8 @@ class RowCounter:
             self.partial.pop(table, None)
         elif line.startswith(b"-- Dumping data for table "):
             self.partial.pop(table, None)
+        elif line.startswith(_PRIMARY_KEY):
+            self.keyless.pop(table, None)
         elif line.startswith(b"-- WHERE: "):
             self.partial[table] = None
 

@@ -86,9 +86,8 @@ _MYDUMPER_POSITION: Final = re.compile(
 )
 
 _UNLOCKED: Final = (
-    "the dump does not show that it is of one moment: unless mysqldump ran with "
-    "--single-transaction or --lock-all-tables, what was written meanwhile may be applied twice. "
-    "A dump with --source-data=2 (5.7: --master-data=2) shows it"
+    "has no primary key, and the dump does not show that it is of one moment: unless mysqldump ran "
+    "with --single-transaction or --lock-all-tables, rows written meanwhile are there twice"
 )
 
 _UNPACKING: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
@@ -123,6 +122,8 @@ class BackupState:
     position: int = 0
     claimed: GtidSet | None = None
     doubt: str = ""
+    may_be_ahead: bool = field(default=False, compare=False)
+    """A dump that does not show whether its set and its rows are of one moment."""
     written_at: float = field(default=0.0, compare=False)
     tables: Mapping[Table, int | None] | None = None
     programs: Mapping[str, int] = field(default_factory=dict)
@@ -173,7 +174,7 @@ def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
         return BackupState(gtids=gtids)
     if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
         # Looked up at the start, even if it is written later; under a lock only with some options.
-        return BackupState(gtids=gtids, doubt="" if _DUMPED_POSITION.search(text) else _UNLOCKED)
+        return BackupState(gtids=gtids, may_be_ahead=not _DUMPED_POSITION.search(text))
     is_late = _DUMPED_TABLE.search(text, 0, at) is not None
     position = _DUMPED_POSITION.search(text) if version or is_late else None
     if is_late and position is not None:
@@ -259,6 +260,9 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
     doubts = [found.doubt]
     if is_dump(head) and not has_end_mark(head):
         doubts.append("the dump is compact and has no end mark, so it may have been cut off")
+    if counter is not None and counter.keyless and found.may_be_ahead:
+        # With a key, a row event that is applied again stops the server or changes nothing.
+        doubts.append(f"{plain(str(next(iter(counter.keyless))))} {_UNLOCKED}")
     if counter is not None and counter.partial:
         first = plain(str(next(iter(counter.partial))))
         doubts.append(f"the dump lacks rows of {len(counter.partial):,} tables, such as {first}")

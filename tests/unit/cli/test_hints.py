@@ -11,8 +11,8 @@ from tests.support.cli.hints import problems
 PACKAGE = Path(kingbus.__file__).parent
 NOT_TYPED = frozenset({"kingbus cluster key", "kingbus cluster CA"})
 """Begins like a command and is none: what the key's check is made of, and an authority's name."""
-OTHER_PROGRAMS = ("gcloud ", "fetch it again ", "fetch the files ")
-"""How texts begin whose options are those of gcloud or mysqlbinlog."""
+OTHER_PROGRAMS = ("gcloud ", "fetch it again ", "fetch the files ", "has no primary key, ")
+"""How texts begin whose options are those of gcloud, mysqlbinlog or mysqldump."""
 MAY_HINT = re.compile(r"--|kingbus(?![.\w])")
 """A file without this names no command or option, and need not be parsed."""
 

@@ -206,7 +206,7 @@ def test_a_set_that_was_looked_up_after_the_tables_is_not_believed() -> None:
         said_in(without_position)
     assert "--backup-gtids SET" in refused.value.hint
     assert said_in(without_position.replace(f"{A}:1-79", "")) == gtids("")
-    assert said_in(MYSQLDUMP_5_7.replace("5.7.40", "5.7.41")) == gtids(f"{A}:1-79")
+    assert said_in(without_position.replace("5.7.40", "5.7.41")) == gtids(f"{A}:1-79")
 
 
 @pytest.mark.parametrize(
@@ -215,9 +215,8 @@ def test_a_set_that_was_looked_up_after_the_tables_is_not_believed() -> None:
         ("8.0.31", "", False),
         ("5.7.35", "", False),
         ("8.0.31", "CHANGE", True),
-        ("8.0.32", "", False),
-        ("5.7.41", "", False),
-        ("8.0.32", "CHANGE", True),
+        ("8.0.32", "", True),
+        ("5.7.41", "", True),
     ],
 )
 def test_a_set_that_was_looked_up_without_a_lock_is_doubted(
@@ -390,3 +389,13 @@ def test_a_dump_of_only_some_rows_is_doubted(
     table = f"USE `s`;\n-- Table structure for table `t`\nCREATE TABLE `t` (\n) ENGINE={engine};\n"
     (tmp_path / "dump").write_text(MYSQLDUMP.replace("-- Dump c", f"{table}{after}-- Dump c"))
     assert bool(read_backup(tmp_path / "dump", counts=True).doubt) is is_doubted
+
+
+@pytest.mark.parametrize("key", ["", ",\n  PRIMARY KEY (`id`)"])
+def test_rows_that_could_be_applied_twice_are_doubted(tmp_path: Path, key: str) -> None:
+    (dump := tmp_path / "shop.sql").write_text(
+        "-- MySQL dump 10.13  Distrib 8.0.33, for Linux (x86_64)\n"
+        f"SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ '{A}:1-79';\n"
+        f"USE `shop`;\nCREATE TABLE `t` (\n  `id` int{key}\n) ENGINE=InnoDB;\n-- Dump completed\n"
+    )
+    assert ("shop.t has no primary key" in read_backup(dump, counts=True).doubt) == (not key)
