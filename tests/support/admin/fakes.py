@@ -19,6 +19,7 @@ from kingbus.admin.service.operations import NodeServices, Operations
 from kingbus.admin.status.cluster_status import CALL_METHOD as STATUS_METHOD
 from kingbus.admin.status.history import CALL_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealth
+from kingbus.archive.errors import ArchiveKeyError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member, derive_member_id
@@ -589,6 +590,10 @@ class FakeArchive:
 
     def status(self) -> FakeArchiveStatus:
         return FakeArchiveStatus(error=self.error, **self._status)
+
+    def require_key(self) -> None:
+        if self.key_error:
+            raise ArchiveKeyError(self.key_error)
 
     def files(self) -> list[FakeArchivedFile]:
         return [FakeArchivedFile()]
