@@ -10,8 +10,8 @@ from typing import Final
 from kingbus.recovery.statements import Table
 
 KEYS: Final = (
-    "SELECT DISTINCT constraint_schema, table_name, constraint_name,"
-    " referenced_table_schema, referenced_table_name"
+    "SELECT constraint_schema, table_name, constraint_name, referenced_table_schema,"
+    " referenced_table_name, ordinal_position, column_name, referenced_column_name"
     " FROM information_schema.key_column_usage WHERE referenced_table_name IS NOT NULL"
 )
 RULES: Final = (
@@ -19,36 +19,56 @@ RULES: Final = (
     " FROM information_schema.referential_constraints WHERE TRUE"
 )
 """Both may be continued with AND."""
+HIDDEN: Final = "(hidden from this user)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForeignKey:
-    """The parent need not exist. The rules are words such as `SET NULL`; "" if they are hidden."""
+    """`columns` of the child refer to `referenced` of the parent; both are in lower case.
+
+    The parent need not exist. A rule is CASCADE, SET NULL or HIDDEN, or "" if it changes no rows.
+    """
 
     name: str
     child: Table
+    columns: tuple[str, ...]
     parent: Table
+    referenced: tuple[str, ...]
     on_update: str
     on_delete: str
 
     @property
     def may_change_rows(self) -> bool:
-        return not {self.on_update, self.on_delete} <= {"RESTRICT", "NO ACTION"}
+        return bool(self.on_update or self.on_delete)
+
+    def __str__(self) -> str:
+        rules = {"DELETE": self.on_delete, "UPDATE": self.on_update}
+        acts = "".join(f" ON {kind} {rule}" for kind, rule in rules.items() if rule)
+        return f"foreign key {self.name} from {self.child} to {self.parent}{acts}"
 
 
 def keys_of(
     keys: Iterable[Iterable[object]], rules: Iterable[Iterable[object]]
 ) -> list[ForeignKey]:
-    """From the rows of both queries."""
-    known = {row[:3]: row[3:] for row in (tuple(map(str, each)) for each in rules)}
+    """From the rows of both queries, sorted by table and name."""
+    known = {
+        row[:3]: ["" if rule in {"RESTRICT", "NO ACTION"} else rule for rule in row[3:]]
+        for row in (tuple(map(str, each)) for each in rules)
+    }
+    parts: dict[tuple[str, ...], list[tuple[int, str, str]]] = {}
+    for *names, place, own, other in (map(str, each) for each in keys):
+        parts.setdefault(tuple(names), []).append((int(place), own.lower(), other.lower()))
     found = []
-    for schema, table, name, *parent in (map(str, each) for each in keys):
-        on_update, on_delete = known.get((schema, table, name), ("", ""))
+    for (schema, table, name, *parent), pairs in sorted(parts.items()):
+        on_update, on_delete = known.get((schema, table, name), (HIDDEN, HIDDEN))
+        _, columns, referenced = zip(*sorted(pairs), strict=True)
         found.append(
             ForeignKey(
                 name=name,
                 child=Table(schema, table),
+                columns=columns,
                 parent=Table(*parent),
+                referenced=referenced,
                 on_update=on_update,
                 on_delete=on_delete,
             )

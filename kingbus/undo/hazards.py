@@ -6,8 +6,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.recovery.descriptions import STATEMENT_CHARS_MAX
+from kingbus.recovery.foreign_keys import ForeignKey
 from kingbus.recovery.statements import DELETE, UPDATE, Table
-from kingbus.undo.shapes import ForeignKey, Shape, in_sql
+from kingbus.undo.shapes import Shape, in_sql
 
 RUN_TRIGGERS: Final = "--run-triggers"
 ACCEPT_CASCADES: Final = "--accept-cascades"

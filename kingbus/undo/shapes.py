@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, Final
 
+from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.recovery.statements import Table
 from kingbus.rows.definitions import Definition, definitions
 from kingbus.undo.errors import RefusedError
@@ -27,25 +28,6 @@ class Trigger:
     name: str
     kind: str
     may_write: bool
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ForeignKey:
-    """`columns` of the child refer to `referenced` of the parent; both in lower case."""
-
-    name: str
-    child: Table
-    columns: tuple[str, ...]
-    parent: Table
-    referenced: tuple[str, ...]
-    on_update: str = ""
-    on_delete: str = ""
-    """CASCADE or SET NULL; "" if the key changes nothing by itself."""
-
-    def __str__(self) -> str:
-        rules = {"DELETE": self.on_delete, "UPDATE": self.on_update}
-        acts = "".join(f" ON {kind} {rule}" for kind, rule in rules.items() if rule)
-        return f"foreign key {self.name} from {self.child} to {self.parent}{acts}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,7 +80,7 @@ class Catalogue:
         self._ask = ask
         self._is_mariadb = is_mariadb
         self.grants = [line for (line,) in ask("SHOW GRANTS", ())]
-        self._foreign_keys = self._read_foreign_keys()
+        self._foreign_keys = keys_of(ask(KEYS, ()), ask(RULES, ()))
 
     def shape(self, table: Table) -> Shape | None:
         """None for a sequence, which like AUTO_INCREMENT is never set back. Raises RefusedError."""
@@ -168,38 +150,6 @@ class Catalogue:
             for name, kinds, body in found
             for kind in kinds.lower().split(",")
         )
-
-    def _read_foreign_keys(self) -> list[ForeignKey]:
-        rules = {
-            row[:3]: ["" if rule in {"RESTRICT", "NO ACTION"} else rule for rule in row[3:]]
-            for row in self._ask(
-                "SELECT constraint_schema, table_name, constraint_name, update_rule, delete_rule"
-                " FROM information_schema.referential_constraints",
-                (),
-            )
-        }
-        parts: dict[tuple[str, ...], list[tuple[str, str]]] = {}
-        for *names, column, referenced in self._ask(
-            "SELECT table_schema, table_name, constraint_name, referenced_table_schema,"
-            " referenced_table_name, column_name, referenced_column_name"
-            " FROM information_schema.key_column_usage WHERE referenced_table_name IS NOT NULL"
-            " ORDER BY 1, 2, 3, ordinal_position",
-            (),
-        ):
-            parts.setdefault(tuple(names), []).append((column.lower(), referenced.lower()))
-        hidden = ["(hidden from this user)"] * 2
-        return [
-            ForeignKey(
-                name=key[2],
-                child=Table(*key[:2]),
-                columns=tuple(column for column, _ in pairs),
-                parent=Table(*key[3:]),
-                referenced=tuple(column for _, column in pairs),
-                on_update=rules.get(key[:3], hidden)[0],
-                on_delete=rules.get(key[:3], hidden)[1],
-            )
-            for key, pairs in parts.items()
-        ]
 
 
 def may_write(body: str | None) -> bool:

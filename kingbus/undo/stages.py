@@ -15,10 +15,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import Final
 
+from kingbus.recovery.foreign_keys import ForeignKey
 from kingbus.recovery.statements import DELETE, INSERT, UPDATE
 from kingbus.undo.changes import Change, Fate, compared
 from kingbus.undo.logged_tables import LoggedTable
-from kingbus.undo.shapes import ForeignKey, in_sql, quoted
+from kingbus.undo.shapes import in_sql, quoted
 
 _KEPT, _PUT_BACK, _CLOCK = "012"
 """In a mask. A clock (ON UPDATE CURRENT_TIMESTAMP) is put back unless it has moved on."""

@@ -13,7 +13,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.recover.evidence import NAMED_MAX, some
 from kingbus.cli.recover.target_status import Replication, TargetError
 from kingbus.inputs.table_patterns import TablePatterns, pattern_for
-from kingbus.recovery.foreign_keys import ForeignKey
+from kingbus.recovery.foreign_keys import HIDDEN, ForeignKey
 from kingbus.recovery.plan import lacking, one_transaction
 from kingbus.recovery.plan_statements import LEFT_OUT_MAX
 from kingbus.recovery.statements import Table
@@ -129,7 +129,7 @@ def check_keys(patterns: TablePatterns, keys: Collection[ForeignKey]) -> None:
     """Raise TargetError for foreign keys between the listed tables and others."""
     crossing = [key for key in keys if has(patterns, key.child) != has(patterns, key.parent)]
     if blind := [key for key in crossing if key.may_change_rows and has(patterns, key.child)]:
-        if hidden := [str(key.child) for key in blind if not key.on_delete]:
+        if hidden := [str(key.child) for key in blind if key.on_delete == HIDDEN]:
             raise TargetError(
                 f"this account cannot see whether foreign keys of {some(hidden)} cascade",
                 hint="use an account with all privileges",

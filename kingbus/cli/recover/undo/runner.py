@@ -102,7 +102,7 @@ class Undo:
                 for each in shape.triggers
             ]
         keys = (key for shape in shapes for key in (*shape.children, *shape.parents))
-        report.cascades = sorted({str(key) for key in keys if key.on_delete or key.on_update})
+        report.cascades = sorted({str(key) for key in keys if key.may_change_rows})
         if not is_granted(catalogue.grants, "SELECT", None):
             report.warnings.append(
                 "foreign keys of tables that this user cannot see are not checked"

@@ -38,7 +38,7 @@ def test_the_tables_may_change_until_something_is_applied() -> None:
 )
 def test_keys_across_the_list_are_refused(only: str, rule: str, hint: str) -> None:
     rules = [("a", "c", "k", "NO ACTION", rule)] if rule else []
-    keys = keys_of([("a", "c", "k", "b", "p q")], rules)
+    keys = keys_of([("a", "c", "k", "b", "p q", 1, "p", "id")], rules)
     selection.check_keys(TablePatterns.parse("a.*,b.*"), keys)
     with pytest.raises(TargetError) as refused:
         selection.check_keys(TablePatterns.parse(only), keys)
