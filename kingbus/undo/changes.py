@@ -41,6 +41,8 @@ class Fate(IntEnum):
     """If it now is as the mistake left it, then that is somebody else's work."""
     MOVED = 2
     """It lives on under a key that the mistake does not know."""
+    ADOPTED = 3
+    """Another row has got the key of its former parent."""
 
 
 class Change(NamedTuple):
@@ -59,6 +61,11 @@ class Change(NamedTuple):
     fate: int = Fate.LEFT
     is_tied: bool = False
     """It may belong to the rows that `KeyedRows.is_entangled` is about."""
+
+
+def filled(before: Image, after: Image) -> Image:
+    """An update has not changed the columns that its second image lacks."""
+    return [new or old for old, new in zip(before, after, strict=True)]
 
 
 def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
@@ -104,7 +111,7 @@ class KeyedRows:
 
     def changes(self, steps: Iterable[Step]) -> Iterator[Change]:
         """Takes the steps oldest first."""
-        with closing(_database()) as rows:
+        with closing(temporary_database()) as rows:
             self._has_later = False
             # A row's keys: `old` before the mistake, `new` after it, `now` after later steps.
             rows.execute("CREATE TABLE r (old, new UNIQUE, now, former, latter, broken, fate)")
@@ -204,7 +211,7 @@ class KeyedRows:
 
 def keyless_changes(steps: Iterable[Step]) -> Iterator[Change]:
     """Without a key a row is its values: the mistake has added some and taken others away."""
-    with closing(_database()) as rows:
+    with closing(temporary_database()) as rows:
         rows.execute("CREATE TABLE r (digest UNIQUE, added, image, fate)")
         for step in steps:
             for added, text in zip((-1, 1), map("\t".join, step), strict=True):
@@ -232,7 +239,7 @@ def _count(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
         rows.execute(note, (Fate.LEFT, digest, -added))
 
 
-def _database() -> sqlite3.Connection:
+def temporary_database() -> sqlite3.Connection:
     rows = sqlite3.connect("")
     rows.execute("PRAGMA journal_mode = OFF")
     rows.execute("PRAGMA cache_size = -16384")  # KiB

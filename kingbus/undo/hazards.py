@@ -50,7 +50,7 @@ REWRITTEN: Final = Hazard(
 
 
 def of_unread(unread: Mapping[Table, str]) -> Iterator[Hazard]:
-    """For `LaterLog.unread`."""
+    """For `LoggedTable.unread`."""
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
         yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")

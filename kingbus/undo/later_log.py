@@ -1,17 +1,18 @@
-"""Keeps what other transactions have done to the mistake's tables since it changed them.
+"""Keeps what other transactions have done to the mistake's tables and their parents since.
 
 Present values do not show that a row has another key now, or is another row with the same values.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.recovery.descriptions import HEAD_CHARS, QUERIES, query_of
+from kingbus.recovery.foreign_keys import ForeignKey
 from kingbus.recovery.row_counts import ROW_EVENTS
-from kingbus.recovery.statements import DDL, Table, read_statement
+from kingbus.recovery.statements import DDL, INSERT, Table, read_statement
 from kingbus.undo.event_cutter import EventCutter
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.spools import Run
@@ -29,7 +30,13 @@ class LaterLog:
     Rows that were logged and then rolled back count too, which can only refuse more.
     """
 
-    def __init__(self, mistake: Mistake) -> None:
+    def __init__(self, mistake: Mistake, keys: Iterable[ForeignKey]) -> None:
+        """`keys` lead from the mistake's tables to their parents."""
+        self.tables = {table: use.turn for table, use in mistake.uses.items()}
+        """Those that matter, and from which turn on."""
+        for key in keys:
+            if (use := mistake.uses[key.child]).kinds != {INSERT}:
+                self.tables[key.parent] = min(use.turn, self.tables.get(key.parent, use.turn))
         self.cutter = EventCutter(self._read, "the later log")
         self.is_whole = False
         """Whether it has all that the server has logged since."""
@@ -76,8 +83,7 @@ class LaterLog:
             self._read_statement(*query_of(event))
 
     def _matters(self, table: Table) -> bool:
-        use = self._mistake.uses.get(table)
-        return use is not None and use.turn <= self._turn
+        return table in self.tables and self.tables[table] <= self._turn
 
     def _read_statement(self, text: str, schema: str) -> None:
         if text == f"SAVEPOINT `{UNDO_MARK}`":
@@ -85,6 +91,6 @@ class LaterLog:
             self._begun = self._spool.size
         statement = read_statement(text[:HEAD_CHARS], schema)
         if statement.kind != DDL:
-            for table in filter(self._matters, self._mistake.uses):
+            for table in filter(self._matters, self.tables):
                 if any(map(table.meets, statement.tables)):
                     self.unread[table] = "they were logged as statements"

@@ -4,23 +4,25 @@ import heapq
 from collections.abc import Callable, Iterator
 from itertools import zip_longest
 
-from kingbus.recovery.statements import DELETE, INSERT
+from kingbus.recovery.statements import DELETE, INSERT, Table
 from kingbus.rows.errors import InexactError
-from kingbus.rows.exact_rows import ExactTable
 from kingbus.rows.sessions import NULL
-from kingbus.rows.table_maps import decode_table_map
 from kingbus.undo.changes import (
     Change,
+    Fate,
     Image,
     KeyedRows,
     LaterStep,
     Step,
     UndoStep,
+    filled,
     keyless_changes,
 )
+from kingbus.undo.decoders import Decoders
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.later_log import LaterLog
 from kingbus.undo.mistakes import Mistake
+from kingbus.undo.parent_keys import ParentKeys
 from kingbus.undo.shapes import Shape
 from kingbus.undo.spools import Run
 
@@ -28,18 +30,21 @@ from kingbus.undo.spools import Run
 class LoggedTable:
     """Raises RefusedError, InexactError and MalformedEventError."""
 
-    def __init__(
-        self, mistake: Mistake, later: LaterLog, shape: Shape, *, is_mariadb: bool
-    ) -> None:
+    def __init__(self, mistake: Mistake, later: LaterLog, shape: Shape, decoders: Decoders) -> None:
         self.shape = shape
         self.use = mistake.uses[shape.table]
         self.is_followed = later.is_whole
         self._mistake = mistake
         self._later = later
-        self._is_mariadb = is_mariadb
-        self._decoders: dict[bytes, ExactTable] = {}
-        every = self._decoder(next(mistake.runs(shape.table)).table_map).columns
+        self._decoders = decoders
+        every = decoders.of(shape.table, next(mistake.runs(shape.table)).table_map).columns
+        watched = [
+            key
+            for key in shape.parents
+            if later.has_rows_of(key.parent) or key.parent in later.unread
+        ]
         needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
+        needed.update(name for key in watched for name in key.columns)
         self._kept = [
             at
             for at, each in enumerate(every)
@@ -55,6 +60,18 @@ class LoggedTable:
         self.updated: dict[str, bool] = {}
         """Referenced columns that were updated, and whether to NULL; known after `changes`."""
         self._referenced = {name for key in shape.children for name in key.referenced}
+        self.parents = [
+            ParentKeys(key, [self.places[name] for name in key.columns], later, decoders)
+            for key in watched
+        ]
+        """Those that have changed since. They are told every step that is read."""
+
+    @property
+    def unread(self) -> dict[Table, str]:
+        """Why later changes that matter to the rows read so far are unknown."""
+        reasons = [(each.key.parent, each.unread) for each in self.parents]
+        reasons.append((self.shape.table, self._later.unread.get(self.shape.table, "")))
+        return {table: why for table, why in reasons if why}
 
     def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
         """The net changes. `advance` is told the size of each event."""
@@ -70,7 +87,10 @@ class LoggedTable:
             if each.is_replaced or not (each.former and each.left):
                 self._require(each.former)
                 self._require(each.left)
-            yield each
+            if not each.fate and any(parent.is_reused(each[:2]) for parent in self.parents):
+                yield each._replace(fate=Fate.ADOPTED)
+            else:
+                yield each
 
     def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
         """Every change of the mistake, oldest first."""
@@ -96,12 +116,16 @@ class LoggedTable:
             advance(run.size)
 
     def _own_steps(self, run: Run) -> Iterator[Step]:
+        steps: list[Step] = []
         for before, after in self._images(run):
             if before and after:
-                yield from map(self._update, before, after)
+                steps += map(self._update, before, after)
             else:
                 self._require((before or after or [[""]])[0])
-                yield from zip_longest(before, after, fillvalue=Image())
+                steps += zip_longest(before, after, fillvalue=Image())
+        for each in self.parents:
+            each.note(run.turn, steps)
+        return iter(steps)
 
     def _later_steps(self, run: Run) -> Iterator[Step]:
         """They are not undone, so their keys are enough."""
@@ -117,13 +141,13 @@ class LoggedTable:
                 if not all([known[at] for at in self.key] or known):
                     self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
                 elif before and "" in after:
-                    yield step(before, _filled(before, after))
+                    yield step(before, filled(before, after))
                 else:
                     yield step(before, after)
 
     def _images(self, run: Run) -> Iterator[tuple[list[Image], list[Image]]]:
         """The rows before and after each event."""
-        decoder = self._decoder(run.table_map)
+        decoder = self._decoders.of(self.shape.table, run.table_map)
         for rows in decoder.decode_all(run.events):
             before, after = rows.before, rows.after
             if len(self._kept) < len(decoder.columns):
@@ -136,7 +160,7 @@ class LoggedTable:
             for at, (old, new) in enumerate(zip(before, after, strict=True)):
                 if not old and (new or at in self.key or not self.key):
                     raise self._lacking(at)
-            after = _filled(before, after)
+            after = filled(before, after)
         for name in self._referenced:
             if before[self.places[name]] != after[self.places[name]]:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
@@ -151,14 +175,3 @@ class LoggedTable:
             f"the row images of {self.shape.table} lack values of column {self.columns[at].name}, "
             "because binlog_row_image was not FULL"
         )
-
-    def _decoder(self, table_map: bytes) -> ExactTable:
-        if table_map not in self._decoders:
-            logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
-            self._decoders[table_map] = ExactTable(logged, self.shape.columns)
-        return self._decoders[table_map]
-
-
-def _filled(before: Image, after: Image) -> Image:
-    """An update has not changed the columns that its second image lacks."""
-    return [new or old for old, new in zip(before, after, strict=True)]

@@ -121,7 +121,7 @@ class Catalogue:
         key_index = next((index for index in unique if index not in with_null), "")
         return Shape(
             table=table,
-            columns=definitions(self._ask, *names, is_mariadb=self._is_mariadb),
+            columns=self.columns(table),
             key=unique.get(key_index, ()),
             key_index=key_index,
             unique=tuple(unique.values()),
@@ -131,6 +131,10 @@ class Catalogue:
             children=tuple(key for key in self._foreign_keys if key.parent == table),
             descendants=self._descendants(table),
         )
+
+    def columns(self, table: Table) -> list[Definition]:
+        """Raises InexactError."""
+        return definitions(self._ask, table.schema, table.name, is_mariadb=self._is_mariadb)
 
     def _descendants(self, table: Table) -> tuple[ForeignKey, ...]:
         tables = {table}

@@ -38,6 +38,7 @@ class Mark(IntEnum):
     AMBIGUOUS = 6
     REWRITTEN = 7
     MOVED = 8
+    ADOPTED = 9
 
 
 class Stage:
@@ -119,10 +120,8 @@ class Stage:
         yield self.drop_marked()
         yield from self._compare_by_key(lock) if self._key else self._compare_by_values(lock)
         yield self.drop_marked()
-        yield (
-            f"{self.insert('m')} SELECT n, {Mark.REWRITTEN} FROM {self._from('p')}"
-            f" WHERE fate = {Fate.REWRITTEN}"
-        )
+        for fate, mark in ((Fate.REWRITTEN, Mark.REWRITTEN), (Fate.ADOPTED, Mark.ADOPTED)):
+            yield f"{self.insert('m')} SELECT n, {mark} FROM {self._from('p')} WHERE fate = {fate}"
         yield self.drop_marked()
         if self._held:
             held = self._list("t" if self._key else "l", self._held)

@@ -178,6 +178,28 @@ def foreign_keys(shop: Shop) -> None:
         shop.round_trip("DELETE FROM t")
 
 
+def reused_parents(shop: Shop) -> None:
+    shop.run(CHILD.format("") + "; INSERT c VALUES (1, 1), (2, 2), (3, NULL)")
+    gtid = shop.mistake("DELETE FROM c")
+    shop.undo(shop.mistake("DELETE FROM t"), "--apply")  # the same parents again
+    shop.run("DELETE FROM t WHERE id = 2; INSERT t (id) VALUES (2), (3); UPDATE t SET b = 5")
+    (table,) = shop.undo(gtid, "--apply", refused="--values-only")["tables"]
+    assert [row["key"] for row in table["rows"]] == ["id=2"]
+    shop.undo(gtid, "--apply", "--skip-changed")
+    assert shop.run("SELECT * FROM c ORDER BY id") == [(1, 1), (3, None)]
+
+    gtids = [shop.mistake("UPDATE c SET t = 0"), shop.mistake("DELETE FROM t WHERE id = 1")]
+    shop.run("UPDATE t SET id = 1 WHERE id = 3; INSERT t (id) VALUES (4); INSERT c VALUES (4, 4)")
+    shop.undo(*gtids, shop.mistake("DELETE FROM c WHERE id = 4"), "--apply", "--skip-changed")
+    assert shop.run("SELECT * FROM c ORDER BY id") == [(1, 0), (3, None), (4, 4)]
+
+    moved = shop.mistake("UPDATE c SET id = 9 WHERE id = 1")
+    deleted = shop.mistake("DELETE FROM c WHERE id = 4")
+    shop.run("INSERT t (id) VALUES (5); ALTER TABLE t ADD more INT")
+    shop.undo(moved, "--apply")  # it keeps its parent
+    shop.undo(deleted, "--apply", refused="shop.t cannot be followed")
+
+
 def lost_children(shop: Shop) -> None:
     shop.run(CHILD.format("ON UPDATE CASCADE ON DELETE CASCADE").replace("t (id)", "t (u)"))
     if not shop.run("INSERT c VALUES (1, 1); SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
@@ -257,6 +279,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             one_mistake_after_the_other,
             coincidences,
             foreign_keys,
+            reused_parents,
             lost_children,
             triggers,
             refusals,

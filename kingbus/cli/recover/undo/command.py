@@ -163,7 +163,7 @@ def _perform(work: "Undo", history: "History", report: Report, *, as_json: bool)
     from kingbus.undo.errors import RefusedError
 
     try:
-        with tempfile.TemporaryFile() as file:
+        with tempfile.TemporaryFile() as file, closing(work):
             with progress_bar("searching", counts_bytes=False) as bar:
                 work.prepare(history, file, bar)
             if not as_json:

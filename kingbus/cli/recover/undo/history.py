@@ -3,7 +3,7 @@
 import base64
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
 from typing import Any, Final
@@ -108,10 +108,8 @@ class History:
         if ahead or left:
             raise KingbusError(f"the node has not sent all of the transactions in {file}")
 
-    def read_later(
-        self, first: Found, tables: Iterable[Table], into: LaterLog, bar: Update
-    ) -> None:
-        """All that may have changed these tables after a transaction."""
+    def read_later(self, first: Found, into: LaterLog, bar: Update) -> None:
+        """All that may have changed its tables after a transaction."""
 
         def take(line: Mapping[str, Any]) -> None:
             if "data" in line:
@@ -120,7 +118,7 @@ class History:
                 into.cutter.has_checksums = line["has_checksums"]
                 bar(description="reading the later log", completed=line["read"], total=line["size"])
 
-        names = ",".join(pattern_for(each.schema, each.name) for each in tables)
+        names = ",".join(pattern_for(each.schema, each.name) for each in into.tables)
         self._api.get_binlog_since(
             take,
             file=first["file"],

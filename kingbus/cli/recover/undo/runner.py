@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import chain
 from typing import IO, Final
 
 from kingbus.binlog.gtid import GtidSet
@@ -15,14 +16,18 @@ from kingbus.cli.recover.undo.table_work import TableWork
 from kingbus.errors import KingbusError
 from kingbus.recovery.question import transactions
 from kingbus.recovery.statements import DELETE, Table
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import LAX_MODE
 from kingbus.texts import plain
 from kingbus.undo import hazards
+from kingbus.undo.decoders import Decoders
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.later_log import UNDO_MARK, LaterLog
 from kingbus.undo.logged_tables import LoggedTable
 from kingbus.undo.mistakes import Mistake
-from kingbus.undo.shapes import Catalogue, in_sql, is_granted
+from kingbus.undo.parent_keys import ParentKeys
+from kingbus.undo.shapes import Catalogue, Shape, in_sql, is_granted
 
 _ATTEMPTS_MAX: Final = 10
 
@@ -47,7 +52,6 @@ class Undo:
         self._report = report
         self._tables: list[TableWork] = []
         self._own_size = self._size = 0
-        self._unread: Mapping[Table, str] = {}
         self._is_first = False
         self._of_ddl: list[hazards.Hazard] = []
 
@@ -83,19 +87,20 @@ class Undo:
             report.warnings.append(
                 f"{unseen}, so later DDL and changes of keys may have gone unnoticed"
             )
-        later = LaterLog(mistake)
+        later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
         if hazards.VALUES_ONLY not in self._options.accepted:
-            history.read_later(found[report.gtids[-1]], mistake.uses, later, bar)
+            history.read_later(found[report.gtids[-1]], later, bar)
             later.is_whole = not unseen
-        self._size, self._unread = mistake.spool.size, later.unread
+        self._size = mistake.spool.size
         self._is_first = later.excludes_undo
         for table, first in firsts.items():
             known = [first, *(each for each in ddl if str(table) in each["tables"])]
             if self._is_newer(table, max(map(time_of, known))):
                 stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
                 self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
+        decoders = Decoders(_columns(catalogue, shapes, later), is_mariadb=session.is_mariadb)
         for number, shape in enumerate(reversed(shapes)):
-            logged = LoggedTable(mistake, later, shape, is_mariadb=session.is_mariadb)
+            logged = LoggedTable(mistake, later, shape, decoders)
             self._tables.append(TableWork(session, logged, number))
             report.triggers += [
                 f"trigger {each.name} on {each.kind.upper()} of {shape.table}"
@@ -133,6 +138,13 @@ class Undo:
                 session.run("ROLLBACK")  # the temporary tables are as loaded again, too
             else:
                 return
+
+    def close(self) -> None:
+        for each in self._parents():
+            each.close()
+
+    def _parents(self) -> list[ParentKeys]:
+        return [parent for each in self._tables for parent in each.logged.parents]
 
     def _attempt(self, bar: Update) -> None:
         session, report, options = self._session, self._report, self._options
@@ -245,7 +257,9 @@ class Undo:
             if error.code not in {*DUPLICATE, *NO_PARENT, DEADLOCK}:
                 raise
         else:
-            if not self._session.warnings:
+            if not (
+                self._session.warnings or any(p.has_reused or p.unread for p in self._parents())
+            ):
                 self._report.tables = tables
                 self._report.warnings += self._warnings()
                 return True
@@ -254,7 +268,8 @@ class Undo:
 
     def _hazards(self) -> Iterable[hazards.Hazard]:
         yield from self._of_ddl
-        yield from hazards.of_unread(self._unread)
+        unread = (each.logged.unread.items() for each in self._tables)
+        yield from hazards.of_unread(dict(chain.from_iterable(unread)))
         tables = [each.shape.table for each in self._tables]
         for each in self._tables:
             logged = each.logged
@@ -286,7 +301,7 @@ class Undo:
         if report.differing and not options.skips_changed:
             text = f"{rows_text(report.differing)} changed since the mistake"
             against.append(hazards.Hazard(text, "--skip-changed", "undoes the other rows"))
-            if any(each.has_rewritten_rows for each in self._tables):
+            if any(each.has_hidden_changes for each in self._tables):
                 against.append(hazards.REWRITTEN)
         if against:
             raise RefusedError(
@@ -299,6 +314,19 @@ class Undo:
         self._report.applied = None
         self._session.run("COMMIT")
         self._report.applied = True
+
+
+def _columns(
+    catalogue: Catalogue, shapes: Iterable[Shape], later: LaterLog
+) -> dict[Table, Sequence[Definition]]:
+    """Those of the mistake's tables, and of the parents that have changed since."""
+    columns = {shape.table: shape.columns for shape in shapes}
+    for table in filter(later.has_rows_of, later.tables.keys() - columns.keys()):
+        try:
+            columns[table] = catalogue.columns(table)
+        except InexactError as error:
+            later.unread[table] = str(error)
+    return columns
 
 
 def _phase(bar: Update, description: str, total: int) -> Callable[[int], None]:

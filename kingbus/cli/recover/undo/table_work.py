@@ -22,6 +22,7 @@ _REASONS: Final = {
     Mark.AMBIGUOUS: "cannot be told from equal rows",
     Mark.REWRITTEN: "was changed since, and then again made what the mistake left",
     Mark.MOVED: "has another key now",
+    Mark.ADOPTED: "another row has got the key of its former parent",
 }
 
 
@@ -49,8 +50,9 @@ class TableWork:
         )
 
     @property
-    def has_rewritten_rows(self) -> bool:
-        return Mark.REWRITTEN in self._marked
+    def has_hidden_changes(self) -> bool:
+        """Whether rows count as changed although their values do not show it."""
+        return Mark.REWRITTEN in self._marked or Mark.ADOPTED in self._marked
 
     def was_deleted_again(self, advance: Callable[[int], None]) -> bool:
         """For a plain DELETE: whether a row may have come back and gone, which no key shows."""

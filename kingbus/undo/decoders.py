@@ -1,0 +1,24 @@
+"""The decoders for the table maps that an undo meets."""
+
+from collections.abc import Mapping, Sequence
+
+from kingbus.recovery.statements import Table
+from kingbus.rows.definitions import Definition
+from kingbus.rows.exact_rows import ExactTable
+from kingbus.rows.table_maps import decode_table_map
+
+
+class Decoders:
+    """`columns` are those that the server has now."""
+
+    def __init__(self, columns: Mapping[Table, Sequence[Definition]], *, is_mariadb: bool) -> None:
+        self._columns = columns
+        self._is_mariadb = is_mariadb
+        self._known: dict[bytes, ExactTable] = {}
+
+    def of(self, table: Table, table_map: bytes) -> ExactTable:
+        """Raises InexactError and MalformedEventError."""
+        if table_map not in self._known:
+            logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
+            self._known[table_map] = ExactTable(logged, self._columns[table])
+        return self._known[table_map]
