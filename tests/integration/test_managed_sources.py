@@ -91,6 +91,9 @@ def test_a_replica_follows_nodes_that_die_join_and_leave(
         return reply.status == 200
 
     wait_for(is_removed, what=f"the removal of {used.name}", explain=cluster.logs)
+    # Until all know of a third voter, the node that hangs below would take the majority with it.
+    cluster.wait_voter(new.name)
+    cluster.wait_equal()
     nodes = nodes - {(used.host, used.listen_port)} | {("localhost", new.listen_port)}
     wait_for(lambda: listed(replica) == nodes, what="the new list", explain=lambda: listed(replica))
     # With the new list it may be sent to the new node.
