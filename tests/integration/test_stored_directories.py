@@ -9,6 +9,7 @@ import contextlib
 import hashlib
 import json
 import lzma
+import re
 import socket
 import subprocess
 from dataclasses import dataclass
@@ -59,33 +60,10 @@ class Stored:
         return cls(directory=directory, facts=json.loads(facts), settings=yaml.safe_load(text))
 
     def node(self) -> KingbusNode:
-        """With free ports but for its peers': by that URL the cluster knows it."""
+        """With free ports, except those for peers and replicas, which are in its log."""
         chosen = {"admin-url", "metrics-addr", "log-dir"}
         kept = {key: value for key, value in self.settings.items() if key not in chosen}
         return KingbusNode(self.settings["name"], self.directory, settings=kept)
-
-    def start(self, node: KingbusNode) -> None:
-        """Start it; an outgoing connection may take its port in the last moment."""
-        for _ in range(4):
-            self.wait_for_port()
-            try:
-                node.start()
-            except AssertionError:
-                if "address already in use" not in node.output():
-                    raise
-            else:
-                return
-        node.start()
-
-    def wait_for_port(self) -> None:
-        """Until neither an outgoing connection nor another test has the port for peers."""
-        address = ("127.0.0.1", int(self.settings["peer-url"].rpartition(":")[2]))
-
-        def is_free() -> bool:
-            with socket.create_server(address):
-                return True
-
-        wait_for(is_free, what=f"port {address[1]}", seconds=120, tolerate=(OSError,))
 
     def exported(self, name: str) -> dict[str, str]:
         """SHA-256 of what `binlog export` writes of the stopped node's files."""
@@ -118,6 +96,32 @@ class Stored:
                 connection.ping(reconnect=False)
 
 
+def start(node: KingbusNode) -> None:
+    """Start it once the ports in its log are free.
+
+    Those of 0.1.0 are in the kernel's ephemeral range, so any other test may hold one for a while.
+    """
+    for _ in range(4):
+        try:
+            node.start()
+        except AssertionError:
+            taken = re.search(r":(\d+): address already in use", node.output())
+            if taken is None:
+                raise
+            wait_until_free(int(taken[1]))
+        else:
+            return
+    node.start()
+
+
+def wait_until_free(port: int) -> None:
+    def is_free() -> bool:
+        with socket.create_server(("127.0.0.1", port)):
+            return True
+
+    wait_for(is_free, what=f"port {port}", seconds=180, tolerate=(OSError,))
+
+
 def wait_leading(node: KingbusNode) -> None:
     """Until it answers as the leader, which has applied its whole log then."""
     wait_for(lambda: node.request("GET", "/binlog/syncer/status").status == 200, what="leadership")
@@ -145,7 +149,7 @@ def test_what_was_stored_opens_whole_and_goes_on(world: World, archive: Path) ->
 
     node = stored.node()
     world.started.append(node)
-    stored.start(node)
+    start(node)
     stored.expect(node, executed=stored.facts["executed"])
 
     source = successor(world, stored.facts)
@@ -166,7 +170,7 @@ def test_what_was_stored_opens_whole_and_goes_on(world: World, archive: Path) ->
     executed = node.status()["executed_gtid_set"]
     assert node.stop() == 0
 
-    stored.start(node)
+    start(node)
     stored.expect(node, executed=executed)
     assert node.stop() == 0
     after = stored.exported("after")
@@ -179,7 +183,7 @@ def test_a_database_that_is_lost_behind_a_purge_is_made_anew(world: World, archi
     stored = Stored.unpack(archive, world.directory / "stored")
     node = stored.node()
     world.started.append(node)
-    stored.start(node)
+    start(node)
     first, second, *_ = stored.facts["files"]
     wait_for(node.is_leader, what="leadership")
     before = node.status()["first_index"]
@@ -190,7 +194,7 @@ def test_a_database_that_is_lost_behind_a_purge_is_made_anew(world: World, archi
     assert node.stop() == 0
 
     (node.data_dir / "state" / "CURRENT").write_text("rubbish")
-    stored.start(node)
+    start(node)
     # The whole log: an attempt that then found its port taken may have done it.
     assert "rebuilding the database from the log" in node.log.read_text()
     stored.facts["files"].remove(first)

@@ -23,13 +23,15 @@ Process = subprocess.Popen[bytes] | ForkedProcess
 
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None, use_errno=True)
-_PORTS = range(10_000, 32_000)
+_STORED_PORTS = range(25_100, 25_200)
+"""The stored directories of released versions have these in their logs, and cannot use others."""
+_PORTS = [port for port in range(10_000, 32_000) if port not in _STORED_PORTS]
 _given_ports: set[int] = set()
 _lasting_thread = ThreadPoolExecutor(1)
 """Starts processes for other threads: PR_SET_PDEATHSIG kills when the starting thread ends."""
 
 
-def _own_ports() -> range:
+def _own_ports() -> list[int]:
     """A part of them for each process that runs tests beside others."""
     worker = os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
     return _PORTS[int(worker) :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
