@@ -2,7 +2,7 @@
 
 The directories are looked for in `../shared/stored`, or where `--stored` says: one folder for each
 released format, in it `FORM.tar.xz` with the data directory of a node and `FORM.json` with what it
-held.
+held. The form `operated` also has an archive.
 """
 
 import contextlib
@@ -10,6 +10,7 @@ import hashlib
 import json
 import lzma
 import re
+import shutil
 import socket
 import subprocess
 from dataclasses import dataclass
@@ -33,10 +34,11 @@ MISSING = "no stored directories: {} is not there (--stored names another direct
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     root: Path = metafunc.config.getoption("--stored")
-    found = sorted(root.glob("*/*.tar.xz"))
+    name = "operated" if "operated" in metafunc.fixturenames else "archive"
+    found = sorted(root.glob("*/operated.tar.xz" if name == "operated" else "*/*.tar.xz"))
     skip = pytest.mark.skip(reason=MISSING.format(root))
     metafunc.parametrize(
-        "archive",
+        name,
         found or [pytest.param(root, marks=skip)],
         ids=lambda path: f"{path.parent.name}-{path.name.partition('.')[0]}",
     )
@@ -73,9 +75,7 @@ class Stored:
             words += ["--cluster-key-file", self.settings["cluster-key-file"]]
         done = run_kingbus("binlog", "export", *words)
         assert done.returncode == 0, done.stderr
-        return {
-            path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in target.iterdir()
-        }
+        return digests(target)
 
     def expect(self, node: KingbusNode, *, executed: str) -> None:
         """Sets, files, channels and users are those that were stored; more may have come since."""
@@ -94,6 +94,12 @@ class Stored:
                 )
             ) as connection:
                 connection.ping(reconnect=False)
+
+
+def digests(directory: Path) -> dict[str, str]:
+    return {
+        path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in directory.iterdir()
+    }
 
 
 def start(node: KingbusNode) -> None:
@@ -206,3 +212,37 @@ def test_a_database_that_is_lost_behind_a_purge_is_made_anew(world: World, archi
     after = stored.exported("after")
     held = stored.facts["sha256"]
     assert after == {name: digest for name, digest in held.items() if name != first}
+
+
+def test_a_stored_archive_verifies_is_served_and_is_restored(world: World, operated: Path) -> None:
+    """With the file that the log has purged, and the pieces of the open file."""
+    stored = Stored.unpack(operated, world.directory / "stored")
+    place = stored.directory / "archive"
+    oldest = json.loads(min((place / "catalogue").iterdir()).read_text())
+    assert oldest["name"] not in stored.facts["files"]
+    purged = {oldest["name"]: oldest["sha256"]}
+    node = stored.node()
+    world.started.append(node)
+    node.write_config()
+    words = ("--from", str(place), "--config", str(node.config_file))
+    verified = run_kingbus("archive", "verify", *words)
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+
+    start(node)
+    wait_leading(node)
+    assert [each["name"] for each in node.get("/backups")] == stored.facts["backups"]
+    port = int(node.listener_status()["addr"].rpartition(":")[2])
+    served = world.directory / "served"
+    password = stored.facts["login"]["kb"]
+    servers.fetch_binlogs([*purged], served, port=port, user="kb", password=password)
+    assert digests(served) == purged
+    assert node.stop() == 0
+
+    # Unpacked again, because the node may have added to the archive.
+    shutil.rmtree(place)
+    Stored.unpack(operated, stored.directory)
+    shutil.rmtree(node.data_dir)
+    node.write_config()
+    restored = run_kingbus("storage", "restore", *words)
+    assert restored.returncode == 0, restored.stderr
+    assert stored.exported("restored") == purged | stored.facts["sha256"]
