@@ -244,6 +244,52 @@ def test_a_taken_port_leaves_no_directory(tmp_path: Path, option: str, key: str)
     assert not data.exists()
 
 
+def test_a_node_moves_away_from_a_port_that_was_taken_meanwhile(tmp_path: Path) -> None:
+    """The error advises another `--listen`, so the address in the log must not be needed."""
+    admin_url = f"http://127.0.0.1:{free_port()}"
+    words = [
+        *("run", "--source", f"mysql://u@127.0.0.1:{free_port()}", "--server-user", "r"),
+        *("--data-dir", str(tmp_path / "data"), "--admin-url", admin_url),
+    ]
+    environment = {"KINGBUS_SERVER_PASSWORD": "x", "KINGBUS_SOURCE_PASSWORD": "x"}
+
+    def run_until_stored(port: int) -> None:
+        address, log = f"127.0.0.1:{port}", tmp_path / f"{port}.log"
+        process = processes.start_kingbus(
+            [*words, "--listen", address], log=log, environment=environment
+        )
+
+        def is_stored() -> bool:
+            assert process.poll() is None, processes.tail(log)
+            return address in httpx.get(f"{admin_url}/cluster/status").text
+
+        try:
+            wait_for(is_stored, what="the listener", tolerate=(httpx.TransportError,))
+            socket.create_connection(("127.0.0.1", port)).close()
+        finally:
+            processes.stop(process)
+
+    former = free_port()
+    run_until_stored(former)
+    with socket.create_server(("127.0.0.1", former)):
+        run_until_stored(free_port())
+
+
+def test_a_stored_listener_whose_port_is_taken_is_named(node: KingbusNode) -> None:
+    """Its address is in no configuration file."""
+    node.start()
+    wait_for(node.is_leader, what="leadership")
+    node.start_listener()
+    assert node.stop() == 0
+    with socket.create_server(("127.0.0.1", node.listen_port)):
+        node.launch()
+        assert node.wait_end() == 1
+    assert f"listener for replicas: listen on {node.listen_address}: address" in node.output()
+    assert "stop what listens there" in node.output()
+    node.start()
+    assert node.listener_status()["addr"] == node.listen_address
+
+
 def test_tokens_are_asked_for(node: KingbusNode, tmp_path: Path) -> None:
     """With a token file the API wants the token, and the command sends it."""
     token = tmp_path / "token"
