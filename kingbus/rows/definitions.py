@@ -14,8 +14,8 @@ _OF_TABLE: Final = "WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s"
 _TABLE: Final = f"SELECT TABLE_TYPE, ENGINE, VERSION() FROM information_schema.TABLES {_OF_TABLE}"
 _COLUMNS: Final = (
     "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, IS_NULLABLE, EXTRA, CHARACTER_SET_NAME,"
-    " CHARACTER_OCTET_LENGTH, COALESCE(DATETIME_PRECISION, NUMERIC_PRECISION), NUMERIC_SCALE"
-    f" FROM information_schema.COLUMNS {_OF_TABLE} ORDER BY ORDINAL_POSITION"
+    " CHARACTER_OCTET_LENGTH, COALESCE(DATETIME_PRECISION, NUMERIC_PRECISION), NUMERIC_SCALE,"
+    f" COLLATION_NAME FROM information_schema.COLUMNS {_OF_TABLE} ORDER BY ORDINAL_POSITION"
 )
 _EXPRESSIONS: Final = (
     f"SELECT INDEX_NAME FROM information_schema.STATISTICS {_OF_TABLE} AND COLUMN_NAME IS NULL"
@@ -44,6 +44,7 @@ class Definition:
     """Kept by the server for an index. SQL cannot name it, but row images may have it."""
     updates_itself: bool = False
     charset: str = "binary"
+    collation: str = "binary"
     collations: frozenset[int] = frozenset()
     """The numbers of all collations of the character set."""
     octets: int = 0
@@ -77,7 +78,7 @@ def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[D
     collations = rows(_COLLATIONS)
     found = []
     for row in rows(_COLUMNS, schema, name):
-        column, type_, declared, nullable, extra, charset, octets, precision, scale = row
+        column, type_, declared, nullable, extra, charset, octets, precision, scale, collation = row
         charset = charset or "binary"
         words = (extra or "").upper().replace(",", " ").split()
         sample = rows("SELECT CAST(X'00' AS JSON)")[0][0] if type_ == "json" else ""
@@ -91,6 +92,7 @@ def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[D
                 updates_itself="UPDATE" in words,
                 has_bit_literals="type16" in sample,
                 charset=charset,
+                collation=collation or "binary",
                 collations=frozenset(int(number) for number, of in collations if of == charset),
                 octets=int(octets or 0),
                 precision=int(precision or 0),

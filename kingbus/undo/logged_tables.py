@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from itertools import zip_longest
 
 from kingbus.recovery.statements import DELETE, INSERT, Table
+from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import NULL
 from kingbus.undo.changes import (
@@ -20,6 +21,7 @@ from kingbus.undo.changes import (
 )
 from kingbus.undo.decoders import Decoders
 from kingbus.undo.errors import RefusedError
+from kingbus.undo.key_weights import KeyWeights
 from kingbus.undo.later_log import LaterLog
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.parent_keys import ParentKeys
@@ -30,7 +32,9 @@ from kingbus.undo.spools import Run
 class LoggedTable:
     """Raises RefusedError, InexactError and MalformedEventError."""
 
-    def __init__(self, mistake: Mistake, later: LaterLog, shape: Shape, decoders: Decoders) -> None:
+    def __init__(
+        self, mistake: Mistake, later: LaterLog, shape: Shape, decoders: Decoders, ask: Ask
+    ) -> None:
         self.shape = shape
         self.use = mistake.uses[shape.table]
         self.is_followed = later.is_whole
@@ -60,11 +64,12 @@ class LoggedTable:
         self.updated: dict[str, bool] = {}
         """Referenced columns that were updated, and whether to NULL; known after `changes`."""
         self._referenced = {name for key in shape.children for name in key.referenced}
-        self.parents = [
-            ParentKeys(key, [self.places[name] for name in key.columns], later, decoders)
-            for key in watched
-        ]
+        self.parents: list[ParentKeys] = []
         """Those that have changed since. They are told every step that is read."""
+        for key in watched:
+            places = [self.places[name] for name in key.columns]
+            weights = KeyWeights(decoders.defined(shape.table, key.columns), ask)
+            self.parents.append(ParentKeys(key, places, later, decoders, weights))
 
     @property
     def unread(self) -> dict[Table, str]:

@@ -200,6 +200,36 @@ def reused_parents(shop: Shop) -> None:
     shop.undo(deleted, "--apply", refused="shop.t cannot be followed")
 
 
+def parents_that_are_equal_by_collation(shop: Shop) -> None:
+    for collation, former, new in (
+        ("utf8mb4_general_ci", "José", "JOSE "),
+        ("latin1_german2_ci", "Müller", "Mueller"),
+        ("utf16_unicode_ci", "Strauß", "strauss\N{NO-BREAK SPACE}"),
+    ):
+        text = f"k VARCHAR(9) COLLATE {collation}"
+        shop.run(
+            f"DROP TABLE IF EXISTS c, p; CREATE TABLE p (n INT, {text}, PRIMARY KEY (n, k));"
+            f"CREATE TABLE c (id INT KEY, n INT, {text}, FOREIGN KEY (n, k) REFERENCES p (n, k));"
+            f"INSERT p VALUES (1, '{former}'), (2, '{former}'); INSERT c SELECT n, n, k FROM p"
+        )
+        gtid = shop.mistake("DELETE FROM c")
+        shop.run(
+            f"DELETE FROM p WHERE n = 1; UPDATE p SET k = '{new}'; INSERT p VALUES (1, '{new}')"
+        )
+        shop.undo(gtid, "--apply", "--skip-changed")
+        assert shop.run("SELECT * FROM c") == [(2, 2, former)], collation
+
+    text = "k CHAR(9) COLLATE utf8mb4_bin KEY"
+    shop.run(
+        f"DROP TABLE c, p; CREATE TABLE p ({text}); INSERT p VALUES ('a');"
+        f"CREATE TABLE c ({text}, FOREIGN KEY (k) REFERENCES p (k)); INSERT c VALUES ('a')"
+    )
+    gtid = shop.mistake("DELETE FROM c")
+    shop.run("INSERT p VALUES ('A')")
+    shop.undo(gtid, "--apply")
+    assert shop.run("SELECT * FROM c") == [("a",)]
+
+
 def lost_children(shop: Shop) -> None:
     shop.run(CHILD.format("ON UPDATE CASCADE ON DELETE CASCADE").replace("t (id)", "t (u)"))
     if not shop.run("INSERT c VALUES (1, 1); SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
@@ -280,6 +310,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             coincidences,
             foreign_keys,
             reused_parents,
+            parents_that_are_equal_by_collation,
             lost_children,
             triggers,
             refusals,

@@ -100,7 +100,7 @@ class Undo:
                 self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
         decoders = Decoders(_columns(catalogue, shapes, later), is_mariadb=session.is_mariadb)
         for number, shape in enumerate(reversed(shapes)):
-            logged = LoggedTable(mistake, later, shape, decoders)
+            logged = LoggedTable(mistake, later, shape, decoders, session.ask)
             self._tables.append(TableWork(session, logged, number))
             report.triggers += [
                 f"trigger {each.name} on {each.kind.upper()} of {shape.table}"

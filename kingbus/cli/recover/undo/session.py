@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from socket import SHUT_RDWR
+from threading import Lock
 from typing import Any, Final, cast
 
 import pymysql
@@ -51,6 +52,7 @@ class Session:
 
     def __init__(self, address: Address, *, user: str, password: Secret) -> None:
         self.address = address
+        self._lock = Lock()  # the rows of `load` may ask the server while its thread inserts
         self._variables = 0
         self.has_lax_values = False
         self.warnings = 0
@@ -185,8 +187,10 @@ class Session:
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
+        """Around each use of the connection."""
         try:
-            yield
+            with self._lock:
+                yield
         except pymysql.err.MySQLError as error:
             code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
             text = driver_message(error) or "connection lost"

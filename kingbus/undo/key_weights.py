@@ -1,0 +1,68 @@
+"""Gives equal keys one spelling. Only the server knows that 'José' and 'JOSE ' are one key."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from kingbus.rows.definitions import Ask, Definition
+from kingbus.undo.shapes import quoted
+
+Key = tuple[str, ...]
+"""The literals of a key's columns."""
+
+_STATEMENT_BYTES: Final = 1 << 16
+
+
+class KeyWeights:
+    """For keys of these columns. `ask` is only called if one of them has a collation."""
+
+    def __init__(self, columns: Sequence[Definition], ask: Ask) -> None:
+        self._columns = columns
+        self._ask = ask
+        self._paddings: dict[str, str] = {}
+
+    def of(self, keys: Iterable[Key]) -> dict[Key, str]:
+        """A text for each key, which is the same for those that the server finds equal.
+
+        In a few collations, some that differ share one too. That errs towards a refusal.
+        MariaDB's accent-sensitive and Thai ones may keep a trailing no-break space or NUL apart.
+        """
+        distinct = list(set(keys))
+        parts = map(self._weigh, self._columns, zip(*distinct, strict=True))
+        return dict(zip(distinct, map("\t".join, zip(*parts, strict=True)), strict=True))
+
+    def _weigh(self, column: Definition, literals: Sequence[str]) -> Iterator[str]:
+        if column.type not in {"char", "varchar"}:
+            yield from literals
+            return
+        texts = [_collated(each, column) for each in literals]
+        if space := self._padding(column):
+            # Other characters can weigh the same as a space, as the no-break space often does.
+            trimmed = (_weight(f"RTRIM({each})", column) for each in texts)
+            weights = [f"TRIM(TRAILING X'{space}' FROM {each})" for each in trimmed]
+        else:
+            weights = [_weight(each, column) for each in texts]
+        # A digest, because weights can be many times as long as their text.
+        terms = [f"IFNULL(SHA2({each}, 224), '')" for each in weights]
+        count = max(1, _STATEMENT_BYTES // max(map(len, terms)))
+        for at in range(0, len(terms), count):
+            listed = ",".join(terms[at : at + count])
+            ((found,),) = self._ask(f"SELECT CONCAT_WS(',', {listed})", ())
+            yield from found.split(",")
+
+    def _padding(self, column: Definition) -> str:
+        """The weight of a space in hex, if the collation ignores trailing ones; otherwise empty."""
+        if column.collation not in self._paddings:
+            empty, space = _collated("''", column), _collated("' '", column)
+            query = f"SELECT IF({empty} = {space}, HEX({_weight(space, column)}), '')"
+            ((self._paddings[column.collation],),) = self._ask(query, ())
+        return self._paddings[column.collation]
+
+
+def _weight(text: str, column: Definition) -> str:
+    # In MariaDB's accent-insensitive but case-sensitive collations, the level for case has accents.
+    level = " LEVEL 1" if column.collation.endswith("_ai_cs") else ""
+    return f"WEIGHT_STRING({text}{level})"
+
+
+def _collated(literal: str, column: Definition) -> str:
+    return f"CONVERT({literal} USING {quoted(column.charset)}) COLLATE {quoted(column.collation)}"
