@@ -5,7 +5,7 @@
 | `mistakes`, `later_log` | the transactions to undo, and what others have done to their tables |
 | `event_cutter`, `spools` | their bytes as events, and their row events in a file |
 | `decoders`, `logged_tables`, `changes` | the rows of one table, and the net change of each |
-| `parent_keys`, `key_weights` | rows whose former parent's key belongs to another row now |
+| `parent_keys`, `key_moves`, `key_weights` | rows whose former parent has lost its key |
 | `shapes` | the server's tables |
 | `hazards`, `errors` | what forbids an undo |
 | `stages` | the SQL |

@@ -42,7 +42,7 @@ class Fate(IntEnum):
     MOVED = 2
     """It lives on under a key that the mistake does not know."""
     ADOPTED = 3
-    """Another row has got the key of its former parent."""
+    """Its former parent has lost its key, which another row may have now."""
 
 
 class Change(NamedTuple):

@@ -18,7 +18,6 @@ class KeyWeights:
     def __init__(self, columns: Sequence[Definition], ask: Ask) -> None:
         self._columns = columns
         self._ask = ask
-        self._paddings: dict[str, str] = {}
 
     def of(self, keys: Iterable[Key]) -> dict[Key, str]:
         """A text for each key, which is the same for those that the server finds equal.
@@ -30,32 +29,33 @@ class KeyWeights:
         parts = map(self._weigh, self._columns, zip(*distinct, strict=True))
         return dict(zip(distinct, map("\t".join, zip(*parts, strict=True)), strict=True))
 
-    def _weigh(self, column: Definition, literals: Sequence[str]) -> Iterator[str]:
-        if column.type not in {"char", "varchar"}:
-            yield from literals
-            return
-        texts = [_collated(each, column) for each in literals]
-        if space := self._padding(column):
-            # Other characters can weigh the same as a space, as the no-break space often does.
-            trimmed = (_weight(f"RTRIM({each})", column) for each in texts)
-            weights = [f"TRIM(TRAILING X'{space}' FROM {each})" for each in trimmed]
-        else:
-            weights = [_weight(each, column) for each in texts]
+    def _weigh(self, column: Definition, literals: Sequence[str]) -> Iterable[str]:
+        if column.type in {"char", "varchar"}:
+            return self._weigh_texts(column, literals)
+        if column.type in {"decimal", "datetime", "timestamp", "time"}:
+            return map(_without_trailing_zeros, literals)
+        return literals
+
+    def _weigh_texts(self, column: Definition, literals: Sequence[str]) -> Iterator[str]:
+        # Even without PAD SPACE, a VARCHAR with trailing spaces can refer to a CHAR.
+        texts = (f"RTRIM({_collated(each, column)})" for each in literals)
+        # Other characters can weigh the same as a space, as the no-break space often does.
+        space = _weight(_collated("' '", column), column)
+        ((digits,),) = self._ask(f"SELECT HEX({space})", ())
+        weights = (f"TRIM(TRAILING X'{digits}' FROM {_weight(each, column)})" for each in texts)
         # A digest, because weights can be many times as long as their text.
-        terms = [f"IFNULL(SHA2({each}, 224), '')" for each in weights]
+        terms = [f"IFNULL(SHA2({each}, 224), '-')" for each in weights]
         count = max(1, _STATEMENT_BYTES // max(map(len, terms)))
         for at in range(0, len(terms), count):
             listed = ",".join(terms[at : at + count])
             ((found,),) = self._ask(f"SELECT CONCAT_WS(',', {listed})", ())
             yield from found.split(",")
 
-    def _padding(self, column: Definition) -> str:
-        """The weight of a space in hex, if the collation ignores trailing ones; otherwise empty."""
-        if column.collation not in self._paddings:
-            empty, space = _collated("''", column), _collated("' '", column)
-            query = f"SELECT IF({empty} = {space}, HEX({_weight(space, column)}), '')"
-            ((self._paddings[column.collation],),) = self._ask(query, ())
-        return self._paddings[column.collation]
+
+def _without_trailing_zeros(literal: str) -> str:
+    """Child and parent need not have the same number of fraction digits."""
+    whole, _, fraction = literal.strip("'").partition(".")
+    return f"{whole}.{fraction.rstrip('0')}"
 
 
 def _weight(text: str, column: Definition) -> str:

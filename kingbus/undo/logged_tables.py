@@ -21,6 +21,7 @@ from kingbus.undo.changes import (
 )
 from kingbus.undo.decoders import Decoders
 from kingbus.undo.errors import RefusedError
+from kingbus.undo.key_moves import key_moves
 from kingbus.undo.key_weights import KeyWeights
 from kingbus.undo.later_log import LaterLog
 from kingbus.undo.mistakes import Mistake
@@ -69,7 +70,8 @@ class LoggedTable:
         for key in watched:
             places = [self.places[name] for name in key.columns]
             weights = KeyWeights(decoders.defined(shape.table, key.columns), ask)
-            self.parents.append(ParentKeys(key, places, later, decoders, weights))
+            moves = key_moves(key, mistake, later, decoders)
+            self.parents.append(ParentKeys(key, places, moves, weights))
 
     @property
     def unread(self) -> dict[Table, str]:
@@ -92,7 +94,7 @@ class LoggedTable:
             if each.is_replaced or not (each.former and each.left):
                 self._require(each.former)
                 self._require(each.left)
-            if not each.fate and any(parent.is_reused(each[:2]) for parent in self.parents):
+            if not each.fate and any(key.has_lost_parent(each[:2]) for key in self.parents):
                 yield each._replace(fate=Fate.ADOPTED)
             else:
                 yield each

@@ -1,43 +1,60 @@
 """Finds rows that an undo would give to another parent than the one they had.
 
 If customer 7 was deleted after its orders, and there is a new customer 7, no key objects to the
-orders coming back. Only the log shows it: a key that a row referred to was given out later.
+orders coming back. Only the log shows it: a key that a row referred to has changed hands.
 """
 
 import sqlite3
 from collections.abc import Iterator, Sequence
-from itertools import islice, zip_longest
+from itertools import islice
 from typing import Final
 
 from kingbus.recovery.foreign_keys import ForeignKey
 from kingbus.rows.errors import InexactError
-from kingbus.rows.sessions import NULL
-from kingbus.undo.changes import Image, Step, filled, temporary_database
-from kingbus.undo.decoders import Decoders
+from kingbus.undo.changes import Step, temporary_database
+from kingbus.undo.key_moves import KeyMove, Mover, key_of
 from kingbus.undo.key_weights import Key, KeyWeights
-from kingbus.undo.later_log import LaterLog
 
 _BATCH_ROWS: Final = 1000
+
+# For each key, the last turn in which others gave it to a row (`taken`), in which they took it from
+# the row that `mark` describes (`freed`), and in which the mistake or an undo gave it (`lent`).
+_HISTORY: Final = (
+    "CREATE TABLE history (weight PRIMARY KEY, taken DEFAULT 0, freed DEFAULT 0, mark,"
+    " lent DEFAULT 0) WITHOUT ROWID"
+)
+_FREED: Final = "freed = :turn, mark = :mark"
+_GIVEN: Final = {
+    Mover.OTHERS: "taken = :turn",
+    Mover.MISTAKE: "lent = :turn",
+    Mover.UNDO: (
+        "taken = CASE WHEN mark = :mark THEN taken ELSE MAX(taken, freed) END,"
+        " lent = CASE WHEN freed THEN lent ELSE :turn END, freed = 0"
+    ),
+}
+# A key that was only freed has no other holder; the check of foreign keys names that case.
+_NOTE: Final = (
+    "INSERT OR IGNORE INTO noted SELECT ?1, MAX(taken, freed) >= ?3 FROM history"
+    " WHERE weight = ?2 AND (taken OR lent) AND MAX(taken, freed, lent) >= ?3"
+)
 
 
 class ParentKeys:
     """For one foreign key, whose columns are at `places` in the child's images."""
 
     def __init__(
-        self,
-        key: ForeignKey,
-        places: Sequence[int],
-        later: LaterLog,
-        decoders: Decoders,
-        weights: KeyWeights,
+        self, key: ForeignKey, places: Sequence[int], moves: Iterator[KeyMove], weights: KeyWeights
     ) -> None:
+        """`moves` are only read once they matter."""
         self.key = key
-        self.has_reused = False
+        self.is_in_doubt = False
+        """Whether the key of a noted step has changed hands."""
+        self.needs_parents_undone = False
+        """Whether a row gets its own parent back only if the parents' rows are undone too."""
         self.unread = ""
         """Why changes of the parent are unknown, if a noted step depends on them."""
         self._places = places
-        self._later = later
-        self._decoders = decoders
+        self._moves = moves
         self._weights = weights
         self._keys: sqlite3.Connection | None = None
 
@@ -46,69 +63,53 @@ class ParentKeys:
             self._keys.close()
 
     def note(self, turn: int, steps: Sequence[Step]) -> None:
-        """Take steps of the mistake. The parent's rows are only read once they matter."""
+        """Take steps of the mistake, oldest first."""
         dropped = set(filter(None, map(self._dropped, steps)))
-        if dropped and self._given().execute("SELECT 1 FROM given LIMIT 1").fetchone():
-            marking = "REPLACE INTO reused SELECT ? FROM given WHERE weight = ? AND turn >= ?"
+        if dropped and self._history().execute("SELECT 1 FROM history LIMIT 1").fetchone():
             weights = self._weights.of(dropped)
             rows = [("\t".join(key), weight, turn) for key, weight in weights.items()]
-            self.has_reused |= self._given().executemany(marking, rows).rowcount > 0
+            self.is_in_doubt |= self._history().executemany(_NOTE, rows).rowcount > 0
 
-    def is_reused(self, step: Step) -> bool:
-        """For a net change whose steps were noted: whether another parent has its former key."""
-        query = "SELECT 1 FROM reused WHERE key = ?"
-        return self.has_reused and bool(
-            self._given().execute(query, ("\t".join(self._dropped(step)),)).fetchone()
-        )
+    def has_lost_parent(self, step: Step) -> bool:
+        """For a net change whose steps were noted. Also sets `needs_parents_undone`."""
+        if not self.is_in_doubt:
+            return False
+        query, key = "SELECT is_lost FROM noted WHERE key = ?", "\t".join(self._dropped(step))
+        found = self._history().execute(query, (key,)).fetchone()
+        self.needs_parents_undone |= found is not None and not found[0]
+        return bool(found and found[0])
 
     def _dropped(self, step: Step) -> Key:
         """The key that a row has ceased to refer to; otherwise empty."""
         before, after = step
-        key = _key_of(before, self._places)
-        return key if all(key) and key != _key_of(after, self._places) else ()
+        key = key_of(before, self._places)
+        return key if all(key) and key != key_of(after, self._places) else ()
 
-    def _given(self) -> sqlite3.Connection:
-        """The keys that parents have got since, each with the last turn in which one did."""
+    def _history(self) -> sqlite3.Connection:
         if self._keys is None:
             self._keys = temporary_database()
-            self._keys.execute("CREATE TABLE given (weight PRIMARY KEY, turn) WITHOUT ROWID")
-            self._keys.execute("CREATE TABLE reused (key PRIMARY KEY) WITHOUT ROWID")
+            self._keys.execute(_HISTORY)
+            self._keys.execute("CREATE TABLE noted (key PRIMARY KEY, is_lost) WITHOUT ROWID")
             try:
-                self._keys.executemany("REPLACE INTO given VALUES (?, ?)", self._read_given())
+                while moves := list(islice(self._moves, _BATCH_ROWS)):
+                    self._follow(self._keys, moves)
             except InexactError as error:
                 self.unread = str(error)
         return self._keys
 
-    def _read_given(self) -> Iterator[tuple[str, int]]:
-        """A parent whose key was only spelled anew is the same parent."""
-        changes = self._read_changes()
-        while batch := list(islice(changes, _BATCH_ROWS)):
-            weights = self._weights.of(key for old, new, _ in batch for key in (old, new) if key)
-            for old, new, turn in batch:
-                if weights[new] != weights.get(old):
-                    yield weights[new], turn
+    def _follow(self, keys: sqlite3.Connection, moves: Sequence[KeyMove]) -> None:
+        weights = self._weights.of(key for each in moves for key in (each.old, each.new) if key)
+        keys.executemany("INSERT OR IGNORE INTO history (weight) VALUES (?)", zip(weights.values()))
 
-    def _read_changes(self) -> Iterator[tuple[Key, Key, int]]:
-        """A parent's key before and after, and the turn."""
-        if why := self._later.unread.get(self.key.parent):
-            raise InexactError(why)
-        for run in self._later.runs(self.key.parent):
-            if run.is_undo:  # it has brought former parents back
+        def change(what: str, **values: object) -> None:
+            keys.execute(f"UPDATE history SET {what} WHERE weight = :weight", values)  # noqa: S608
+
+        for each in moves:
+            old, new = weights.get(each.old), weights.get(each.new)
+            if old == new:  # only spelled anew
                 continue
-            decoder = self._decoders.of(self.key.parent, run.table_map)
-            names = [each.name.lower() for each in decoder.columns]
-            places = list(map(names.index, self.key.referenced))
-            for rows in decoder.decode_all(run.events):
-                for before, after in zip_longest(rows.before, rows.after, fillvalue=Image()):
-                    whole = filled(before, after) if before and after else after
-                    old, new = _key_of(before, places), _key_of(whole, places)
-                    if any(new) and new != old:
-                        if not all(new):
-                            raise InexactError("binlog_row_image was not FULL")
-                        yield old if all(old) else (), new, run.turn
-
-
-def _key_of(image: Image, places: Sequence[int]) -> Key:
-    """Empty if it refers to nothing."""
-    values = [image[at] for at in places] if image else []
-    return () if NULL in values else tuple(values)
+            # A row that comes back is known by the key that it had meanwhile, or by its values.
+            if old and each.mover is Mover.OTHERS:
+                change(_FREED, weight=old, turn=each.turn, mark=new or each.digest)
+            if new:
+                change(_GIVEN[each.mover], weight=new, turn=each.turn, mark=old or each.digest)

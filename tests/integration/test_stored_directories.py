@@ -125,7 +125,7 @@ def wait_until_free(port: int) -> None:
         with socket.create_server(("127.0.0.1", port)):
             return True
 
-    wait_for(is_free, what=f"port {port}", seconds=180, tolerate=(OSError,))
+    wait_for(is_free, what=f"port {port}", seconds=120, tolerate=(OSError,))
 
 
 def wait_leading(node: KingbusNode) -> None:

@@ -200,6 +200,38 @@ def reused_parents(shop: Shop) -> None:
     shop.undo(deleted, "--apply", refused="shop.t cannot be followed")
 
 
+def other_holders_of_a_parents_key(shop: Shop) -> None:
+    shop.run(CHILD.format(""))
+    older = shop.mistake("DELETE FROM t WHERE id = 1")
+    gtid = shop.mistake("INSERT t (id) VALUES (1); INSERT c VALUES (1, 1); DELETE FROM c")
+    shop.run("DELETE FROM t WHERE id = 1")
+    shop.undo(older, gtid, "--apply", refused="--values-only")
+    shop.undo(older, "--apply")
+    shop.undo(gtid, "--apply", refused="--values-only")
+
+    replacing = "BEGIN; DELETE FROM c; DELETE FROM t WHERE id = 2; INSERT t (id) VALUES (2); COMMIT"
+    gtid = shop.mistake(f"INSERT c VALUES (2, 2); {replacing}")
+    shop.run("UPDATE t SET b = 7 WHERE id = 0")
+    assert shop.undo(gtid, "--apply")["applied"]
+    gtid = shop.mistake(replacing)
+    shop.run("UPDATE t SET b = 7 WHERE id = 2")
+    shop.undo(gtid, "--apply", "--skip-changed", refused="wrong parent")
+
+    gtid = shop.mistake("INSERT c VALUES (3, 0); DELETE FROM c")
+    shop.run("DELETE FROM t; INSERT t (id) VALUES (0); RENAME TABLE t TO renamed")
+    shop.undo(gtid, "--apply", refused="shop.renamed cannot be followed")
+
+
+def parents_with_more_fraction_digits(shop: Shop) -> None:
+    shop.run(
+        "CREATE TABLE p (k TIME(4) KEY); INSERT p VALUES (10);"
+        "CREATE TABLE c (k TIME(3) KEY, FOREIGN KEY (k) REFERENCES p (k)); INSERT c VALUES (10)"
+    )
+    gtid = shop.mistake("DELETE FROM c")
+    shop.run("DELETE FROM p; INSERT p VALUES (10)")
+    shop.undo(gtid, "--apply", refused="--values-only")
+
+
 def parents_that_are_equal_by_collation(shop: Shop) -> None:
     for collation, former, new in (
         ("utf8mb4_general_ci", "José", "JOSE "),
@@ -310,6 +342,8 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             coincidences,
             foreign_keys,
             reused_parents,
+            other_holders_of_a_parents_key,
+            parents_with_more_fraction_digits,
             parents_that_are_equal_by_collation,
             lost_children,
             triggers,

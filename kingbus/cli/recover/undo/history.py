@@ -166,14 +166,19 @@ class History:
 
 def check_unaltered(firsts: Mapping[Table, Found], ddl: Sequence[Found]) -> None:
     """Raises RefusedError for DDL on a table after the mistake's first change of it."""
+    for table, first in firsts.items():
+        if text := alteration(table, first, ddl):
+            raise RefusedError(f"{table} {text}")
+
+
+def alteration(table: Table, since: Found, ddl: Sequence[Found]) -> str:
+    """Names the first DDL after a transaction that may have changed the table; otherwise empty."""
     for each in ddl:
         names, statement = {name.casefold() for name in each["tables"]}, each["statement"] or ""
-        for table, first in firsts.items():
-            is_named = names & {str(table).casefold(), f"{table.schema}.*".casefold()}
-            if is_named and _is_after(each, first) and may_alter(statement):
-                raise RefusedError(
-                    f"{table} was altered since, by {each['gtid']}: {plain(statement, 120)}"
-                )
+        is_named = names & {str(table).casefold(), f"{table.schema}.*".casefold()}
+        if is_named and _is_after(each, since) and may_alter(statement):
+            return f"was altered since, by {each['gtid']}: {plain(statement, 120)}"
+    return ""
 
 
 def _for_search(gtids: GtidSet) -> str:

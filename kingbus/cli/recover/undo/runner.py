@@ -9,7 +9,7 @@ from typing import IO, Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.cli.common.progress_bar import Update
-from kingbus.cli.recover.undo.history import Found, History, check_unaltered, time_of
+from kingbus.cli.recover.undo.history import Found, History, alteration, check_unaltered, time_of
 from kingbus.cli.recover.undo.reports import Report, rows_text
 from kingbus.cli.recover.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, ServerError, Session
 from kingbus.cli.recover.undo.table_work import TableWork
@@ -91,6 +91,7 @@ class Undo:
         if hazards.VALUES_ONLY not in self._options.accepted:
             history.read_later(found[report.gtids[-1]], later, bar)
             later.is_whole = not unseen
+            later.unread |= _altered_parents(shapes, firsts, ddl)
         self._size = mistake.spool.size
         self._is_first = later.excludes_undo
         for table, first in firsts.items():
@@ -258,7 +259,7 @@ class Undo:
                 raise
         else:
             if not (
-                self._session.warnings or any(p.has_reused or p.unread for p in self._parents())
+                self._session.warnings or any(p.is_in_doubt or p.unread for p in self._parents())
             ):
                 self._report.tables = tables
                 self._report.warnings += self._warnings()
@@ -296,6 +297,7 @@ class Undo:
         )
         for each in self._tables:
             each.check(is_proven_undone=is_undone)
+            each.check_parents(changed={found.table for found in report.tables if found.changed})
         report.warnings += self._warnings()
         against = [h for h in self._hazards() if h.option not in options.accepted]
         if report.differing and not options.skips_changed:
@@ -314,6 +316,18 @@ class Undo:
         self._report.applied = None
         self._session.run("COMMIT")
         self._report.applied = True
+
+
+def _altered_parents(
+    shapes: Iterable[Shape], firsts: Mapping[Table, Found], ddl: Sequence[Found]
+) -> dict[Table, str]:
+    """Their row events may have another name or other columns, or not show all of their rows."""
+    return {
+        key.parent: f"it {text}"
+        for shape in shapes
+        for key in shape.parents
+        if (text := alteration(key.parent, firsts[shape.table], ddl))
+    }
 
 
 def _columns(

@@ -1,6 +1,6 @@
 """Performs the statements of an undo for one table."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from kingbus.cli.recover.undo.reports import TableReport
@@ -22,7 +22,7 @@ _REASONS: Final = {
     Mark.AMBIGUOUS: "cannot be told from equal rows",
     Mark.REWRITTEN: "was changed since, and then again made what the mistake left",
     Mark.MOVED: "has another key now",
-    Mark.ADOPTED: "another row has got the key of its former parent",
+    Mark.ADOPTED: "the key of its former parent has passed between rows",
 }
 
 
@@ -126,6 +126,15 @@ class TableWork:
             raise RefusedError(
                 f"rows of {table} have taken each other's keys, which a foreign key has passed on"
             )
+
+    def check_parents(self, *, changed: Collection[str]) -> None:
+        """`changed` are the tables in which some rows would not be undone."""
+        for each in self.logged.parents:
+            if self.planned and each.needs_parents_undone and str(each.key.parent) in changed:
+                raise RefusedError(
+                    f"rows of {self.shape.table} could get the wrong parent: keys of "
+                    f"{each.key.parent} have passed to other rows, and some have changed since"
+                )
 
     def apply(self) -> None:
         """In the order that frees unique values before they are needed."""
