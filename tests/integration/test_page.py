@@ -89,10 +89,10 @@ def purge_what_it_needs(page: Page, source: MySQLServer, node: KingbusNode) -> N
     may_purge = "!document.querySelector('#confirm').disabled"
     assert not page.run(may_purge)
 
-    page.run("window.real = fetch; fetch = () => new Promise((_, fail) => (window.fail = fail))")
+    page.hold("binlog/purge")
     page.fill("#chosen", newest)
     assert not page.run(may_purge)
-    page.run("fetch = real; fail(new Error('no answer'))")
+    page.run("held.fail(new Error('no answer'))")
     page.see("It is not known which replicas this would cut off: no answer")
     assert page.run(may_purge)
 

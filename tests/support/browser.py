@@ -118,11 +118,29 @@ class Page:
         sys.stdout.write(f"on the page after {time.monotonic() - began:.1f} s: {words[-1]}\n")
 
     def click(self, label: str, *, within: str = "body") -> None:
-        """Click the visible button with this label."""
-        script = f"""[...document.querySelectorAll({json.dumps(within)} + " button")]
-            .find((each) => each.innerText === {json.dumps(label)} && each.offsetParent)"""
-        wait_for(lambda: self.look(f"Boolean({script})"), what=f"the button {label}")
-        self.run(f"{script}.click()")
+        """Click the button with this label, once a user could: not behind an open dialog."""
+        script = f"""{{
+            const front = document.querySelector(":modal") ?? document;
+            const button = [...front.querySelectorAll({json.dumps(within)} + " button:enabled")]
+                .find((each) => each.innerText === {json.dumps(label)} && each.offsetParent);
+            button?.click();
+            Boolean(button);
+        }}"""
+        wait_for(lambda: self.look(script), what=f"the button {label}", explain=self.text)
+
+    def hold(self, path: str) -> None:
+        """Keep the next request for this path waiting for `held.answer()` or `held.fail(error)`."""
+        self.run(f"""{{
+            const real = fetch;
+            fetch = (url, options) => {{
+                if (!String(url).includes({json.dumps(path)})) return real(url, options);
+                fetch = real;
+                return new Promise((done, fail) => {{
+                    const answer = () => done({{ ok: true, json: () => ({{}}) }});
+                    window.held = {{ answer, fail }};
+                }});
+            }};
+        }}""")
 
     def fill(self, selector: str, text: str) -> None:
         """Type into a field."""

@@ -29,12 +29,16 @@ find("dialog").querySelector("form").addEventListener("submit", async (event) =>
   find("confirm").disabled = true;
   find("problem").textContent = "";
   const chosen = find("chosen").value;
+  // By the time of the reply, the dialog may be that of another action.
+  const act = perform;
+  const label = find("confirm").textContent;
   try {
-    await perform(chosen.trim());
-    find("dialog").close();
+    await act(chosen.trim());
+    if (perform === act) find("dialog").close();
   } catch (error) {
-    find("problem").textContent = error.message;
+    find("problem").textContent = perform === act ? error.message : `Earlier action (${label}): ${error.message}`;
   }
+  if (perform !== act) return;
   if (!find("chosen").oninput || find("chosen").value === chosen) find("confirm").disabled = false;
 });
 

@@ -104,3 +104,22 @@ def test_problems_are_text_with_actions_to_copy(opened: Opened, healthy: Facts) 
     page.run("document.querySelectorAll('.action button').forEach((b) => b.click())")
     start = "kingbus source start --admin https://10.0.0.1:9595"
     assert sorted(page.run("copied")) == ["START REPLICA", start]
+
+
+@pytest.mark.parametrize(
+    ("reply", "problem"),
+    [("answer()", ""), ("fail(new Error('no quorum'))", "Earlier action (Make leader): no quorum")],
+)
+def test_a_late_reply_is_not_taken_for_the_next_action(
+    opened: Opened, healthy: Facts, reply: str, problem: str
+) -> None:
+    """A dialog that closed would say that its own action has succeeded."""
+    _, page = show(opened, estate(healthy, 1))
+    page.hold("/leader/transfer")
+    page.click("Make leader")
+    page.click("Make leader", within="dialog")
+    page.click("Cancel")
+    page.click("Fail over")
+    page.run(f"held.{reply}")
+    assert page.run("document.querySelector('dialog').open")
+    assert page.run("document.querySelector('#problem').textContent") == problem
