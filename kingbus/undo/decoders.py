@@ -22,8 +22,3 @@ class Decoders:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
             self._known[table_map] = ExactTable(logged, self._columns[table])
         return self._known[table_map]
-
-    def defined(self, table: Table, names: Sequence[str]) -> list[Definition]:
-        """The columns with these names, which are in lower case."""
-        columns = {each.name.lower(): each for each in self._columns[table] if not each.is_hidden}
-        return [columns[name] for name in names]

@@ -67,9 +67,10 @@ class LoggedTable:
         self._referenced = {name for key in shape.children for name in key.referenced}
         self.parents: list[ParentKeys] = []
         """Those that have changed since. They are told every step that is read."""
+        defined = {each.name.lower(): each for each in shape.columns if not each.is_hidden}
         for key in watched:
             places = [self.places[name] for name in key.columns]
-            weights = KeyWeights(decoders.defined(shape.table, key.columns), ask)
+            weights = KeyWeights([defined[name] for name in key.columns], ask)
             moves = key_moves(key, mistake, later, decoders)
             self.parents.append(ParentKeys(key, places, moves, weights))
 

@@ -295,9 +295,10 @@ class Undo:
             each.shape.key and found.undone
             for each, found in zip(self._tables, report.tables, strict=True)
         )
+        changed = {found.table for found in report.tables if found.changed}
         for each in self._tables:
             each.check(is_proven_undone=is_undone)
-            each.check_parents(changed={found.table for found in report.tables if found.changed})
+            each.check_parents(changed=changed)
         report.warnings += self._warnings()
         against = [h for h in self._hazards() if h.option not in options.accepted]
         if report.differing and not options.skips_changed:
