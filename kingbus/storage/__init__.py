@@ -8,9 +8,9 @@ threading rules.
 | `directory`, `layout` | the data directory, and the names of its files |
 | `ballast` | the space that is reserved for a full disk |
 | `log`, `appender` | the log, and its writing half |
-| `stored_entries`, `stored_entry`, `cache` | its reading half |
+| `stored_entries`, `stored_entry`, `tails`, `cache` | its reading half |
 | `segment`, `record`, `checked` | a segment, its records, and which of them were verified |
-| `at_rest`, `log_keys` | compression and encryption of entries |
+| `at_rest`, `log_keys`, `note_seal` | compression and encryption of entries, and of notes |
 | `open_log`, `crash_scan`, `replay` | opening the log: finding it and reading its records |
 | `verify`, `repair` | checking and repairing the log of a stopped node |
 | `snapshot_files` | the content of snapshots, and interrupted installations |

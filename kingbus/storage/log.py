@@ -36,6 +36,7 @@ from kingbus.storage.crash_scan import TornTail
 from kingbus.storage.errors import FatalStorageError, NoRoomError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
+from kingbus.storage.note_seal import open_note, seal_note
 from kingbus.storage.open_log import Opening, OpenLog, read_log
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
@@ -471,6 +472,14 @@ class LogStore(StoredEntries):
         header = self._segments[-1].header
         key = next((key for key in self.keys if key.key_id == header.key_id), None)
         return AtRest(level=int(header.transforms and key is None), key=key)
+
+    def seal_note(self, data: bytes) -> bytes:
+        """Seal derived data for the database if new entries are sealed. Any thread."""
+        return seal_note(data, self.keys, self._at_rest.key_id)
+
+    def open_note(self, stored: bytes) -> bytes | None:
+        """The data that `seal_note` was given; None if it cannot be opened. Any thread."""
+        return open_note(stored, self.keys)
 
     def at_rest_status(self) -> AtRestStatus:
         """How entries are stored here; never blocks."""

@@ -321,6 +321,8 @@ class EntryReader:
         self._left = max_size
         self._keys = keys if keys is not None else Keyring()
         self.entries: list[Entry] = []
+        self.ends: list[int] = []
+        """Where each entry's data ends in its file; 0 if it is stored in another form."""
         self.full = False
 
     def read_run(
@@ -371,6 +373,7 @@ class EntryReader:
                 data, body_crc = self._opened(place, data, flags, index, term, entry_type)
             self.entries.append(Entry(term, index, ENTRY_TYPES[entry_type], data, body_crc))
             at = start + length
+            self.ends += (0 if flags else offset + at,)
 
     def _data_length(self, fd: int, block: bytes, start: int, offset: int) -> int:
         """The length of the data in a stored body, which is what the limit counts."""

@@ -24,6 +24,7 @@ from kingbus.storage.record import LogStart
 from kingbus.storage.replay import EntryReader, Replay
 from kingbus.storage.segment import Segment, SegmentIndex, read_footer
 from kingbus.storage.stored_entry import StoredEntry
+from kingbus.storage.tails import Numbers, cut_tails
 
 INDEXES_MAX = 64
 """Indexes of closed segments kept in memory: about 64 KiB each for segments of 256 MiB."""
@@ -105,6 +106,32 @@ class StoredEntries:
         CompactedError and UnavailableError like `entries`, CorruptRecordError if the data is not
         what was written, and StorageError if the operating system cannot read it.
         """
+        return self._read(lo, hi, max_bytes).entries
+
+    def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
+        """What `read` returns, and the place of each entry for `read_tails`. Any thread."""
+        reader = self._read(lo, hi, max_bytes)
+        return reader.entries, reader.ends
+
+    def read_tails(self, indexes: Numbers, lengths: Numbers, places: Numbers) -> bytes | None:
+        """The last `lengths` bytes of the entries with these rising indexes, joined. Any thread.
+
+        They are not verified, and are other bytes if a segment was rewritten since `read_placed`
+        gave the places. None if the entries have to be `read`. Blocks, and raises like `read`.
+        """
+        if not (places >= lengths).all():
+            return None
+        parts: list[bytes] = []
+        first = 0
+        while first < len(indexes):
+            segment, stop_index = self._segment_at(int(indexes[first]))
+            stop = int(indexes.searchsorted(stop_index))
+            with self._descriptor(segment) as fd:
+                parts += cut_tails(self._files, fd, places[first:stop], lengths[first:stop])
+            first = stop
+        return b"".join(parts)
+
+    def _read(self, lo: int, hi: int, max_bytes: int) -> EntryReader:
         self._check_range(lo, hi)
         reader = EntryReader(self._files, max_bytes, keys=self.keys)
         at = lo
@@ -130,7 +157,7 @@ class StoredEntries:
         if reader.entries:
             with self._lock:
                 self._checked.add(reader.entries[0].index, reader.entries[-1].index + 1)
-        return reader.entries
+        return reader
 
     def stored(self, index: int) -> StoredEntry | None:
         """The place of an entry whose bytes need no more checking. Never blocks.

@@ -1,0 +1,39 @@
+"""Seals what is noted about a sealed log outside its segments, such as the names of tables.
+
+key id  8   of the cluster key; zeros if the rest is not sealed
+nonce   12  if it is sealed
+the data, and the tag of AES-GCM if it is sealed
+"""
+
+import os
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+
+from kingbus.security.secrets import NONCE_BYTES
+from kingbus.storage.at_rest import Keyring
+
+_CLEAR: Final = bytes(8)
+_SALT: Final = b"notes"
+"""Takes the place of a segment's id, so notes have a key of their own."""
+
+
+def seal_note(data: bytes, keys: Keyring, key_id: str) -> bytes:
+    """The stored form of a note. Without `key_id` it is not sealed."""
+    if not key_id:
+        return _CLEAR + data
+    nonce = os.urandom(NONCE_BYTES)
+    return bytes.fromhex(key_id) + nonce + keys.cipher(key_id, _SALT).encrypt(nonce, data, None)
+
+
+def open_note(stored: bytes, keys: Keyring) -> bytes | None:
+    """The data of a note; None if its key is gone or it was changed."""
+    key, rest = stored[: len(_CLEAR)], stored[len(_CLEAR) :]
+    if key == _CLEAR:
+        return rest
+    if key.hex() not in keys:
+        return None
+    try:
+        return keys.cipher(key.hex(), _SALT).decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], None)
+    except (InvalidTag, ValueError):
+        return None

@@ -1,0 +1,33 @@
+"""Cuts the tails of many small entries out of a segment, with one read for each stretch of them.
+
+A tail is the end of an entry's data, such as the packets of a batch. Nothing is verified here: the
+caller has one checksum for all tails, and reads the entries themselves if that does not fit.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+import numpy as np
+import numpy.typing as npt
+
+from kingbus.storage.files import FileSystem
+
+Numbers = npt.NDArray[np.int64]
+
+GAP_BYTES_MAX: Final = 32 << 10
+"""Reading over this many bytes of other records costs about as much as another read."""
+
+
+def cut_tails(files: FileSystem, fd: int, ends: Numbers, lengths: Numbers) -> Iterator[bytes]:
+    """The `lengths` bytes before each of the offsets `ends`, joined for each read. Blocks."""
+    starts = ends - lengths
+    gaps = starts[1:] - ends[:-1]
+    breaks = (np.flatnonzero((gaps < 0) | (gaps > GAP_BYTES_MAX)) + 1).tolist()
+    for first, stop in zip([0, *breaks], [*breaks, len(ends)], strict=True):
+        base = int(starts[first])
+        block = files.pread(fd, int(ends[stop - 1]) - base, base)
+        # Five times as fast as a mask in numpy, and no bytecode runs for an entry.
+        places = map(
+            slice, (starts[first:stop] - base).tolist(), (ends[first:stop] - base).tolist()
+        )
+        yield b"".join(map(block.__getitem__, places))
