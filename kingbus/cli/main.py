@@ -1,10 +1,13 @@
 """The `kingbus` command: its subcommands, and errors as one line and an exit code.
 
 Exit codes: 0 done, 1 refused or failed, 2 usage or configuration. A traceback is shown only if
-KINGBUS_TRACEBACK is set. Slow modules are imported by the commands that need them.
+KINGBUS_TRACEBACK is set. Only the subcommand that was named is imported, and it imports slow
+modules where it needs them.
 """
 
 import functools
+import gc
+import importlib
 import io
 import os
 import sys
@@ -13,65 +16,42 @@ from typing import Annotated, Any
 import typer
 
 from kingbus import __version__
-from kingbus.cli.archive.commands import archive_group
-from kingbus.cli.audit import audit
-from kingbus.cli.backup import backup_group
-from kingbus.cli.binlog.commands import binlog_group
-from kingbus.cli.ca.commands import ca_group
-from kingbus.cli.channel import channel_group
-from kingbus.cli.cluster.commands import cluster_group
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import complain
 from kingbus.cli.common.trust import add_options, forget_options
-from kingbus.cli.config.commands import config_group
-from kingbus.cli.doctor.command import doctor
-from kingbus.cli.events import events
-from kingbus.cli.join import join
-from kingbus.cli.key import key_group
-from kingbus.cli.leave import leave
-from kingbus.cli.login import login
-from kingbus.cli.logout import logout
-from kingbus.cli.member import member_group
-from kingbus.cli.recover.commands import recover_group
-from kingbus.cli.replica import replica_group
-from kingbus.cli.run import run
-from kingbus.cli.server.commands import server_group
-from kingbus.cli.source.commands import source_group
-from kingbus.cli.status import status
-from kingbus.cli.storage.commands import storage_group
-from kingbus.cli.token import token_group
-from kingbus.cli.user import user_group
 from kingbus.errors import ConfigError, KingbusError
 
-COMMANDS = (run, join, leave, status, doctor, login, logout, audit, events)
-GROUPS = (
-    ca_group,
-    config_group,
-    cluster_group,
-    member_group,
-    token_group,
-    key_group,
-    channel_group,
-    user_group,
-    source_group,
-    server_group,
-    replica_group,
-    binlog_group,
-    archive_group,
-    recover_group,
-    backup_group,
-    storage_group,
+_MODULES = (
+    "run",
+    "join",
+    "leave",
+    "status",
+    "doctor.command",
+    "login",
+    "logout",
+    "audit",
+    "events",
+    "ca.commands",
+    "config.commands",
+    "cluster.commands",
+    "member",
+    "token",
+    "key",
+    "channel",
+    "user",
+    "source.commands",
+    "server.commands",
+    "replica",
+    "binlog.commands",
+    "archive.commands",
+    "recover.commands",
+    "backup",
+    "storage.commands",
 )
-"""Both in the order of `--help`."""
-
-app = typer.Typer(
-    name="kingbus",
-    help="A MySQL binlog relay cluster.",
-    no_args_is_help=True,
-    context_settings={"help_option_names": ["-h", "--help"]},
-    pretty_exceptions_enable=False,
-    rich_markup_mode=None,
-)
+"""Of `kingbus.cli`, in the order of `--help`. That of `kingbus X` has `X` or `X_group`."""
+SUBCOMMANDS = {module.partition(".")[0]: f"kingbus.cli.{module}" for module in _MODULES}
+_COMPLETION = "_KINGBUS_COMPLETE"
+"""Set by a shell that asks for completions."""
 
 
 def _version(is_requested: bool) -> None:
@@ -80,7 +60,6 @@ def _version(is_requested: bool) -> None:
         raise typer.Exit
 
 
-@app.callback()
 def _root(
     version: Annotated[
         bool,
@@ -90,21 +69,36 @@ def _root(
     del version
 
 
-for _command in COMMANDS:
-    app.command()(_command)
-for _group in GROUPS:
-    app.add_typer(_group)
-
-
 @functools.cache
-def command_tree() -> Any:
-    """All commands with their options. Built once: typer inspects every function for it."""
+def command_tree(only: str | None = None) -> Any:
+    """All subcommands, or `only` one, with options. Cached: typer inspects every function."""
+    app = typer.Typer(
+        name="kingbus",
+        help="A MySQL binlog relay cluster.",
+        callback=_root,
+        no_args_is_help=True,
+        context_settings={"help_option_names": ["-h", "--help"]},
+        pretty_exceptions_enable=False,
+        rich_markup_mode=None,
+    )
+    for name in SUBCOMMANDS if only is None else (only,):
+        defined = vars(importlib.import_module(SUBCOMMANDS[name]))
+        if group := defined.get(f"{name}_group"):
+            app.add_typer(group)
+        else:
+            app.command()(defined[name])
     return add_options(typer.main.get_command(app))
+
+
+def _tree_for(words: list[str]) -> Any:
+    """Help, completion and the suggestions for a mistyped name need the whole tree."""
+    is_named = bool(words) and words[0] in SUBCOMMANDS and _COMPLETION not in os.environ
+    return command_tree(words[0]) if is_named else command_tree()
 
 
 def invoke(arguments: list[str] | None = None) -> int:
     """Run one command and return its exit code."""
-    command = command_tree()
+    command = _tree_for(sys.argv[1:] if arguments is None else arguments)
     try:
         code = command.main(arguments, prog_name="kingbus", standalone_mode=False)
     except UsageError as error:
@@ -154,4 +148,6 @@ def main() -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Otherwise a program that reads `kingbus events --follow` gets an event with later ones.
         sys.stdout.reconfigure(line_buffering=True)
-    sys.exit(invoke())
+    code = invoke()
+    gc.freeze()  # or the interpreter searches all modules for garbage before it ends
+    sys.exit(code)

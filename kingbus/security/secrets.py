@@ -10,21 +10,22 @@ one before.
 AES-GCM as in NIST SP 800-38D: a 256-bit key and a new random 96-bit nonce for each text.
 """
 
+from __future__ import annotations
+
 import hashlib
 import os
 import secrets as random_source
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Self
-
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from typing import TYPE_CHECKING, Self
 
 from kingbus.durable_files import replace_file
 from kingbus.errors import KingbusError
 from kingbus.inputs.text_files import TextFileError, read_text
-from kingbus.pb import command_pb2
 from kingbus.texts import shell_word
+
+if TYPE_CHECKING:  # protobuf and cryptography are slow to import, and `Secret` needs neither
+    from kingbus.pb import command_pb2
 
 KEY_BYTES = 32
 KEYS_MAX = 50
@@ -99,7 +100,7 @@ class ClusterSecret:
 
     key_id: str
     key: bytes = field(repr=False)
-    others: tuple["ClusterSecret", ...] = field(default=(), repr=False, compare=False)
+    others: tuple[ClusterSecret, ...] = field(default=(), repr=False, compare=False)
 
     @classmethod
     def of(cls, key: bytes) -> Self:
@@ -109,7 +110,7 @@ class ClusterSecret:
         return cls(key_id=hashlib.sha256(b"kingbus key id" + key).hexdigest()[:16], key=key)
 
     @classmethod
-    def received(cls, keys: bytes) -> "ClusterSecret":
+    def received(cls, keys: bytes) -> ClusterSecret:
         """The secret in a reply from another member: its key, then the others. SecretError."""
         first, *others = [keys[at : at + KEY_BYTES] for at in range(0, len(keys), KEY_BYTES)] or [
             b""
@@ -155,18 +156,18 @@ class ClusterSecret:
         """The ids of this key and the others."""
         return [each.key_id for each in (self, *self.others)]
 
-    def chosen(self, key_id: str) -> "ClusterSecret | None":
+    def chosen(self, key_id: str) -> ClusterSecret | None:
         """The secret with this key in use and the rest as others; None if the key is unknown."""
         if key_id == self.key_id:
             return self
         found = next((each for each in self.others if each.key_id == key_id), None)
         return self.followed_by(found) if found is not None else None
 
-    def joined_by(self, key: "ClusterSecret") -> "ClusterSecret":
+    def joined_by(self, key: ClusterSecret) -> ClusterSecret:
         """This secret with one more key among the others."""
         return replace(self, others=(replace(key, others=()), *self.others)[: KEYS_MAX - 1])
 
-    def followed_by(self, key: "ClusterSecret") -> "ClusterSecret":
+    def followed_by(self, key: ClusterSecret) -> ClusterSecret:
         """A secret that uses another key, and has this one and its others as others."""
         known = (replace(self, others=()), *self.others)
         others = tuple(each for each in known if each.key_id != key.key_id)
@@ -187,6 +188,10 @@ class ClusterSecret:
 
     def seal(self, text: str, purpose: str) -> command_pb2.Sealed:
         """Encrypt `text`; `open` must be given the same purpose."""
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        from kingbus.pb import command_pb2
+
         plain = text.encode()
         if len(plain) > TEXT_BYTES_MAX:
             raise SecretError(f"a secret text has at most {TEXT_BYTES_MAX} bytes")
@@ -196,6 +201,9 @@ class ClusterSecret:
 
     def open(self, sealed: command_pb2.Sealed, purpose: str) -> str:
         """The text that was sealed, with this key or one of the others. Raises WrongKeyError."""
+        from cryptography.exceptions import InvalidTag
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
         other = next((each for each in self.others if each.key_id == sealed.key_id), None)
         if other is not None:
             return other.open(sealed, purpose)
@@ -213,11 +221,13 @@ class ClusterSecret:
 
     def announce(self) -> command_pb2.ClusterKey:
         """The announcement of this key for the log: its id, and a known text sealed with it."""
+        from kingbus.pb import command_pb2
+
         return command_pb2.ClusterKey(
             key_id=self.key_id, check=self.seal(_CHECK_TEXT, _CHECK_PURPOSE)
         )
 
-    def announce_after(self, former: "ClusterSecret", *, handed: bool) -> command_pb2.ClusterKey:
+    def announce_after(self, former: ClusterSecret, *, handed: bool) -> command_pb2.ClusterKey:
         """The announcement that this key replaces a former one.
 
         With `handed`, it contains this key, sealed with the former one, so that members get it from
@@ -229,7 +239,7 @@ class ClusterSecret:
             announced.handed.CopyFrom(former.seal(self.key.hex(), _HANDED_PURPOSE))
         return announced
 
-    def taken(self, announced: command_pb2.ClusterKey) -> "ClusterSecret":
+    def taken(self, announced: command_pb2.ClusterKey) -> ClusterSecret:
         """The secret that uses the announced key, if it is known or sealed in the announcement.
 
         Raises WrongKeyError.

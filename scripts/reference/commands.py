@@ -6,8 +6,7 @@ from typing import Any
 
 import typer
 
-from kingbus.cli.common.trust import add_options
-from kingbus.cli.main import app
+from kingbus.cli.main import command_tree
 from scripts.reference.markdown import code, line, table
 
 SHARED_BY = 10
@@ -16,7 +15,7 @@ SHARED_BY = 10
 
 def blocks() -> Iterator[str]:
     """The paragraphs and tables of the page."""
-    commands = dict(_commands(add_options(typer.main.get_command(app)), "kingbus"))
+    commands = dict(_commands(command_tree(), "kingbus"))
     rows = {name: _rows(name, command) for name, command in commands.items()}
     counts = Counter(row for each in rows.values() for row in each)
     shared = [row for row, count in counts.items() if count >= SHARED_BY]

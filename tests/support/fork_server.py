@@ -22,7 +22,7 @@ import trio  # noqa: F401  # before httpcore, as in `kingbus.__main__`
 
 import kingbus
 from kingbus.__main__ import main as run
-from kingbus.cli.main import command_tree
+from kingbus.cli.main import SUBCOMMANDS, command_tree
 from kingbus.daemon.tls import peer_tls
 from kingbus.mysql import auth
 from kingbus.replicas import certificate
@@ -95,7 +95,8 @@ def main() -> None:
     """Prepare, then fork on request."""
     _import_everything()
     _build_models()
-    command_tree()
+    for name in SUBCOMMANDS:
+        command_tree(name)
     _make_keys()
     _hash_the_usual_password()
     _choose_a_fast_curve()

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.security.certificate_files import load_pem, set_chain_rules
 from kingbus.security.secrets import Secret
 
 _UNKNOWN_ISSUER: Final = frozenset({18, 19, 20, 21})
@@ -39,6 +38,8 @@ class ClientTls:
 
     def context(self) -> ssl.SSLContext:
         """For connections; loading the system's authorities takes 0.1 s."""
+        from kingbus.security.certificate_files import load_pem, set_chain_rules
+
         context = ssl.create_default_context(cadata=self.authorities or None)
         context.minimum_version = ssl.TLSVersion.TLSv1_2  # Debian's Python sets none
         set_chain_rules(context)

@@ -18,9 +18,7 @@ from kingbus.errors import KingbusError
 from kingbus.health.released_texts import problems_of
 from kingbus.health.source_effects import refused_login
 from kingbus.inputs.units import format_size
-from kingbus.node.lag import CAUGHT_UP_SECONDS
 from kingbus.problems import NEXT_LOGIN_FAILS
-from kingbus.state.authentication import AUTHENTICATION_VERSION
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -60,6 +58,8 @@ def upgrade_check(
 
     Exit code 1 if there is one that cannot.
     """
+    from kingbus.node.lag import CAUGHT_UP_SECONDS
+
     members, warnings = _members(admin, token_file)
     if len({each.applied for each in members} - {None}) > 1:
         # Entries say nothing about time, and members of earlier versions report nothing else.
@@ -134,6 +134,8 @@ def _open_members(
     known: Sequence[ClusterMemberData], statuses: Mapping[str, MemberStatusData]
 ) -> list[str]:
     """The warning about members that will require credentials after the upgrade, if any."""
+    from kingbus.state.authentication import AUTHENTICATION_VERSION
+
     problems = [each for status in statuses.values() for each in problems_of(status)]
     if of_members := [each["text"] for each in problems if each["code"] == "auth-mixed"]:
         return of_members[:1]

@@ -1,0 +1,47 @@
+"""A command imports only what it uses, and is the same as with all others imported."""
+
+import subprocess
+import sys
+from typing import Any
+
+import pytest
+
+from kingbus.cli.main import SUBCOMMANDS, command_tree, invoke
+from tests.support.relay_node import RelayNode
+
+_SLOW = {"trio", "google.protobuf", "cryptography", "numpy", "structlog", "fastapi", "pymysql"}
+_LISTING_IMPORTS = """
+import atexit, sys
+atexit.register(lambda: print(*sys.modules))
+from kingbus.__main__ import main
+main()
+"""
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("command", ["status", "binlog find --table shop.orders"])
+def test_slow_packages_are_not_imported(log: RelayNode, command: str) -> None:
+    words = [sys.executable, "-c", _LISTING_IMPORTS, *command.split()]
+    ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
+    *printed, modules = ended.stdout.splitlines()
+    assert printed, ended.stderr
+    imported = set(modules.split())
+    assert not imported & _SLOW
+    assert imported & set(SUBCOMMANDS.values()) == {SUBCOMMANDS[command.split(maxsplit=1)[0]]}
+
+
+def _help(root: Any, name: str) -> str:
+    command = root.commands[name]
+    parent = root.context_class(root, **root.context_settings)
+    return str(command.get_help(command.context_class(command, parent, info_name=name)))
+
+
+def test_a_subcommand_alone_is_as_in_the_whole_tree() -> None:
+    assert list(command_tree().commands) == list(SUBCOMMANDS)
+    for name in SUBCOMMANDS:
+        assert _help(command_tree(name), name) == _help(command_tree(), name)
+
+
+def test_a_mistyped_name_gets_a_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
+    assert invoke(["statsu"]) == 2
+    assert "'status'" in capsys.readouterr().err
