@@ -34,6 +34,7 @@ heartbeat-interval: 100ms
 election-timeout: 1s
 
 ## Disk space for the log and its index, from 2 x `segment-size` to 1024 TB. A bare number is in GB.
+## Small transactions take about 1.3 times their size in the binlog, large ones 1.1 times.
 ## When the smallest reserve among the members is used up, the oldest binlog files are purged.
 reserve-data-size: 20
 
@@ -64,7 +65,8 @@ log-level: info
 
 ## How this node stores the log on its disk. Applies to new segments after a restart.
 # at-rest:
-#   ## Compress each batch, unless it would shrink by less than a sixteenth.
+#   ## Compress each batch, unless it would shrink by less than a sixteenth. Small ones are
+#   ## compressed together, once their segment is full.
 #   compress: none
 #   ## The zstd level, 1 (the default) to 19. Above 3 a node may not keep up.
 #   level: 1

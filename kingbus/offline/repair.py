@@ -13,6 +13,7 @@ from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.errors import REPLACE_MEMBER, KingbusError
 from kingbus.raft.types import Entry, EntryType
 from kingbus.relay.check import check_state
+from kingbus.state.command import head_bytes
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.errors import StorageError
@@ -52,7 +53,7 @@ def repaired(data_dir: Path, api: AdminClient, *, key_file: Path | None = None) 
                 f" {api.url} to one of cluster {theirs:x}",
                 hint="Name a member of its own cluster.",
             )
-        for done in repair_log(directory.log_path, _fetch(api)):
+        for done in repair_log(directory.log_path, _fetch(api), keys=keys, head_bytes=head_bytes):
             taken = f", {done.entries} entries from {api.url}" if done.entries else ""
             yield f"{done.path}: {done.what}{taken}"
         yield from _state_repaired(directory, keys)

@@ -18,11 +18,13 @@ from kingbus.state.authentication import AUTHENTICATION_VERSION
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
-COMMAND_VERSION: Final = 11
+COMMAND_VERSION: Final = 12
 """The highest version that this program understands. Version 2 added users of all listeners,
 accepted gaps, sources by position, MariaDB sources, compressed connections and the source's
 settings in a session; version 3 named channels; versions 4 to 11 what `version_needed` lists.
 """
+PACKED_VERSION: Final = 12
+"""The first version that reads packed segments. No command needs it."""
 IDENTITY_VERSION: Final = 11
 """The first version that draws the identity of a new cluster at random."""
 ADVERTISED_VERSION: Final = 7
@@ -217,6 +219,11 @@ def split(data: BytesLike) -> tuple[memoryview, int]:
             f"an entry of {len(view)} bytes names a command of {length} bytes"
         )
     return view[LENGTH_BYTES:end], end
+
+
+def head_bytes(data: bytes) -> int:
+    """The offset of the packets that the data names, for storing them apart. Checks nothing."""
+    return LENGTH_BYTES + int.from_bytes(data[:LENGTH_BYTES], "little")
 
 
 def decode_steady(data: BytesLike) -> tuple[EventBatch, memoryview] | None:

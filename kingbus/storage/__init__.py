@@ -10,6 +10,8 @@ threading rules.
 | `log`, `appender` | the log, and its writing half |
 | `stored_entries`, `stored_entry`, `tails`, `cache` | its reading half |
 | `segment`, `record`, `checked` | a segment, its records, and which of them were verified |
+| `packing`, `packed_writer` | rewriting closed segments of small entries in blocks |
+| `block`, `block_reader` | such a block, and reading it |
 | `at_rest`, `log_keys`, `note_seal` | compression and encryption of entries, and of notes |
 | `open_log`, `crash_scan`, `replay` | opening the log: finding it and reading its records |
 | `verify`, `repair` | checking and repairing the log of a stopped node |

@@ -24,7 +24,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from threading import Lock
+from threading import Lock, local
 from typing import Final, Self
 
 import zstandard
@@ -43,14 +43,17 @@ __all__ = [
     "FORMS",
     "FORM_BYTES_MAX",
     "LENGTH_BYTES",
+    "SAVED_PART_MIN",
     "SEALED",
     "AtRest",
     "AtRestStatus",
+    "Bytes",
     "Keyring",
     "Packed",
     "Packer",
     "RestKey",
     "data_length",
+    "decompressed",
     "open_body",
 ]
 
@@ -296,18 +299,27 @@ def open_body(
     if len(rest) < _CRC.size:
         raise ValueError("too short for its format")
     crc, body = int(_CRC.unpack_from(rest)[0]), rest[_CRC.size :]
-    data = _decompressed(body, length) if flags & COMPRESSED else bytes(body)
+    data = decompressed(body, length) if flags & COMPRESSED else bytes(body)
     if len(data) != length or crc32(data) != crc:
         raise ValueError("the checksum of the decoded data is wrong")
     return data, crc
 
 
-def _decompressed(frame: memoryview, length: int) -> bytes:
+class _Contexts(local):
+    """One for each thread: making a context takes longer than decompressing a small entry."""
+
+    def __init__(self) -> None:
+        self.decompressor = zstandard.ZstdDecompressor()
+
+
+_contexts = _Contexts()
+
+
+def decompressed(frame: memoryview, length: int) -> bytes:
     """Raise ValueError unless the frame has that many bytes. Call it before memory is allocated."""
     try:
         if zstandard.frame_content_size(frame) != length:
             raise ValueError("its zstd frame has another length than recorded")
-        # A context of its own, because several threads read at the same time.
-        return zstandard.ZstdDecompressor().decompress(frame)
+        return _contexts.decompressor.decompress(frame)
     except zstandard.ZstdError as error:
         raise ValueError(f"its zstd frame cannot be decompressed: {error}") from None

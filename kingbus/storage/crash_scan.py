@@ -56,6 +56,10 @@ def find_last(files: FileSystem, directory: Path) -> tuple[Segment, Replay] | No
     if not newest:
         return None
     segment = _segment(files, directory / names[newest])
+    if segment.header.packed:
+        raise CorruptRecordError(
+            segment.path, 0, "it is packed, so the segment after it is missing"
+        )
     fd = files.open(segment.path)
     try:
         return segment, Replay(files, fd, segment.path, segment.header).run()

@@ -7,6 +7,7 @@ power between any two operations. `LocalFileSystem` is the real one.
 import errno
 import fcntl
 import os
+import weakref
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +20,14 @@ from kingbus import durable_files
 from kingbus.storage.errors import DirectoryInUseError
 from kingbus.syscalls import read_cached
 
-__all__ = ["DescriptorPool", "FileSystem", "LocalFileSystem", "is_no_room", "write_all"]
+__all__ = [
+    "DescriptorPool",
+    "FileSystem",
+    "FormerFile",
+    "LocalFileSystem",
+    "is_no_room",
+    "write_all",
+]
 
 Buffer = bytes | bytearray | memoryview
 
@@ -261,6 +269,26 @@ def write_all(files: FileSystem, fd: int, buffers: Sequence[Buffer], offset: int
         if written:
             waiting[at] = waiting[at][written:]
     return offset
+
+
+class FormerFile:
+    """Keeps a file readable after another one took its name, for those who know places in it.
+
+    They refer to this object, and the file is closed when the last of them lets go.
+    """
+
+    def __init__(self) -> None:
+        self.fd: int | None = None
+
+    def keep(self, files: FileSystem, path: Path) -> None:
+        """Open the file; call this before it loses its name."""
+        fd = files.open(path)
+        weakref.finalize(self, files.close_removed, fd).atexit = False
+        self.fd = fd
+
+    def instead_of(self, fd: int) -> int:
+        """The descriptor to use, given one that has already been opened by name."""
+        return fd if self.fd is None else self.fd
 
 
 class DescriptorPool:

@@ -16,6 +16,7 @@ A directory with a log looks like this:
     0000000002-00000000000000004711.segment
     next.segment                                  room reserved for the next one
     repair.segment                                one that is being repaired
+    packing.segment                               one that is being packed
     synced                                        how far the log was durable when last idle
 """
 
@@ -91,6 +92,8 @@ class LogStore(StoredEntries):
         self.reserve_bytes = reserve_bytes
         self.index_bytes = index_bytes
         """The part of the reserve that is not for the log. The owner of the index sets it."""
+        self.packing_bytes = 0
+        """The part of the reserve that the copy of a segment takes while it is being packed."""
         self._at_rest = at_rest
         self.problems: list[Problem] = []
         self.torn_tail: TornTail | None = None
@@ -360,14 +363,18 @@ class LogStore(StoredEntries):
                 # Unlinking a closed segment would free it at once, and writes would wait 0.1 s.
                 with suppress(OSError):  # no descriptor is left
                     holding.callback(self._files.close_removed, self._files.open(segment.path))
-                self._files.unlink(segment.path)
+                with self._naming:
+                    self._files.unlink(segment.path)
             self._pool.drop(segment.path)
             removed = True
         if removed:
             self._files.sync_directory(self._directory)
 
     def _may_preallocate(self, closed_bytes: int) -> bool:
-        return closed_bytes + 2 * self._segment_bytes <= self.reserve_bytes - self.index_bytes
+        return self._spare_beside(closed_bytes) >= self.packing_bytes
+
+    def _spare_beside(self, closed_bytes: int) -> int:
+        return self.reserve_bytes - self.index_bytes - closed_bytes - 2 * self._segment_bytes
 
     # On the loop
 
@@ -466,6 +473,26 @@ class LogStore(StoredEntries):
     def segment_bytes(self) -> int:
         """The size of a full segment."""
         return self._segment_bytes
+
+    @property
+    def spare_bytes(self) -> int:
+        """What the reserve has left besides the index, the segments, and the next segment."""
+        return self._spare_beside(self._closed_bytes)
+
+    @property
+    def directory(self) -> Path:
+        """Where the segments are."""
+        return self._directory
+
+    @property
+    def files(self) -> FileSystem:
+        """The file system of the directory."""
+        return self._files
+
+    @property
+    def at_rest(self) -> AtRest:
+        """The form of new entries."""
+        return self._at_rest
 
     def form(self) -> AtRest:
         """The form of entries that can be added to the last segment."""

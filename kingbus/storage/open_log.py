@@ -25,7 +25,14 @@ from kingbus.storage.crash_scan import (
 from kingbus.storage.errors import NotEnoughSpaceError, StorageError
 from kingbus.storage.files import FileSystem, is_no_room
 from kingbus.storage.record import LogStart
-from kingbus.storage.segment import NEXT_NAME, REPAIR_NAME, Segment, SegmentIndex, sequence_of
+from kingbus.storage.segment import (
+    NEXT_NAME,
+    PACKING_NAME,
+    REPAIR_NAME,
+    Segment,
+    SegmentIndex,
+    sequence_of,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +76,7 @@ class Opening:
         """The directory is locked. Blocks."""
         files, directory = self.files, self.directory
         names = files.names(directory)
-        for name in (NEXT_NAME, REPAIR_NAME):
+        for name in (NEXT_NAME, REPAIR_NAME, PACKING_NAME):
             if name in names:  # it may contain part of a segment that never got its name
                 files.unlink(directory / name)
         problems = self._check_space()

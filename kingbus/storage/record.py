@@ -7,8 +7,8 @@
     kind      u8   RecordKind
     entry     u8   the entry's type
     flags     u16  of an entry: the form in which its data is stored, see `at_rest`; 0: unchanged
-    index     u64  of an entry; 0 otherwise
-    term      u64  of an entry; 0 otherwise
+    index     u64  of an entry, or of a block's first one; 0 otherwise
+    term      u64  of an entry or a block; 0 otherwise
 
 All numbers are little-endian. `crc` covers `body_crc`, so together they cover every byte, and a
 known checksum of the body need not be computed again. `previous` chains the records: an older
@@ -66,6 +66,7 @@ class RecordKind(IntEnum):
     LOG_START = 3
     SYNCED = 4
     INDEX = 5
+    BLOCK = 6
 
 
 def pack_header(

@@ -5,23 +5,30 @@ only if the chain proves that it is, byte for byte, what was there: the header o
 contains its checksum. In a closed segment only the entries matter. It is written again, with all
 entries that still verify here and the others from the peer, up to the length that the next segment
 gives, and replaces the old one when it gets its name. The index at a segment's end follows from the
-log and needs no peer. A segment that may contain compressed or sealed entries gets none from a
-peer. Anything that cannot be proven is refused, naming the place: then the member has to be
+log and needs no peer. A packed segment keeps the blocks that verify, and the others are made again
+of the peer's entries. Any other segment that may contain compressed or sealed entries gets none
+from a peer. Anything that cannot be proven is refused, naming the place: then the member has to be
 replaced. Must not know how to reach a peer.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import product
 from pathlib import Path
 
 from kingbus.crc import crc32
 from kingbus.errors import REPLACE_MEMBER, KingbusError
 from kingbus.raft.types import Entry, HardState
+from kingbus.storage.at_rest import Keyring
+from kingbus.storage.block import HeadBytes
+from kingbus.storage.block_reader import read_block
 from kingbus.storage.crash_scan import check_tail, find_last, find_log, synced_when_idle
 from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem, write_all
 from kingbus.storage.layout import LOCK_FILE
+from kingbus.storage.packed_writer import PackedWriter
 from kingbus.storage.record import (
     BODY_BYTES_MAX,
     CRC_BYTES,
@@ -43,6 +50,7 @@ from kingbus.storage.segment import (
     Segment,
     SegmentHeader,
     SegmentIndex,
+    is_complete,
     pack_footer,
     read_footer,
     read_header,
@@ -81,13 +89,19 @@ class Repaired:
 
 
 def repair_log(
-    directory: Path, fetch: Fetch, *, files: FileSystem | None = None
+    directory: Path,
+    fetch: Fetch,
+    *,
+    files: FileSystem | None = None,
+    keys: Keyring | None = None,
+    head_bytes: HeadBytes = len,
 ) -> Iterator[Repaired]:
     """Repair what can be repaired, and report each repair once it is durable. Blocks.
 
     Each step may be interrupted, and everything may be repeated. Raises DirectoryInUseError,
     CannotRepairError, CorruptRecordError if the head of a segment is damaged or a segment is
-    missing, and what `fetch` raises.
+    missing, and what `fetch` raises. New blocks of a packed segment are split by `head_bytes`;
+    SealedLogError if they have to be sealed with a key that is not among `keys`.
     """
     files = files or LocalFileSystem()
     lock = files.lock(directory / LOCK_FILE)
@@ -99,8 +113,9 @@ def repair_log(
         found = find_log(files, directory)
         if found is None:
             raise StorageError(f"{directory} holds no log")
+        repack = partial(_repack, files, fetch, keys if keys is not None else Keyring(), head_bytes)
         for segment, after in zip(found.segments, found.segments[1:], strict=False):
-            yield from _repair_closed(files, segment, after.header, fetch)
+            yield from _repair_closed(files, segment, after.header, fetch, repack)
     except OSError as error:
         raise StorageError(f"cannot repair the log in {directory}: {error}") from error
     finally:
@@ -111,24 +126,30 @@ def repair_log(
 
 
 def _repair_closed(
-    files: FileSystem, segment: Segment, after: SegmentHeader, fetch: Fetch
+    files: FileSystem,
+    segment: Segment,
+    after: SegmentHeader,
+    fetch: Fetch,
+    repack: Callable[[int, Segment, SegmentHeader, SegmentIndex], int],
 ) -> Iterator[Repaired]:
     fd = files.open(segment.path, write=True)
     try:
         replay = Replay(files, fd, segment.path, segment.header).run()
         footer = read_footer(files, fd)
-        if replay.end == after.previous_end:
+        if is_complete(segment.header, replay.index, replay.end, after):
             if footer != (replay.index, replay.end):
                 _write_footer(files, fd, replay.index, replay.end, replay.previous)
                 yield Repaired(path=segment.path, what="the index at its end was written again")
             return
-        if segment.header.transforms:
+        index = footer[0] if footer and is_complete(segment.header, *footer, after) else None
+        if segment.header.packed:
+            entries = repack(fd, segment, after, index or replay.index)
+        elif segment.header.transforms:
             raise CannotRepairError(
                 segment.path, replay.end, f"{replay.fault or 'it is truncated'}; {_OF_OTHER_FORM}"
             )
-        index = footer[0] if footer is not None and footer[1] == after.previous_end else None
-        whole = _Rebuilt(files, fd, segment, after, index=index, fetch=fetch)
-        entries = whole.write()
+        else:
+            entries = _Rebuilt(files, fd, segment, after, index=index, fetch=fetch).write()
     finally:
         files.close(fd)
     yield Repaired(
@@ -136,6 +157,72 @@ def _repair_closed(
         what=f"written again, damaged at byte {replay.end}: {replay.fault or 'it is truncated'}",
         entries=entries,
     )
+
+
+def _repack(
+    files: FileSystem,
+    fetch: Fetch,
+    keys: Keyring,
+    head_bytes: HeadBytes,
+    old: int,
+    segment: Segment,
+    after: SegmentHeader,
+    known: SegmentIndex,
+) -> int:
+    """Write a packed segment again, and return how many entries came from the peer.
+
+    `known` is its index, or the beginning of that.
+    """
+    header, path = segment.header, segment.path.parent / REPAIR_NAME
+    if header.key_id:
+        keys.require(header.key_id, segment.path)
+    fd = files.open(path, create=True)
+    try:
+        # The header does not say whether tails were compressed; sealed ones are read whole anyway.
+        level = int(header.transforms)
+        writer = PackedWriter(files, fd, header, keys=keys, level=level, head_bytes=head_bytes)
+        at, taken = header.first_index, 0
+        while at < after.first_index:
+            stop = after.first_index
+            if at <= known.last_index:
+                run = known.locate(at)
+                stop = min(stop, run.stop)
+                with suppress(CorruptRecordError):
+                    writer.copy(*read_block(files, old, segment.path, run)[:3])
+                    at = stop
+            for entry in _of_peer(fetch, segment, at, stop):
+                if at <= known.last_index and entry.term != known.term(at):
+                    raise _other_log(segment, entry.index, entry.term)
+                writer.add([entry])
+                taken += 1
+            at = stop
+        writer.finish()
+        terms, last = [header.previous_term, *writer.index.terms], after.first_index - 1
+        if terms != sorted(terms) or writer.index.term(last) != after.previous_term:
+            raise _other_log(segment, last, writer.index.term(last))
+    except (KingbusError, OSError):
+        files.unlink(path)  # it may be what fills the disk
+        raise
+    finally:
+        files.close(fd)
+    files.rename(path, segment.path)
+    files.sync_directory(path.parent)
+    return taken
+
+
+def _of_peer(fetch: Fetch, segment: Segment, lo: int, hi: int) -> Iterator[Entry]:
+    while lo < hi:
+        entries = fetch(lo, min(hi, lo + FETCH_ENTRIES))[: hi - lo]
+        if not entries or any(each.index != at for at, each in enumerate(entries, lo)):
+            what = f"the peer did not send entry {lo}"
+            raise CannotRepairError(segment.path, segment.header.size, what)
+        yield from entries
+        lo += len(entries)
+
+
+def _other_log(segment: Segment, index: int, term: int) -> CannotRepairError:
+    what = f"entry {index} cannot be of term {term}: the peer has another log"
+    return CannotRepairError(segment.path, segment.header.size, what)
 
 
 def _write_footer(files: FileSystem, fd: int, index: SegmentIndex, end: int, previous: int) -> None:

@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError
 from kingbus.crc import crc32
 from kingbus.raft.types import Entry, HardState, encoded_size
 from kingbus.storage.at_rest import FORMS, LENGTH_BYTES, SEALED, Keyring, data_length, open_body
+from kingbus.storage.block import Block, BlockPlace, count_of, open_block
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
@@ -29,7 +30,7 @@ from kingbus.storage.record import (
     SyncedMark,
     unpack_hard_state,
 )
-from kingbus.storage.segment import SegmentHeader, SegmentIndex, read_header
+from kingbus.storage.segment import Location, SegmentHeader, SegmentIndex
 
 __all__ = [
     "EntryReader",
@@ -151,7 +152,10 @@ class Replay:
             if crc32(body) != body_crc:
                 self._stop("the record's body does not verify")
                 break
-            if kind == RecordKind.ENTRY:
+            if self._header.packed and kind != RecordKind.INDEX:
+                if not self._block(body, HEADER.unpack_from(view, at)[4:], start + at):
+                    break
+            elif kind == RecordKind.ENTRY:
                 if flags and not self._opens(body, flags, index, term, entry_type):
                     break
                 if not self._entry(index, term, entry_type, start + at):
@@ -161,6 +165,32 @@ class Replay:
             self.previous = crc
             at = stop
             self.end = start + at
+
+    def _block(self, body: memoryview, described: tuple[int, ...], offset: int) -> bool:
+        """Take a record of a packed segment; it is opened as far as the keys allow."""
+        kind, entry_type, flags, first, term = described
+        last, key_id, keys = self.index.last_index, self._header.key_id, self._keys
+        try:
+            count = count_of(body)
+            if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES):
+                raise ValueError(f"it is of kind {kind} and type {entry_type}")
+            if first != last + 1 or term < self._last_term:
+                raise ValueError(f"it cannot follow entry {last} of term {self._last_term}")
+            if keys is not None and key_id and key_id not in keys:
+                self.unopened += count
+            elif keys is not None:
+                cipher = keys.cipher(key_id, self._header.segment_id) if key_id else None
+                place = BlockPlace(
+                    first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type]
+                )
+                open_block(body, flags, cipher, place).data(first, first)
+        except ValueError as error:
+            self._stop(f"the block of entry {first}: {error}")
+            return False
+        self.index.add_block(first, count, term, offset)
+        self._last_term = term
+        self.entries += count
+        return True
 
     def _opens(self, body: memoryview, flags: int, index: int, term: int, entry_type: int) -> bool:
         """Check an entry that is stored in another form, as far as that is possible."""
@@ -325,12 +355,28 @@ class EntryReader:
         """Where each entry's data ends in its file; 0 if it is stored in another form."""
         self.full = False
 
+    def take_block(self, block: Block, path: Path, run: Location, *, lo: int, hi: int) -> None:
+        """Entries lo to hi-1 of the block that was read for a run."""
+        term, entry_type, entries = block.place.term, block.place.entry_type, self.entries
+        try:
+            found = block.data(lo, hi)
+        except ValueError as error:
+            what = f"the block of entry {run.first}: {error}"
+            raise CorruptRecordError(path, run.offset, what) from None
+        for index, data in enumerate(found, lo):
+            self._left -= encoded_size(term, index, entry_type, len(data))
+            if self._left < 0 and entries:
+                self.full = True
+                return
+            entries.append(Entry(term, index, entry_type, data, crc32(data)))
+            self.ends += (0,)
+
     def read_run(
-        self, fd: int, path: Path, *, offset: int, first: int, lo: int, hi: int, large: bool
+        self, fd: int, path: Path, header: SegmentHeader, run: Location, *, lo: int, hi: int
     ) -> None:
-        """Entries lo to hi-1 of a run whose first entry, at `offset`, is `first` <= lo."""
-        block = self._files.pread(fd, HEADER_BYTES if large else READ_BYTES, offset)
-        at, expected = 0, first
+        """Entries lo to hi-1 of a run of the segment with this header."""
+        offset, at, expected = run.offset, 0, run.first
+        block = self._files.pread(fd, HEADER_BYTES if run.large else READ_BYTES, offset)
         while expected < hi:
             if len(block) - at < HEADER_BYTES:
                 offset += at
@@ -369,7 +415,7 @@ class EntryReader:
                     path, offset + at, f"the body of entry {index} does not verify"
                 )
             if flags:
-                place = (fd, path, offset + at)
+                place = (header, path, offset + at)
                 data, body_crc = self._opened(place, data, flags, index, term, entry_type)
             self.entries.append(Entry(term, index, ENTRY_TYPES[entry_type], data, body_crc))
             at = start + length
@@ -384,7 +430,7 @@ class EntryReader:
 
     def _opened(
         self,
-        place: tuple[int, Path, int],
+        place: tuple[SegmentHeader, Path, int],
         stored: bytes,
         flags: int,
         index: int,
@@ -392,10 +438,9 @@ class EntryReader:
         entry_type: int,
     ) -> tuple[bytes, int]:
         """The data of an entry that is stored in another form, and its checksum."""
-        fd, path, offset = place
+        header, path, offset = place
         cipher = None
         if flags & SEALED:
-            header = read_header(self._files, fd, path)
             if not header.key_id:
                 raise CorruptRecordError(path, offset, "a sealed entry in a segment without a key")
             self._keys.require(header.key_id, path)

@@ -12,23 +12,28 @@ entry and all after it from the log: the log is the result of reading all record
 change under a reader, and a crash leaves a valid beginning of the segment. A segment never contains
 entries below its first index: a truncation that reaches further back begins a new segment, which
 names the one that it continues.
+
+A closed segment may be replaced as a whole by its packed form, see `packed_writer`. That has the
+same name and the same entries, in blocks, and its index has a point for each block.
 """
 
 import struct
 import sys
 from array import array
 from bisect import bisect_right
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError, NewerFormatError
-from kingbus.storage.files import FileSystem
+from kingbus.storage.files import FileSystem, FormerFile
 from kingbus.storage.record import HEADER, HEADER_BYTES, RecordKind, pack_record
 
 __all__ = [
     "FORMAT_VERSION",
     "NEXT_NAME",
+    "PACKED_VERSION",
+    "PACKING_NAME",
     "REPAIR_NAME",
     "SEGMENT_HEADER_BYTES",
     "SYNCED_NAME",
@@ -37,6 +42,7 @@ __all__ = [
     "Segment",
     "SegmentHeader",
     "SegmentIndex",
+    "is_complete",
     "pack_footer",
     "read_footer",
     "read_header",
@@ -48,6 +54,10 @@ FORMAT_VERSION = 1
 TRANSFORMED_VERSION = 2
 """For segments that may contain compressed or sealed entries. A program that does not know these
 forms must not mistake the stored bytes for data."""
+PACKED_VERSION = 3
+"""For segments that consist of blocks."""
+PACKING_NAME = "packing.segment"
+"""The file in which the packed form of a segment is written."""
 NEXT_NAME = "next.segment"
 """The preallocated file that becomes the next segment."""
 REPAIR_NAME = "repair.segment"
@@ -64,7 +74,12 @@ _CRC = struct.Struct("<I")
 SEGMENT_HEADER_BYTES = _HEADER.size + _CRC.size
 """The length of a header of version 1."""
 _KEY_ID = struct.Struct("<8s")
-_HEADER_BYTES_MAX = SEGMENT_HEADER_BYTES + _KEY_ID.size
+_TRANSFORMS = struct.Struct("<?3x")
+_HEADER_BYTES = {
+    FORMAT_VERSION: SEGMENT_HEADER_BYTES,
+    TRANSFORMED_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID.size,
+    PACKED_VERSION: SEGMENT_HEADER_BYTES + _KEY_ID.size + _TRANSFORMS.size,
+}
 
 
 def segment_name(sequence: int, first_index: int) -> str:
@@ -88,7 +103,8 @@ class SegmentHeader:
     `previous_sequence` is the segment with the entry before `first_index` (0: the log starts here),
     `previous_term` the term of that entry, and `previous_end` where the records of that file end.
     With `transforms` the segment may contain compressed or sealed entries. `key_id`, in
-    hexadecimal, names the cluster key that seals them, and is empty if none does.
+    hexadecimal, names the cluster key that seals them, and is empty if none does. A `packed` one
+    consists of blocks; the `previous_end` of the next segment is where it ended before that.
     """
 
     sequence: int
@@ -101,17 +117,25 @@ class SegmentHeader:
     member_id: int = 0
     transforms: bool = False
     key_id: str = ""
+    packed: bool = False
+
+    @property
+    def version(self) -> int:
+        """The lowest format that can describe the segment."""
+        if self.packed:
+            return PACKED_VERSION
+        return TRANSFORMED_VERSION if self.transforms else FORMAT_VERSION
 
     @property
     def size(self) -> int:
         """The length of the header, after which the first record begins."""
-        return _HEADER_BYTES_MAX if self.transforms else SEGMENT_HEADER_BYTES
+        return _HEADER_BYTES[self.version]
 
     def pack(self) -> tuple[bytes, int]:
         """The bytes, and their CRC32, with which the chain of records starts."""
         fixed = _HEADER.pack(
             _MAGIC,
-            TRANSFORMED_VERSION if self.transforms else FORMAT_VERSION,
+            self.version,
             self.size,
             self.cluster_id,
             self.member_id,
@@ -122,8 +146,10 @@ class SegmentHeader:
             self.previous_end,
             self.segment_id,
         )
-        if self.transforms:
+        if self.transforms or self.packed:
             fixed += _KEY_ID.pack(bytes.fromhex(self.key_id))
+        if self.packed:
+            fixed += _TRANSFORMS.pack(self.transforms)
         crc = crc32(fixed)
         return fixed + _CRC.pack(crc), crc
 
@@ -139,7 +165,7 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
     It is durable before the file gets its name, so damage is a CorruptRecordError, never a torn
     write. NewerFormatError for a later version.
     """
-    data = files.pread(fd, _HEADER_BYTES_MAX, 0)
+    data = files.pread(fd, _HEADER_BYTES[PACKED_VERSION], 0)
     if len(data) < SEGMENT_HEADER_BYTES or data[:8] != _MAGIC:
         raise CorruptRecordError(path, 0, "this is not a segment of a kingbus log")
     (
@@ -155,15 +181,17 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
         previous_end,
         segment_id,
     ) = _HEADER.unpack_from(data)
-    if version > TRANSFORMED_VERSION:
+    if version > PACKED_VERSION:
         raise NewerFormatError(
-            f"{path} has format {version}; this version knows up to {TRANSFORMED_VERSION}"
+            f"{path} has format {version}; this version knows up to {PACKED_VERSION}"
         )
-    transforms = version == TRANSFORMED_VERSION
-    summed = _HEADER.size + (_KEY_ID.size if transforms else 0)
+    summed = _HEADER_BYTES.get(version, SEGMENT_HEADER_BYTES) - _CRC.size
     if len(data) < summed + _CRC.size or crc32(data[:summed]) != _CRC.unpack_from(data, summed)[0]:
         raise CorruptRecordError(path, 0, "the segment's header does not verify")
-    key_id: bytes = _KEY_ID.unpack_from(data, _HEADER.size)[0] if transforms else b""
+    key_id: bytes = _KEY_ID.unpack_from(data, _HEADER.size)[0] if version > FORMAT_VERSION else b""
+    transforms, packed = version == TRANSFORMED_VERSION, version == PACKED_VERSION
+    if packed:
+        (transforms,) = _TRANSFORMS.unpack_from(data, _HEADER.size + _KEY_ID.size)
     header = SegmentHeader(
         sequence=sequence,
         first_index=first_index,
@@ -175,6 +203,7 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
         member_id=member_id,
         transforms=transforms,
         key_id=key_id.hex() if any(key_id) else "",
+        packed=packed,
     )
     if path.name != segment_name(sequence, first_index):
         raise CorruptRecordError(
@@ -274,6 +303,13 @@ class SegmentIndex:
             self.last_term = term
         self.last_index = index
 
+    def add_block(self, first: int, count: int, term: int, offset: int) -> None:
+        """Add a record at `offset` with the next `count` entries."""
+        assert first == self.last_index + 1, (first, self.last_index)
+        self._since_point = POINT_ENTRIES  # makes it a point
+        self.add(first, term, offset)
+        self.last_index += count - 1
+
     def merge(self, tail: "SegmentIndex") -> None:
         """Add what a tail of this index has collected."""
         if tail.cut is not None:
@@ -367,7 +403,9 @@ class Segment:
     """One segment of an open log, shared by the writer and the readers.
 
     `index` is None for a closed one that has not been read yet. `end` is where its records end (for
-    the active one, as last published), `file_bytes` what it counts against the reserve.
+    the active one, as last published), `file_bytes` what it counts against the reserve. Packing
+    changes `header`, `index`, `file_bytes` and `former` together, under the readers' lock; `end`
+    stays, because it is only needed for the form that is not packed.
     """
 
     path: Path
@@ -376,6 +414,7 @@ class Segment:
     end: int = 0
     file_bytes: int = 0
     rebuilt: bool = False
+    former: FormerFile = field(default_factory=FormerFile)
 
     @property
     def first_index(self) -> int:
@@ -386,6 +425,13 @@ class Segment:
     def sequence(self) -> int:
         """Its number."""
         return self.header.sequence
+
+
+def is_complete(header: SegmentHeader, index: SegmentIndex, end: int, after: SegmentHeader) -> bool:
+    """Whether records with this index and end are all of a closed segment, as the next one says."""
+    if header.packed:
+        return index.last_index >= after.first_index - 1
+    return end == after.previous_end
 
 
 _TRAILER = struct.Struct("<QI8s")

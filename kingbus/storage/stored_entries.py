@@ -9,25 +9,36 @@ Must not know how a log is opened or written; `log.py` does that.
 
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from itertools import pairwise
+from pathlib import Path
 from threading import Lock
 
 from kingbus.raft.storage import CompactedError, UnavailableError
 from kingbus.raft.types import Entry
-from kingbus.storage.at_rest import Keyring
+from kingbus.storage.at_rest import Bytes, Keyring
+from kingbus.storage.block_reader import BlockReader
 from kingbus.storage.cache import EntryCache
 from kingbus.storage.checked import CheckedEntries
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.files import DescriptorPool, FileSystem
+from kingbus.storage.files import DescriptorPool, FileSystem, FormerFile
 from kingbus.storage.record import LogStart
 from kingbus.storage.replay import EntryReader, Replay
-from kingbus.storage.segment import Segment, SegmentIndex, read_footer
+from kingbus.storage.segment import (
+    Location,
+    Segment,
+    SegmentHeader,
+    SegmentIndex,
+    is_complete,
+    read_footer,
+)
 from kingbus.storage.stored_entry import StoredEntry
 from kingbus.storage.tails import Numbers, cut_tails
 
 INDEXES_MAX = 64
 """Indexes of closed segments kept in memory: about 64 KiB each for segments of 256 MiB."""
+RUN_BYTES_MAX = 1 << 20
 
 
 class StoredEntries:
@@ -47,6 +58,10 @@ class StoredEntries:
         self._pool = DescriptorPool(files)
         self._cache = EntryCache(cache_bytes)
         self._checked = CheckedEntries()
+        self._blocks = BlockReader(files)
+        self._naming = Lock()  # held while a segment's file is replaced or removed
+        self.saved_bytes: Mapping[int, int] = {}
+        """By how much packing has shrunk segments, by their first indexes."""
 
     def first_index(self) -> int:
         return self._log_start.index + 1
@@ -85,6 +100,11 @@ class StoredEntries:
             sizes = [segment.file_bytes for segment in self._segments[:-1]]
             return tuple(self._starts), (*sizes, self._active_bytes)
 
+    def closed_segments(self) -> list[tuple[Segment, int]]:
+        """All segments but the last, oldest first, each with the first index after it."""
+        with self._lock:
+            return list(zip(self._segments, self._starts[1:], strict=False))
+
     # Reading
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
@@ -108,6 +128,11 @@ class StoredEntries:
         """
         return self._read(lo, hi, max_bytes).entries
 
+    def read_run(self, lo: int, hi: int) -> list[Entry]:
+        """Like `read`, cut where the next call need not pass over any entry to begin."""
+        run = self._run_at(self._segment_at(lo)[0], lo)[2]
+        return self.read(lo, min(hi, run.stop), RUN_BYTES_MAX)
+
     def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
         """What `read` returns, and the place of each entry for `read_tails`. Any thread."""
         reader = self._read(lo, hi, max_bytes)
@@ -117,17 +142,30 @@ class StoredEntries:
         """The last `lengths` bytes of the entries with these rising indexes, joined. Any thread.
 
         They are not verified, and are other bytes if a segment was rewritten since `read_placed`
-        gave the places. None if the entries have to be `read`. Blocks, and raises like `read`.
+        gave the places. A packed segment needs no places. None if the entries have to be `read`.
+        Blocks, and raises like `read`.
         """
-        if not (places >= lengths).all():
-            return None
-        parts: list[bytes] = []
+        parts: list[Bytes] = []
         first = 0
         while first < len(indexes):
             segment, stop_index = self._segment_at(int(indexes[first]))
-            stop = int(indexes.searchsorted(stop_index))
-            with self._descriptor(segment) as fd:
-                parts += cut_tails(self._files, fd, places[first:stop], lengths[first:stop])
+            with self._lock:
+                header, former = segment.header, segment.former
+            if header.packed:
+                run = self._run_at(segment, int(indexes[first]))[2]
+                stop = int(indexes.searchsorted(min(run.stop, stop_index)))
+                with self._descriptor(segment, former) as fd:
+                    block = self._blocks.read(fd, segment.path, header, run, self.keys)
+                tails = block.tails(indexes[first:stop], lengths[first:stop])
+                if tails is None:
+                    return None
+                parts.append(tails)
+            else:
+                stop = int(indexes.searchsorted(stop_index))
+                if not (places[first:stop] >= lengths[first:stop]).all():
+                    return None
+                with self._descriptor(segment, former) as fd:
+                    parts += cut_tails(self._files, fd, places[first:stop], lengths[first:stop])
             first = stop
         return b"".join(parts)
 
@@ -137,27 +175,31 @@ class StoredEntries:
         at = lo
         while at < hi and not reader.full:
             segment, stop = self._segment_at(at)
-            index = self._index_of(segment)
-            with self._lock:
-                if at > index.last_index:
-                    raise UnavailableError
-                place = index.locate(at)
-            stop = min(hi, stop, place.stop)
-            with self._descriptor(segment) as fd:
-                reader.read_run(
-                    fd,
-                    segment.path,
-                    offset=place.offset,
-                    first=place.first,
-                    lo=at,
-                    hi=stop,
-                    large=place.large,
-                )
+            header, former, run = self._run_at(segment, at)
+            stop = min(hi, stop, run.stop)
+            with self._descriptor(segment, former) as fd:
+                if header.packed:
+                    block = self._blocks.read(fd, segment.path, header, run, self.keys)
+                    reader.take_block(block, segment.path, run, lo=at, hi=stop)
+                else:
+                    reader.read_run(fd, segment.path, header, run, lo=at, hi=stop)
             at = stop
         if reader.entries:
             with self._lock:
                 self._checked.add(reader.entries[0].index, reader.entries[-1].index + 1)
         return reader
+
+    def _run_at(self, segment: Segment, at: int) -> tuple[SegmentHeader, FormerFile, Location]:
+        """Where an entry is, and in which form of the segment."""
+        while True:
+            with self._lock:
+                header = segment.header
+            index = self._index_of(segment)
+            with self._lock:
+                if segment.header is header:  # otherwise it has just been packed
+                    if at > index.last_index:
+                        raise UnavailableError
+                    return header, segment.former, index.locate(at)
 
     def stored(self, index: int) -> StoredEntry | None:
         """The place of an entry whose bytes need no more checking. Never blocks.
@@ -172,10 +214,12 @@ class StoredEntries:
             segment, _ = self._segment_at(index)
         except (CompactedError, UnavailableError):
             return None
-        places = segment.index
-        if places is None or segment.header.transforms:
-            return None
         with self._lock:
+            places, former = segment.index, segment.former
+            if places is None or segment.header.transforms:
+                return None
+            if segment.header.packed:
+                return None
             if segment.sequence in self._loaded:
                 self._loaded.move_to_end(segment.sequence)
             if not places.first_index <= index <= places.last_index:
@@ -185,6 +229,7 @@ class StoredEntries:
             files=self._files,
             descriptors=self._pool,
             path=segment.path,
+            former=former,
             first=place.first,
             offset=place.offset,
             index=index,
@@ -192,11 +237,42 @@ class StoredEntries:
 
     # Segments and their indexes
 
+    def replace_segment(
+        self, segment: Segment, new: Path, *, header: SegmentHeader, index: SegmentIndex, stop: int
+    ) -> bool:
+        """Give a closed segment's name to a durable file with its entries before `stop`. Blocks.
+
+        False if these are no longer its entries in the log. Readers that know places in the old
+        file keep reading that one. Raises OSError. The caller syncs the directory.
+        """
+        size = self._files.file_bytes(new)
+        with self._naming:
+            if (segment, stop) not in self.closed_segments():
+                return False
+            former = segment.former  # closed on return, outside the locks, unless a reader has it
+            former.keep(self._files, segment.path)
+            try:
+                self._files.rename(new, segment.path)
+            except OSError:
+                segment.former = FormerFile()
+                raise
+            self._pool.drop(segment.path)
+            with self._lock:
+                segment.header, segment.index, segment.former = header, index, FormerFile()
+                segment.file_bytes, segment.rebuilt = size, False
+                self._set_segments(self._segments)
+        return True
+
     def _set_segments(self, segments: tuple[Segment, ...]) -> None:
         self._segments = segments
         self._starts = [segment.first_index for segment in segments]
         self._closed_bytes = sum(segment.file_bytes for segment in segments[:-1])
         self._active_bytes = segments[-1].file_bytes
+        self.saved_bytes = {
+            segment.first_index: max(0, after.header.previous_end - segment.file_bytes)
+            for segment, after in pairwise(segments)
+            if segment.header.packed
+        }
         live = {segment.sequence for segment in segments[:-1]}
         for sequence in [sequence for sequence in self._loaded if sequence not in live]:
             del self._loaded[sequence]
@@ -222,11 +298,11 @@ class StoredEntries:
             raise UnavailableError
 
     @contextmanager
-    def _descriptor(self, segment: Segment) -> Iterator[int]:
-        """A descriptor of the segment's file; CompactedError if it has been removed."""
+    def _descriptor(self, segment: Segment, former: FormerFile) -> Iterator[int]:
+        """A descriptor of the segment's file as of `former`; CompactedError if it was removed."""
         try:
             with self._pool.use(segment.path) as fd:
-                yield fd
+                yield former.instead_of(fd)
         except FileNotFoundError:
             if segment in self._segments:
                 raise CorruptRecordError(segment.path, 0, "the file is gone") from None
@@ -246,20 +322,23 @@ class StoredEntries:
             if segment not in self._segments:
                 raise CompactedError
             # A closed segment was durable to its end, which the next segment gives.
-            end = self._segments[self._segments.index(segment) + 1].header.previous_end
-        with self._descriptor(segment) as fd:
+            after = self._segments[self._segments.index(segment) + 1].header
+            header, former = segment.header, segment.former
+        with self._descriptor(segment, former) as fd:
             found = read_footer(self._files, fd)
-            rebuilt = found is None or found[1] != end
+            rebuilt = found is None or not is_complete(header, *found, after)
             if found is None or rebuilt:
-                replay = Replay(self._files, fd, segment.path, segment.header).run()
-                if replay.end != end:
+                replay = Replay(self._files, fd, segment.path, header).run()
+                if not is_complete(header, replay.index, replay.end, after):
                     raise CorruptRecordError(
                         segment.path, replay.end, replay.fault or "zeros where a record should be"
                     )
                 found = replay.index, replay.end
         with self._lock:
-            segment.index, segment.end, segment.rebuilt = *found, rebuilt
-            self._keep_index(segment)
+            if segment.header is header:  # otherwise it has been packed meanwhile
+                segment.index, segment.rebuilt = found[0], rebuilt
+                segment.end = after.previous_end
+                self._keep_index(segment)
         return found[0]
 
     def _keep_index(self, segment: Segment) -> None:

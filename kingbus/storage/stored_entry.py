@@ -2,8 +2,8 @@
 
 Owns the search for its record, from the beginning of a run of entries, by the headers alone. Each
 of them is verified, so a wrong place is noticed before anything is used. `checked.py` knows whether
-the body is intact. Must not know what the data is, or where it is sent. Compressed and sealed data
-always has to be read.
+the body is intact. Must not know what the data is, or where it is sent. Compressed, sealed and
+packed data always has to be read.
 """
 
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from typing import Final
 
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError
-from kingbus.storage.files import DescriptorPool, FileSystem
+from kingbus.storage.files import DescriptorPool, FileSystem, FormerFile
 from kingbus.storage.record import BODY_BYTES_MAX, CRC_BYTES, HEADER, HEADER_BYTES, RecordKind
 
 __all__ = ["StoredEntry"]
@@ -32,6 +32,7 @@ class StoredEntry:
     files: FileSystem
     descriptors: DescriptorPool
     path: Path
+    former: FormerFile
     first: int
     offset: int
     index: int
@@ -44,7 +45,8 @@ class StoredEntry:
         FileNotFoundError if the segment was removed, BlockingIOError if it would block and must
         not. Raises CorruptRecordError if something else is there.
         """
-        with self.descriptors.use(self.path, may_open=may_block) as fd:
+        with self.descriptors.use(self.path, may_open=may_block) as named:
+            fd = self.former.instead_of(named)
             yield fd, *self._find(fd, may_block=may_block)
 
     def _find(self, fd: int, *, may_block: bool) -> tuple[int, int]:

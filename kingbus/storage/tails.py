@@ -26,8 +26,11 @@ def cut_tails(files: FileSystem, fd: int, ends: Numbers, lengths: Numbers) -> It
     for first, stop in zip([0, *breaks], [*breaks, len(ends)], strict=True):
         base = int(starts[first])
         block = files.pread(fd, int(ends[stop - 1]) - base, base)
-        # Five times as fast as a mask in numpy, and no bytecode runs for an entry.
-        places = map(
-            slice, (starts[first:stop] - base).tolist(), (ends[first:stop] - base).tolist()
-        )
-        yield b"".join(map(block.__getitem__, places))
+        yield joined(block, starts[first:stop] - base, ends[first:stop] - base)
+
+
+def joined(data: bytes | memoryview, starts: Numbers, ends: Numbers) -> bytes:
+    """These parts of the data, one after the other."""
+    # Five times as fast as a mask in numpy, and no bytecode runs for a part.
+    places = map(slice, starts.tolist(), ends.tolist())
+    return b"".join(map(data.__getitem__, places))

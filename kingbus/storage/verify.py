@@ -15,7 +15,7 @@ from kingbus.storage.errors import CorruptRecordError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
 from kingbus.storage.replay import Replay
-from kingbus.storage.segment import Segment, read_footer, sequence_of
+from kingbus.storage.segment import Segment, is_complete, read_footer, sequence_of
 
 __all__ = ["VerifyProgress", "verify_log"]
 
@@ -118,7 +118,7 @@ def _check_end(
         tail = check_tail(files, fd, segment, replay)
         return tail.cut_bytes if tail is not None else 0
     path = segment.path
-    if replay.end != after.header.previous_end:
+    if not is_complete(segment.header, replay.index, replay.end, after.header):
         raise CorruptRecordError(path, replay.end, replay.fault or "zeros where a record should be")
     if read_footer(files, fd) != (replay.index, replay.end):
         raise CorruptRecordError(

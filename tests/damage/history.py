@@ -1,9 +1,9 @@
 """What a member writes in its life, as a fixed list of steps, and what it must say afterwards.
 
 The entries are those of a relay feed: sessions, files cut into batches, purges; with elections,
-entries that a new leader replaces, moments of idleness and many rolls. `visible` tells, for every
-commit index, which bytes of the source are to be served; it is computed from the source's files
-and not by the relay.
+entries that a new leader replaces, moments of idleness, rolls and packing. `visible` tells, for
+every commit index, which bytes of the source are to be served; it is computed from the source's
+files and not by the relay.
 """
 
 from collections.abc import Iterator, Sequence
@@ -55,7 +55,12 @@ class Idle:
     """Nothing happens for a second."""
 
 
-Step = Write | Apply | Cut | Idle
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pack:
+    """The newest closed segment is packed."""
+
+
+Step = Write | Apply | Cut | Idle | Pack
 
 
 @dataclass
@@ -169,6 +174,8 @@ class _Maker:
                 self._elected()
                 session = self._add(encode(session_command(epoch=1)))
                 self.cutter = Cutter(session=session, epoch=1)
+            case 3:
+                steps.append(Pack())
             case 0:
                 first = self._firsts[number - 2]
                 self._add(encode(Command(purge=Purge(first_index=first))))

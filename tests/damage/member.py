@@ -21,18 +21,21 @@ from kingbus.node.bootstrap import BootstrapConfig, Restart, decide
 from kingbus.node.core import initial_hard_state
 from kingbus.raft.types import HardState
 from kingbus.relay.relays import Relays
+from kingbus.state.command import head_bytes
 from kingbus.storage.directory import DataDirectory, Identity
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.log import LogStore, LogWrite
+from kingbus.storage.packing import Packing
 from kingbus.storage.snapshot_files import finish_interrupted
 from kingbus.storage.state_store import StateStore
-from tests.damage.history import Apply, Cut, History, Idle, Write
+from tests.damage.history import Apply, Cut, History, Idle, Pack, Write
 from tests.simulation.nodes.disks import VolatileDatabase, VolatileImage
 from tests.support.relay_node import RELAY_ID, Applied, RelayNode, Replica, by_position, run_inline
 from tests.support.storage.logs import Writing
 from tests.support.storage.simulated_disk import SimulatedDisk
 
 SEGMENT_BYTES = 16 << 10
+BLOCK_BYTES = 6 << 10
 RESERVE_BYTES = 1 << 30
 READ_BYTES = 1 << 20
 LISTED = (("n1", ("http://h:1",)),)
@@ -150,6 +153,10 @@ def _perform(
             log.truncate_before(step.first_index)
         case Idle():
             log.note_idle()
+        case Pack():
+            packing, before = Packing(log, head_bytes, block_bytes=BLOCK_BYTES), log.saved_bytes
+            while log.saved_bytes == before and packing.step(promised.applied):
+                pass
 
 
 def _apply(log: LogStore, relay: Relays, index: int) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.record import HEADER_BYTES, RecordKind
 from kingbus.storage.replay import Replay
-from kingbus.storage.segment import SEGMENT_HEADER_BYTES, read_footer, read_header, sequence_of
+from kingbus.storage.segment import read_footer, read_header, sequence_of
 
 SECTOR = 512
 
@@ -60,16 +60,17 @@ def _remove(path: Path) -> None:
 
 def segment_places(path: Path) -> dict[str, list[tuple[int, int]]]:
     """Stretches (begin, end) of a segment, by the kind of what lies there."""
-    places: dict[str, list[tuple[int, int]]] = {"segment header": [(0, SEGMENT_HEADER_BYTES)]}
     files = LocalFileSystem()
     fd = files.open(path)
     try:
         data = path.read_bytes()
-        replay = Replay(files, fd, path, read_header(files, fd, path)).run()
+        header = read_header(files, fd, path)
+        replay = Replay(files, fd, path, header).run()
         footer = read_footer(files, fd)
     finally:
         files.close(fd)
-    at = SEGMENT_HEADER_BYTES
+    at = header.size
+    places: dict[str, list[tuple[int, int]]] = {"segment header": [(0, at)]}
     while at < replay.end:
         length = int.from_bytes(data[at + 12 : at + 16], "little")
         name = RecordKind(data[at + 16]).name.lower()

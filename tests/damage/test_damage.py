@@ -38,6 +38,7 @@ def test_damage_of_every_kind_at_every_kind_of_place(tmp_path: Path) -> None:
     assert {outcome for _, outcome in matrix.counts} == {"up", "refused"}
     kinds = {kind for kind, _ in matrix.counts}
     assert {"segment: entry body", "segment: index", "identity.json", "FORMAT", "synced"} <= kinds
+    assert "segment: block body" in kinds
     assert any(kind.startswith("database ") for kind in kinds)
 
 
@@ -74,6 +75,6 @@ def test_the_places_are_of_all_kinds(tmp_path: Path) -> None:
         for place in (
             *("segment header", "log_start header", "log_start body", "hard_state header"),
             *("hard_state body", "synced header", "synced body", "entry header", "entry body"),
-            *("index", "room behind the end"),
+            *("block header", "block body", "index", "room behind the end"),
         )
     } <= kinds

@@ -6,6 +6,7 @@ from kingbus.daemon.capacity import Capacity
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.disk import NodeDisk
 from kingbus.daemon.measures import Measures
+from kingbus.daemon.packer import SegmentPacker
 from kingbus.daemon.replica_memory import ReplicaMemory
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.wiring.consensus import Consensus
@@ -50,6 +51,7 @@ class DataPath:
             hosts=channels.replica_hosts,
             departures=channels.take_departures,
         )
+        self.packer = SegmentPacker(opened.store, view)
         self.capacity = Capacity(node=node, room=consensus.room, disk=disk, purger=self.purger)
         self.replica_memory = ReplicaMemory(
             opened.directory, cluster_id=identity.cluster_id, runner=runner

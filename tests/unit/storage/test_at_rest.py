@@ -328,16 +328,16 @@ def test_the_form_by_default_is_that_of_before(logs):
 
 
 def test_a_segment_of_another_form_says_so_to_older_programs(logs):
-    """Its version is 2, which they refuse; as this one refuses 3."""
+    """Its version is 2, which they refuse; as this one refuses 4."""
     store = logs.open(**OPENING, at_rest=COMPRESSES)
     append(store, entry(1, TEXT))
     store.close()
     (path,) = logs.segment_paths()
     data = logs.disk.names_now[path].data
     assert struct.unpack_from("<I", data, 8) == (2,)
-    struct.pack_into("<I", data, 8, 3)
+    struct.pack_into("<I", data, 8, 4)
 
-    with pytest.raises(NewerFormatError, match="has format 3; this version knows up to 2"):
+    with pytest.raises(NewerFormatError, match="has format 4; this version knows up to 3"):
         logs.open(**OPENING)
 
 

@@ -126,10 +126,10 @@ def test_a_newer_format_is_refused():
     disk = SimulatedDisk()
     fd = disk.open(PATH, create=True)
     data = bytearray(HEADER.pack()[0])
-    data[8] = 3
+    data[8] = 4
     disk.pwritev(fd, [data], 0)
 
-    with pytest.raises(NewerFormatError, match="has format 3; this version knows up to 2"):
+    with pytest.raises(NewerFormatError, match="has format 4; this version knows up to 3"):
         read_header(disk, fd, PATH)
 
 

@@ -1,0 +1,196 @@
+"""The body of a BLOCK record: consecutive entries of one term and type, in a packed segment.
+
+    count   u32  of the entries; the record's header has the first index, the term and the type
+    nonce   12   if it is sealed; everything after it is then encrypted
+    sizes   2 x u32  of the next two parts
+    width   u32  of the table of heads; 0 if they are joined instead
+    a zstd frame with the lengths of all heads, then of all tails, u32 each
+    a zstd frame with the heads
+    the tails, joined; one zstd frame with them if the record's flags say so
+    tag     16   if it is sealed
+
+An entry's data is its head and its tail. Heads resemble each other, so they are always compressed.
+If it makes them smaller, as it does where they differ in a few counters, they are a table that is
+stored by columns: one row for each head, filled up with zeros, the shortest first. Tails are what
+readers want in bulk, and they get them without opening the heads. Sealing is as in `at_rest`. Must
+not know files, or what heads and tails mean.
+"""
+
+import struct
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final
+
+import numpy as np
+import zstandard
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from kingbus.raft.types import Entry, EntryType
+from kingbus.security.secrets import NONCE_BYTES
+from kingbus.storage.at_rest import COMPRESSED, FORMS, SAVED_PART_MIN, SEALED, Bytes, decompressed
+from kingbus.storage.record import BODY_BYTES_MAX
+from kingbus.storage.tails import Numbers, joined
+
+__all__ = ["Block", "BlockPlace", "HeadBytes", "count_of", "open_block", "pack_block"]
+
+HeadBytes = Callable[[bytes], int]
+"""Returns how many bytes at the start of a normal entry's data are its head."""
+
+HEADS_LEVEL: Final = 1
+
+_COUNT = struct.Struct("<I")
+_SIZES = struct.Struct("<III")
+_BOUND = struct.Struct("<5sBBIQQ")
+_LENGTH: Final = np.dtype("<u4")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockPlace:
+    """Which entries a block holds. A sealed block opens only at the place that it was made for."""
+
+    first: int
+    count: int
+    term: int
+    entry_type: EntryType
+
+    def bound(self, flags: int) -> bytes:
+        """The associated data; it is never that of a single entry."""
+        return _BOUND.pack(b"block", flags, self.entry_type, self.count, self.first, self.term)
+
+
+def pack_block(
+    entries: Sequence[Entry],
+    head_bytes: HeadBytes,
+    *,
+    level: int,
+    cipher: AESGCM | None,
+    nonce: bytes,
+) -> tuple[BlockPlace, bytes, int]:
+    """The place, the body and the record's flags. `level` 0 leaves the tails uncompressed."""
+    one = entries[0]
+    place = BlockPlace(first=one.index, count=len(entries), term=one.term, entry_type=one.type)
+    data = [entry.data for entry in entries]
+    whole = np.fromiter(map(len, data), np.int64, len(data))
+    cuts = whole
+    if one.type is EntryType.NORMAL:
+        cuts = np.minimum(np.fromiter(map(head_bytes, data), np.int64, len(data)), whole)
+    pairs = list(zip(data, cuts.tolist(), strict=True))
+    compress = zstandard.ZstdCompressor(level=HEADS_LEVEL).compress
+    lengths = compress(np.concatenate((cuts, whole - cuts)).astype(_LENGTH).tobytes())
+    heads, width = _packed_heads([each[:cut] for each, cut in pairs], cuts, compress)
+    tails, flags = b"".join([each[cut:] for each, cut in pairs]), 0
+    if level:
+        frame = zstandard.ZstdCompressor(level=level).compress(tails)
+        if len(frame) <= len(tails) - len(tails) // SAVED_PART_MIN:
+            tails, flags = frame, COMPRESSED
+    rest = b"".join((_SIZES.pack(len(lengths), len(heads), width), lengths, heads, tails))
+    if cipher is not None:
+        flags |= SEALED
+        rest = nonce + cipher.encrypt(nonce, rest, place.bound(flags))
+    return place, _COUNT.pack(place.count) + rest, flags
+
+
+def _packed_heads(
+    heads: Sequence[bytes], lengths: Numbers, compress: Callable[[bytes], bytes]
+) -> tuple[bytes, int]:
+    """The smaller of the two frames, and the width of its table."""
+    frame, width = compress(b"".join(heads)), int(lengths.max())
+    if not _suits(width, lengths):
+        return frame, 0
+    rows = np.array(heads, f"S{width}").view(np.uint8).reshape(-1, width)
+    columns = compress(rows[lengths.argsort(kind="stable")].T.tobytes())
+    return (columns, width) if len(columns) < len(frame) else (frame, 0)
+
+
+def _suits(width: int, lengths: Numbers) -> bool:
+    """Whether heads of these lengths fit a table of that width, and fill at least half of it."""
+    return bool(0 < width == lengths.max() and width * len(lengths) <= 2 * lengths.sum())
+
+
+def count_of(body: Bytes) -> int:
+    """The number of entries, which needs no key; ValueError if there are none."""
+    count = int.from_bytes(body[: _COUNT.size], "little")
+    if not 0 < count <= BODY_BYTES_MAX // (2 * _LENGTH.itemsize):
+        raise ValueError(f"it cannot have {count} entries")
+    return count
+
+
+def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockPlace) -> "Block":
+    """The block in a body whose checksum is right; ValueError says why it is none."""
+    if flags & ~FORMS or bool(flags & SEALED) != (cipher is not None):
+        raise ValueError(f"its format is not that of its segment ({flags:#x})")
+    rest = memoryview(body)[_COUNT.size :]
+    if cipher is not None:
+        nonce, sealed = rest[:NONCE_BYTES], rest[NONCE_BYTES:]
+        try:
+            rest = memoryview(cipher.decrypt(nonce, sealed, place.bound(flags)))
+        except (InvalidTag, ValueError):
+            raise ValueError("it cannot be decrypted: it was modified or moved") from None
+    if len(rest) < _SIZES.size:
+        raise ValueError("too short for its format")
+    of_lengths, of_heads, width = _SIZES.unpack_from(rest)
+    heads_at = _SIZES.size + of_lengths
+    table = decompressed(rest[_SIZES.size : heads_at], 2 * place.count * _LENGTH.itemsize)
+    lengths = np.frombuffer(table, _LENGTH).astype(np.int64).reshape(2, place.count)
+    if lengths.sum() > BODY_BYTES_MAX:
+        raise ValueError("its entries are too long")
+    if width and not _suits(width, lengths[0]):
+        raise ValueError(f"its table cannot be {width} bytes wide")
+    tails, tail_bytes = rest[heads_at + of_heads :], int(lengths[1].sum())
+    if flags & COMPRESSED:
+        tails = memoryview(decompressed(tails, tail_bytes))
+    if len(tails) != tail_bytes:
+        raise ValueError("its data has another length than recorded")
+    return Block(place, lengths, rest[heads_at : heads_at + of_heads], width, tails)
+
+
+class Block:
+    """An opened block. Safe in any thread."""
+
+    def __init__(
+        self, place: BlockPlace, lengths: Numbers, heads: memoryview, width: int, tails: memoryview
+    ) -> None:
+        self.place = place
+        self.data_bytes = int(lengths.sum())
+        self._frame = heads
+        self._width = width
+        self._tails = tails
+        self._head_lengths, self._tail_lengths = lengths
+        self._tail_ends = self._tail_lengths.cumsum()
+
+    @cached_property
+    def _heads(self) -> tuple[bytes, Numbers]:
+        """All heads, and where each begins."""
+        lengths, width, count = self._head_lengths, self._width, self.place.count
+        if not width:
+            return decompressed(self._frame, int(lengths.sum())), lengths.cumsum() - lengths
+        columns = np.frombuffer(decompressed(self._frame, width * count), np.uint8)
+        starts = np.empty(count, np.int64)
+        starts[lengths.argsort(kind="stable")] = np.arange(count) * width
+        return columns.reshape(width, count).T.tobytes(), starts
+
+    def data(self, lo: int, hi: int) -> Iterator[bytes]:
+        """The data of entries lo to hi-1; ValueError at once if the heads cannot be opened."""
+        (heads, starts), tails = self._heads, self._tails
+        part = slice(lo - self.place.first, hi - self.place.first)
+        numbers = (starts, self._head_lengths, self._tail_ends, self._tail_lengths)
+        return (
+            heads[start : start + head] + tails[end - tail : end]
+            for start, head, end, tail in zip(
+                *(each[part].tolist() for each in numbers), strict=True
+            )
+        )
+
+    def tails(self, indexes: Numbers, lengths: Numbers) -> Bytes | None:
+        """The last `lengths` bytes of these entries, joined; None if a tail is shorter."""
+        at = indexes - self.place.first
+        if (lengths > self._tail_lengths[at]).any():
+            return None
+        ends = self._tail_ends[at]
+        starts = ends - lengths
+        apart = np.flatnonzero(starts[1:] != ends[:-1])
+        if not len(apart):
+            return self._tails[int(starts[0]) : int(ends[-1])]
+        return joined(self._tails, starts[np.append(0, apart + 1)], ends[np.append(apart, -1)])

@@ -1,0 +1,93 @@
+"""Reads the blocks of packed segments, and keeps the last ones that it opened.
+
+A block is read and verified at every use, so that a scrub sees the disk. Only decrypting and
+decompressing it is saved. Must not know the order of segments.
+"""
+
+from collections import OrderedDict
+from pathlib import Path
+from threading import Lock
+from typing import Final
+
+from kingbus.crc import crc32
+from kingbus.storage.at_rest import Keyring
+from kingbus.storage.block import Block, BlockPlace, count_of, open_block
+from kingbus.storage.errors import CorruptRecordError
+from kingbus.storage.files import FileSystem
+from kingbus.storage.record import (
+    BODY_BYTES_MAX,
+    CRC_BYTES,
+    ENTRY_TYPES,
+    HEADER,
+    HEADER_BYTES,
+    RecordKind,
+)
+from kingbus.storage.segment import Location, SegmentHeader
+
+__all__ = ["BlockReader", "read_block"]
+
+BLOCKS_MAX: Final = 8
+KEPT_BYTES_MAX: Final = 512 << 10
+"""A larger block is one large entry, which no reader asks for twice."""
+
+
+def read_block(
+    files: FileSystem, fd: int, path: Path, run: Location
+) -> tuple[BlockPlace, bytes, int, int]:
+    """Place, body, flags and checksum of the record of a run; CorruptRecordError if it differs."""
+    head = files.pread(fd, HEADER_BYTES, run.offset)
+    if len(head) < HEADER_BYTES:
+        raise CorruptRecordError(path, run.offset, f"the file ends before entry {run.first}")
+    crc, _, body_crc, length, kind, entry_type, flags, first, term = HEADER.unpack(head)
+    if crc32(head[CRC_BYTES:]) != crc or length > BODY_BYTES_MAX:
+        raise CorruptRecordError(path, run.offset, "the record's header does not verify")
+    body = files.pread(fd, length, run.offset + HEADER_BYTES)
+    what = f"the block of entries {run.first} to {run.stop - 1}"
+    if len(body) != length or crc32(body) != body_crc:
+        raise CorruptRecordError(path, run.offset, f"{what} does not verify")
+    if kind != RecordKind.BLOCK or entry_type >= len(ENTRY_TYPES) or first != run.first:
+        raise CorruptRecordError(path, run.offset, f"another record where {what} should be")
+    try:
+        count = count_of(body)
+    except ValueError as error:
+        raise CorruptRecordError(path, run.offset, f"{what}: {error}") from None
+    if first + count != run.stop:
+        raise CorruptRecordError(path, run.offset, f"{what} has {count} entries")
+    place = BlockPlace(first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type])
+    return place, body, flags, crc
+
+
+class BlockReader:
+    """Safe in any thread."""
+
+    def __init__(self, files: FileSystem) -> None:
+        self._files = files
+        self._lock = Lock()
+        self._opened: OrderedDict[tuple[bytes, int, int], Block] = OrderedDict()
+
+    def read(
+        self, fd: int, path: Path, header: SegmentHeader, run: Location, keys: Keyring
+    ) -> Block:
+        """The block of a run. Blocks. Raises CorruptRecordError and SealedLogError."""
+        place, body, flags, crc = read_block(self._files, fd, path, run)
+        name = header.segment_id, run.first, crc
+        with self._lock:
+            block = self._opened.get(name)
+            if block is not None:
+                self._opened.move_to_end(name)
+                return block
+        cipher = None
+        if header.key_id:
+            keys.require(header.key_id, path)
+            cipher = keys.cipher(header.key_id, header.segment_id)
+        try:
+            block = open_block(body, flags, cipher, place)
+        except ValueError as error:
+            what = f"the block of entry {run.first}: {error}"
+            raise CorruptRecordError(path, run.offset, what) from None
+        if block.data_bytes <= KEPT_BYTES_MAX:
+            with self._lock:
+                self._opened[name] = block
+                if len(self._opened) > BLOCKS_MAX:
+                    self._opened.popitem(last=False)
+        return block

@@ -1,0 +1,125 @@
+"""Writes a packed segment into a new file: header, blocks, index.
+
+    header | BLOCK | BLOCK | ... | INDEX | trailer
+
+It has no marks and no hard states: it is durable as a whole before it gets its name, and is never
+the last segment. Must not know where the entries come from, or when the file gets its name.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+from kingbus.crc import crc32
+from kingbus.raft.types import Entry
+from kingbus.security.secrets import NONCE_BYTES
+from kingbus.storage.at_rest import Keyring
+from kingbus.storage.block import BlockPlace, HeadBytes, open_block, pack_block
+from kingbus.storage.errors import StorageError
+from kingbus.storage.files import FileSystem, write_all
+from kingbus.storage.record import BODY_BYTES_MAX, RecordKind, pack_header
+from kingbus.storage.segment import SegmentHeader, SegmentIndex, pack_footer
+
+__all__ = ["BLOCK_BYTES", "PackedWriter"]
+
+BLOCK_BYTES: Final = 256 << 10
+"""Of the entries' data. Larger blocks hardly compress better, and one entry costs a whole block."""
+BLOCK_ENTRIES_MAX: Final = 1024
+SYNC_BYTES: Final = 2 << 20
+"""The disk gets this much at a time, so that the sync of a commit never waits behind more."""
+
+
+class PackedWriter:
+    """Writes to `fd`, which the caller closes. All methods block, and raise OSError.
+
+    `header` says whether blocks are sealed, and `keys` has that key. `level` is that of zstd for
+    the tails, 0 for none.
+    """
+
+    def __init__(
+        self,
+        files: FileSystem,
+        fd: int,
+        header: SegmentHeader,
+        *,
+        keys: Keyring,
+        level: int,
+        head_bytes: HeadBytes,
+        block_bytes: int = BLOCK_BYTES,
+    ) -> None:
+        assert header.packed
+        self._files = files
+        self._fd = fd
+        self._level = level
+        self._head_bytes = head_bytes
+        self._block_bytes = block_bytes
+        self._cipher = keys.cipher(header.key_id, header.segment_id) if header.key_id else None
+        self._waiting: list[Entry] = []
+        self._waiting_bytes = 0
+        self._synced = 0
+        self.index = SegmentIndex(header.first_index)
+        head, self._previous = header.pack()
+        self.size = write_all(files, fd, [head], 0)
+
+    def add(self, entries: Iterable[Entry]) -> None:
+        """Add the next entries."""
+        waiting = self._waiting
+        for entry in entries:
+            self._waiting_bytes += len(entry.data)
+            if waiting and (
+                self._waiting_bytes > self._block_bytes
+                or entry.term != waiting[0].term
+                or entry.type is not waiting[0].type
+                or len(waiting) >= BLOCK_ENTRIES_MAX
+            ):
+                self._flush()
+                self._waiting_bytes = len(entry.data)
+            waiting.append(entry)
+
+    def copy(self, place: BlockPlace, body: bytes, flags: int) -> None:
+        """Add the next entries as a block of a file with the same header."""
+        self._flush()
+        self._put(place, body, flags)
+
+    def finish(self) -> None:
+        """Write the index, and make the file durable."""
+        self._flush()
+        footer = pack_footer(self.index, self.size, self._previous)
+        self.size = write_all(self._files, self._fd, [footer], self.size)
+        self._files.fsync(self._fd)
+
+    def _flush(self) -> None:
+        entries, cipher = self._waiting, self._cipher
+        if not entries:
+            return
+        nonce = self._files.random_bytes(NONCE_BYTES) if cipher is not None else b""
+        place, body, flags = pack_block(
+            entries, self._head_bytes, level=self._level, cipher=cipher, nonce=nonce
+        )
+        # The block will be the only copy on this disk, and its checksum is taken of the result.
+        try:
+            block = open_block(body, flags, cipher, place)
+            found = list(block.data(place.first, place.first + place.count))
+        except ValueError:
+            found = []
+        if len(body) > BODY_BYTES_MAX or found != [entry.data for entry in entries]:
+            raise StorageError(f"the block made of entry {place.first} cannot be read back")
+        self._put(place, body, flags)
+        entries.clear()
+        self._waiting_bytes = 0
+
+    def _put(self, place: BlockPlace, body: bytes, flags: int) -> None:
+        head, self._previous = pack_header(
+            previous=self._previous,
+            body_crc=crc32(body),
+            length=len(body),
+            kind=RecordKind.BLOCK,
+            entry_type=place.entry_type,
+            index=place.first,
+            term=place.term,
+            flags=flags,
+        )
+        self.index.add_block(place.first, place.count, place.term, self.size)
+        self.size = write_all(self._files, self._fd, [head, body], self.size)
+        if self.size - self._synced >= SYNC_BYTES:
+            self._files.fdatasync(self._fd)
+            self._synced = self.size

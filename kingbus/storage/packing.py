@@ -1,0 +1,172 @@
+"""Rewrites closed segments of small entries as packed ones, in small steps.
+
+Owns which segment is next, and whether there is room for its second copy. The copy is written under
+a name of its own, made durable, and renamed over the segment: after a crash the name has one whole
+form or the other. Packing only saves space, so it gives way to everything else, and nothing that
+goes wrong here harms the log. Must not know clocks: the caller rests between the steps.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kingbus.raft.storage import CompactedError, UnavailableError
+from kingbus.storage.block import HeadBytes
+from kingbus.storage.errors import StorageError
+from kingbus.storage.files import is_no_room
+from kingbus.storage.log import LogStore
+from kingbus.storage.packed_writer import BLOCK_BYTES, PackedWriter
+from kingbus.storage.segment import PACKING_NAME, Segment, SegmentHeader
+
+__all__ = ["Packing"]
+
+ENTRY_BYTES_MAX: Final = 4 << 10
+"""Packing saves about 280 bytes of each entry. With larger entries on average, that is less than a
+sixteenth, and they are better sent with `sendfile`."""
+COMPRESSED_ENTRY_BYTES_MAX: Final = 16 << 10
+"""The same where tails are compressed: a block shrinks much more than its entries one by one."""
+SPARE_PART: Final = 4
+"""The disk keeps room for the log's next segment, and this part of one besides."""
+
+
+@dataclass(slots=True, kw_only=True)
+class _Copy:
+    """The packed form of `segment` up to entry `at`; it is complete at `stop`."""
+
+    segment: Segment
+    header: SegmentHeader
+    writer: PackedWriter
+    at: int
+    stop: int
+
+
+class Packing:
+    """Packs the segments of one log. One thread at a time, beside the log's writer and readers."""
+
+    def __init__(
+        self, store: LogStore, head_bytes: HeadBytes, *, block_bytes: int = BLOCK_BYTES
+    ) -> None:
+        self._store = store
+        self._files = store.files
+        self._path = store.directory / PACKING_NAME
+        self._head_bytes = head_bytes
+        self._block_bytes = block_bytes
+        self._fd: int | None = None
+        self._copy: _Copy | None = None
+        self._refused: set[int] = set()
+
+    def has_work(self, applied: int) -> bool:
+        """Whether a segment is being packed or waits for it. Never blocks."""
+        return self._copy is not None or self._next(applied) is not None
+
+    def step(self, applied: int) -> bool:
+        """Pack at most 128 entries; False if nothing can be done now. Blocks.
+
+        Only segments whose entries are all at or below `applied` are packed. Raises StorageError if
+        one cannot be read or written; that one is not tried again.
+        """
+        found = (self._copy.segment, self._copy.stop) if self._copy else self._next(applied)
+        if found is None:
+            return False
+        segment, stop = found
+        try:
+            return self._advance(self._copy) if self._copy else self._begin(segment, stop)
+        except (CompactedError, UnavailableError):  # purged, or replaced by a snapshot
+            self.discard()
+            return True
+        except OSError as error:
+            self.discard()
+            if is_no_room(error):
+                return False
+            self._refused.add(segment.sequence)
+            raise StorageError(f"cannot pack {segment.path}: {error}") from error
+        except StorageError:
+            self.discard()
+            self._refused.add(segment.sequence)
+            raise
+
+    def discard(self) -> None:
+        """Remove the incomplete copy, if there is one. Blocks."""
+        fd, self._fd, self._copy = self._fd, None, None
+        if fd is not None:
+            with suppress(OSError):  # the next opening of the log removes it
+                self._files.unlink(self._path)
+            with suppress(OSError):
+                self._files.close_removed(fd)
+        self._store.packing_bytes = 0
+
+    def _next(self, applied: int) -> tuple[Segment, int] | None:
+        """The newest first: it stays longest, and is still in the page cache."""
+        store = self._store
+        limit = COMPRESSED_ENTRY_BYTES_MAX if store.at_rest.level else ENTRY_BYTES_MAX
+        last = min(applied, store.initial_state()[0].commit)
+        first = store.first_index()
+        for segment, stop in reversed(store.closed_segments()):
+            if (
+                not segment.header.packed
+                and segment.file_bytes <= limit * (stop - segment.first_index)
+                and first <= segment.first_index
+                and stop - 1 <= last
+                and segment.sequence not in self._refused
+            ):
+                return segment, stop
+        return None
+
+    def _has_disk_for(self, size: int) -> bool:
+        store = self._store
+        spare = store.segment_bytes + store.segment_bytes // SPARE_PART
+        return not store.is_out_of_room and self._files.free_bytes(store.directory) >= spare + size
+
+    def _begin(self, segment: Segment, stop: int) -> bool:
+        store, files = self._store, self._files
+        if store.spare_bytes < 2 * self._block_bytes or not self._has_disk_for(segment.file_bytes):
+            return False
+        # What was sealed stays sealed, also if new entries no longer are.
+        key_id, level = store.at_rest.key_id or segment.header.key_id, store.at_rest.level
+        header = replace(
+            segment.header, packed=True, key_id=key_id, transforms=bool(level or key_id)
+        )
+        self._fd = files.open(self._path, create=True)
+        writer = PackedWriter(
+            files,
+            self._fd,
+            header,
+            keys=store.keys,
+            level=level,
+            head_bytes=self._head_bytes,
+            block_bytes=self._block_bytes,
+        )
+        self._copy = _Copy(
+            segment=segment, header=header, writer=writer, at=segment.first_index, stop=stop
+        )
+        return True
+
+    def _advance(self, copy: _Copy) -> bool:
+        store, writer = self._store, copy.writer
+        room = store.spare_bytes - writer.size
+        if room < 0 or not self._has_disk_for(0):
+            self.discard()
+            return False
+        if copy.segment.first_index < store.first_index():
+            raise CompactedError
+        if room < 2 * self._block_bytes:
+            # A full reserve has as much room as the active segment has filled, so more will come.
+            return False
+        if copy.at < copy.stop:
+            entries = store.read_run(copy.at, copy.stop)
+            writer.add(entries)
+            copy.at += len(entries)
+            store.packing_bytes = writer.size + self._block_bytes
+            return True
+        writer.finish()
+        if writer.size >= copy.segment.file_bytes:  # compression was turned off since
+            self._refused.add(copy.segment.sequence)
+        elif store.replace_segment(
+            copy.segment, self._path, header=copy.header, index=writer.index, stop=copy.stop
+        ):
+            fd, self._fd = self._fd, None
+            assert fd is not None
+            self._files.close(fd)
+            self._files.sync_directory(store.directory)
+        self.discard()
+        return True

@@ -1,0 +1,46 @@
+"""When a node packs its segments."""
+
+from dataclasses import dataclass
+
+import trio
+
+from kingbus.daemon.packer import POLL_SECONDS, SegmentPacker
+from kingbus.state.command import PACKED_VERSION
+from tests.support.storage.logs import Logs, append, commit, entry
+from tests.support.waiting import wait_for
+
+
+@dataclass
+class Members:
+    """What the members have announced."""
+
+    version: int
+    is_known: bool = True
+
+    def applied(self) -> int:
+        return 50
+
+    def knows_versions(self) -> bool:
+        return self.is_known
+
+    def lowest_version(self) -> int:
+        return self.version
+
+
+async def test_not_while_a_member_could_go_back(autojump_clock):
+    autojump_clock.autojump_threshold = 0.02  # a turn in the thread would end meanwhile
+    store = Logs().open()
+    append(store, *(entry(index, bytes(100)) for index in range(1, 51)), hard_state=commit(50))
+    members = Members(PACKED_VERSION - 1)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(SegmentPacker(store, members).run)
+        await trio.sleep(2.5 * POLL_SECONDS)
+        members.version, members.is_known = PACKED_VERSION, False
+        await trio.sleep(2 * POLL_SECONDS)
+        assert not store.saved_bytes
+        assert "packing.segment" not in store.files.names(store.directory)
+
+        members.is_known = True
+        await trio.sleep(POLL_SECONDS)
+        await trio.to_thread.run_sync(lambda: wait_for(lambda: store.saved_bytes, what="packing"))
+        nursery.cancel_scope.cancel()
