@@ -44,6 +44,8 @@ class NodeDisk:
             segment_bytes=store.segment_bytes,
             reserve_bytes=store.reserve_bytes,
             index_bytes=store.index_bytes,
+            index_used=int(self._most),
+            saved=store.saved_bytes,
         )
 
     def held_bytes(self) -> int:

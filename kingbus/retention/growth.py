@@ -15,6 +15,8 @@ class Growth:
 
     def __init__(self) -> None:
         self._written = 0
+        self._share = 1.0
+        self._segment_bytes = 0
         self._last: tuple[int, int] | None = None  # the newest segment's first index, and its size
         self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
 
@@ -24,8 +26,9 @@ class Growth:
             return
         if self._last is not None:
             start, size = self._last
-            self._written += max(0, usage.held_from(start) - size)
+            self._written += max(0, usage.written_from(start) - size)
         self._last = usage.starts[-1], usage.sizes[-1]
+        self._share, self._segment_bytes = usage.packed_share, usage.segment_bytes
         if not self._samples or now - self._samples[-1][0] >= SAMPLE_SECONDS:
             self._samples.append((now, self._written))
 
@@ -35,9 +38,11 @@ class Growth:
         return len(self._samples) == SAMPLES
 
     def seconds_for(self, size: int, now: float) -> float | None:
-        """Seconds until this many bytes are written; None if no rate is known, or it is 0."""
+        """Seconds until the log takes this much more; None if no rate is known, or it is 0."""
         if not self._samples or now - self._samples[0][0] < SAMPLE_SECONDS:
             return None
         began, written = self._samples[0]
         grown = self._written - written
-        return size * (now - began) / grown if grown > 0 else None
+        unpacked = min(size, self._segment_bytes)  # the newest segment is as it was written
+        to_write = unpacked + (size - unpacked) / self._share
+        return to_write * (now - began) / grown if grown > 0 else None

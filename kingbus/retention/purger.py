@@ -219,7 +219,7 @@ class Purger:
         """
         if not self._growth.is_settled:
             return None
-        return self._growth.seconds_for(self._usage().target, trio.current_time())
+        return self._growth.seconds_for(self._usage().final_target, trio.current_time())
 
     def _all(self) -> list[Channel]:
         return list(self._channels())

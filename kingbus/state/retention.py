@@ -17,7 +17,7 @@ that decisions are easy to test.
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import accumulate
 from math import inf
@@ -29,6 +29,8 @@ from kingbus.pb.record_pb2 import FileRow
 INDEX_BYTES: Final = 64 << 20
 INDEX_SHARE: Final = 0.02
 """The share of a reserve that is set aside for the index, but at most a quarter of the reserve."""
+MEASURED_BYTES_MIN: Final = 256 << 20
+"""With a smaller log, the size of the index is mostly that of its buffers."""
 SEGMENTS_MIN: Final = 4
 """At least this many segments must fit what is left for the log; otherwise segments are smaller.
 Two of them cannot be purged.
@@ -77,7 +79,8 @@ class Usage:
     """The disk usage of one node: its log's segments, oldest first, and its index.
 
     `starts` are the first indexes of the segments. `sizes` are their bytes, for the last one only
-    the part in use. `index_bytes` is what the index takes or has set aside for it.
+    the part in use. `index_bytes` is what the index takes or has set aside for it, `index_used`
+    what it takes. `saved` says by how much packing has shrunk segments, by their first indexes.
     """
 
     starts: Sequence[int]
@@ -85,11 +88,36 @@ class Usage:
     segment_bytes: int
     reserve_bytes: int
     index_bytes: int
+    index_used: int = 0
+    saved: Mapping[int, int] = field(default_factory=dict)
 
     @property
     def target(self) -> int:
         """How many bytes of log fit the reserve."""
         return max(0, self.reserve_bytes - self.index_bytes - 2 * self.segment_bytes)
+
+    @property
+    def final_target(self) -> int:
+        """The `target` once the log fills the reserve: the index has a row for each entry."""
+        held = sum(self.sizes)
+        if held < MEASURED_BYTES_MIN:
+            return self.target
+        room = max(0, self.reserve_bytes - 2 * self.segment_bytes)
+        return min(self.target, room * held // (held + self.index_used))
+
+    @property
+    def packed_share(self) -> float:
+        """What packing leaves of the bytes that are being written, judging by the last two closed
+        segments: the newer one may not be packed yet.
+        """
+        last = zip(self.starts[-3:-1], self.sizes[-3:-1], strict=True)
+        shares = [size / (size + self.saved[start]) for start, size in last if start in self.saved]
+        return shares[-1] if shares else 1.0
+
+    def written_from(self, index: int) -> int:
+        """Like `held_from`, before packing."""
+        at = max(0, bisect_right(self.starts, index) - 1)
+        return self.held_from(index) + sum(self.saved.get(each, 0) for each in self.starts[at:])
 
     @property
     def footprint(self) -> int:

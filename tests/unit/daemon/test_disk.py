@@ -20,6 +20,7 @@ class Held:
     index_bytes: int = 0
     segment_bytes: int = 8 << 20
 
+    saved_bytes: dict[int, int] = field(default_factory=dict)
     room: int = 100
 
     def has_room(self, pending_bytes: int) -> bool:

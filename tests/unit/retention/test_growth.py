@@ -25,3 +25,29 @@ def test_time_for_a_size() -> None:
         growth.note(replace(usage, starts=(20,), sizes=(1100,)), now)
     assert growth.seconds_for(1600, 700) is None, "nothing was written for ten minutes"
     assert growth.is_settled
+
+
+def test_packing_makes_the_reserve_last_longer() -> None:
+    """The rate is that of writing, also if a segment shrinks between two looks."""
+    usage = Usage(
+        starts=(1,), sizes=(500,), segment_bytes=1000, reserve_bytes=1 << 20, index_bytes=0
+    )
+    growth = Growth()
+    growth.note(usage, 0)
+    growth.note(replace(usage, starts=(1, 9), sizes=(250, 500), saved={1: 750}), 10)
+    assert growth.seconds_for(1000, 10) == 10
+    assert growth.seconds_for(2000, 10) == 50
+    growth.note(replace(usage, starts=(1, 9, 20), sizes=(250, 1000, 500), saved={1: 750}), 20)
+    assert growth.seconds_for(2000, 20) == 50, "the newest closed segment waits for its turn"
+    growth.note(replace(usage, starts=(9, 20, 21), sizes=(1000, 1000, 500)), 30)
+    assert growth.seconds_for(2000, 30) == 20, "large entries stay as they are"
+
+
+def test_the_index_grows_with_the_log() -> None:
+    """Once the log is large enough to tell by how much."""
+    usage = Usage(
+        starts=(1,), sizes=(8 << 30,), segment_bytes=0, reserve_bytes=90 << 30, index_bytes=2 << 30
+    )
+    assert replace(usage, index_used=1 << 30).final_target == 80 << 30
+    assert replace(usage, index_used=1 << 20).final_target == 88 << 30
+    assert replace(usage, index_used=1 << 30, sizes=(1 << 20,)).final_target == 88 << 30
