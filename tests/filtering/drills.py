@@ -12,6 +12,16 @@ from tests.filtering.workloads import MARKER, TABLES, Workload
 from tests.support import backups
 from tests.support.cluster import KingbusNode
 from tests.support.installations import MARIADB, MYSQL_9, Installation
+from tests.support.log_forms import (
+    AS_THEY_COME,
+    LARGE_ENTRIES,
+    LONG_RUNS,
+    RUN_TRANSACTIONS,
+    form_of,
+    pace,
+    receiver_away,
+    wait_stored,
+)
 from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -44,10 +54,16 @@ def perform(world: World, installation: Installation, seed: int, *, rounds: int 
     replica.change_source(host=proxy.host, port=proxy.port, user=_USER, password=_PASSWORD)
     replica.start_replica()
 
+    form = form_of(seed)
     for number in range(rounds):
-        if number % 2:  # this round is read from the stored log, and not as it arrives
+        if number % 2 or form != AS_THEY_COME:  # this round is read from the stored log
             replica.stop_replica()
-        _run(source, workload.round())
+        with receiver_away(cluster, source) if form == LARGE_ENTRIES else contextlib.nullcontext():
+            _run(source, workload.round())
+        for statement in workload.small(RUN_TRANSACTIONS if form == LONG_RUNS else 0):
+            source.execute(statement)
+            pace()
+        wait_stored(node, source)
         replica.start_replica()
         _assert_equal(replica, source)
         _run(source, workload.refused())

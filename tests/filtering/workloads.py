@@ -164,6 +164,18 @@ class Workload:
             yield from (f"SET {name} = {choice(('ON', 'OFF'))}" for name in self._switches)
             yield from self._filled(step)
 
+    def small(self, count: int) -> Iterator[str]:
+        """Transactions of one short row each, in the user's tables and in others."""
+        for _ in range(count):
+            table, word = self._random.choice(
+                (
+                    ("shop.orders", "visible"),
+                    (f"{MARKER}.orders", MARKER),
+                    (f"crm.{MARKER}", MARKER),
+                )
+            )
+            yield f"INSERT INTO {table} (v) VALUES ('{word}')"
+
     def refused(self) -> list[str]:
         """The last transaction of these must end the dump. It changes at most `shop.skipped`."""
         return self._filled(self._random.choice(_REFUSED))

@@ -8,6 +8,7 @@ import json
 import random
 import subprocess
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -33,6 +34,7 @@ from tests.support.cluster import (
     run_kingbus,
 )
 from tests.support.installations import MYSQL_57, MYSQL_80, MYSQL_84, Installation
+from tests.support.log_forms import receiver_away
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.workload import BurstWriter, Writer
@@ -61,6 +63,8 @@ class Drill:
     """The plan's statements are typed, and the command is not run."""
     tls: bool = False
     """The relay lets nobody in without."""
+    catches_up: bool = False
+    """The load before the mistake is stored as large entries, and not as it is committed."""
 
     @classmethod
     def of(cls, seed: int) -> "Drill":
@@ -82,6 +86,7 @@ class Drill:
             interrupted=draw.choice(("", "", "command", "server")),
             release=draw.choice(releases),
             typed=draw.random() < 0.2,
+            catches_up=draw.random() < 0.3,
         )
 
     def installation(self) -> Installation:
@@ -175,7 +180,8 @@ def happened(world: World, drill: Drill) -> tuple[Scene, Backup, MySQLServer | N
     with Writer(source, number=3, pause_seconds=0.01):
         backup = _BACKUPS[drill.backup](source, world.directory)
         restored = backup.restore(world, "restored", 9) if drill.backup == "clone" else None
-    scene.write(drill.load)
+    with receiver_away(cluster, source) if drill.catches_up else nullcontext():
+        scene.write(drill.load)
     source.execute("FLUSH BINARY LOGS")
     source.execute("INSERT INTO shop.invoices VALUES (2, 'open')")
     scene.note("before")

@@ -4,9 +4,16 @@ Transactions go by their numbers, from 1, which are also those of their GTIDs.
 """
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from tests.recovery.workloads import MISTAKES, REACHES, TABLES, Application, Transaction
+from tests.recovery.workloads import MISTAKES, REACHES, TABLES, Application, Transaction, clicks
+from tests.support.log_forms import (
+    AS_THEY_COME,
+    LARGE_ENTRIES,
+    LONG_RUNS,
+    RUN_TRANSACTIONS,
+    form_of,
+)
 
 _FLAVORS = (("mysql", "ROW"), ("mariadb", "ROW"), ("mariadb", "ROW"), ("mariadb", "MIXED"))
 _BACKUPS = ("sound", "cut off", "of a replica", "without GTIDs")
@@ -36,6 +43,8 @@ class Incident:
     last: int
     """The last transaction up to that end."""
     leaves_out: bool
+    form: str
+    """How the relay stores the transactions."""
 
     @classmethod
     def of(cls, seed: int) -> "Incident":
@@ -58,7 +67,8 @@ class Incident:
         else:
             last = mistake - 1
         backup = draw.choices(_BACKUPS, weights=(5, 1, 2, 1))[0]
-        return cls(
+        form = form_of(seed)
+        incident = cls(
             seed=seed,
             flavor=flavor,
             binlog_format=binlog_format,
@@ -74,6 +84,30 @@ class Incident:
             end=end,
             last=last,
             leaves_out=leaves_out,
+            # The relay must see the time of the end pass.
+            form=AS_THEY_COME if (form, end) == (LARGE_ENTRIES, "until") else form,
+        )
+        return incident._among_clicks() if form == LONG_RUNS else incident
+
+    def _among_clicks(self) -> "Incident":
+        """The same, with a run of small transactions on each side of the mistake."""
+        run, half, at = clicks(RUN_TRANSACTIONS), RUN_TRANSACTIONS // 2, self.mistake
+        before, mistake, after = (
+            self.transactions[: at - 1],
+            self.transactions[at - 1],
+            self.transactions[at:],
+        )
+
+        def moved(number: int) -> int:
+            """What was right before or after the mistake includes the run there."""
+            return number + (0 if number < at - 1 else half if number < at else len(run))
+
+        return replace(
+            self,
+            transactions=(*before, *run[:half], mistake, *run[half:], *after),
+            rotations=frozenset(map(moved, self.rotations)),
+            mistake=at + half,
+            last=moved(self.last),
         )
 
     @property
@@ -100,5 +134,5 @@ class Incident:
         options = ["--without"] * self.leaves_out + [f"--{self.end}"] * bool(self.end)
         return (
             f"{self.flavor} {self.binlog_format}, {kind} {self.table}, then {self.reach}, "
-            f"backup {self.backup}{gtids}, {' '.join(options)}"
+            f"backup {self.backup}{gtids}, {' '.join(options)}, {self.form}"
         )

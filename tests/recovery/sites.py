@@ -7,6 +7,7 @@ import subprocess
 import time
 from collections.abc import Collection
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 from tests.recovery.databases import Database, Databases
@@ -14,6 +15,7 @@ from tests.recovery.hints import numbers_in
 from tests.recovery.incidents import Incident
 from tests.support import backups
 from tests.support.cluster import KingbusCluster, run_kingbus
+from tests.support.log_forms import LARGE_ENTRIES, LONG_RUNS, pace
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
 from tests.support.waiting import wait_for
 
@@ -47,7 +49,9 @@ class Site:
         for database in reversed(self.databases.all):
             database.reset(incident.binlog_format)
         node.wait_ready()
-        self.cluster.start_receiver(self.source.server, flavor=incident.flavor)
+        pull = partial(self.cluster.start_receiver, self.source.server, flavor=incident.flavor)
+        if incident.form != LARGE_ENTRIES:
+            pull()
         self.cluster.start_listeners()
         for number, transaction in enumerate(incident.transactions, start=1):
             if incident.end == "until" and number == incident.last + 1:
@@ -55,12 +59,16 @@ class Site:
             else:
                 self.source.commit(transaction)
             self.note(f"{number}: {'; '.join(transaction.statements)}")
+            if incident.form == LONG_RUNS:
+                pace()
             if number in incident.rotations:
                 self.source.run("FLUSH NO_WRITE_TO_BINLOG BINARY LOGS")
             if number == incident.backed_up:
                 self._back_up()
         written = max(numbers_in(self.source.server.gtid_executed()))
         assert written == len(incident.transactions), "each transaction has one GTID"
+        if incident.form == LARGE_ENTRIES:
+            pull()
         self._wait_for_relay(written)
         self.restore()
 

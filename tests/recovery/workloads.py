@@ -147,3 +147,15 @@ def _joined(parts: list[Transaction]) -> Transaction:
         tables=frozenset().union(*(part.tables for part in parts)),
         rows=frozenset().union(*(part.rows for part in parts)),
     )
+
+
+def clicks(count: int) -> list[Transaction]:
+    """A table that no mistake hits, and so many transactions that each add a row to it."""
+    tables, create = frozenset({"clicks"}), "CREATE TABLE shop.clicks (id INT PRIMARY KEY)"
+    return [
+        Transaction(statements=(create,), tables=tables, is_ddl=True),
+        *(
+            Transaction(statements=(f"INSERT INTO shop.clicks VALUES ({key})",), tables=tables)
+            for key in range(count)
+        ),
+    ]

@@ -14,8 +14,16 @@ from pymysql.constants import ER
 from tests.support.backups import last_gtid
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, Installation
+from tests.support.log_forms import (
+    LARGE_ENTRIES,
+    LONG_RUNS,
+    RUN_TRANSACTIONS,
+    form_of,
+    pace,
+    receiver_away,
+    wait_stored,
+)
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
-from tests.support.waiting import wait_for
 from tests.support.world import World
 from tests.undo.columns import Types
 from tests.undo.tables import DISPUTED, Table
@@ -46,18 +54,14 @@ class Stage:
         self.is_recent = installation.version >= (8,)
         self.source = world.server(installation, "source", server_id=1)
         self.reference = world.server(installation, "reference", server_id=2)
-        cluster = world.cluster(count=1)
+        self.cluster = cluster = world.cluster(count=1)
         cluster.start_receiver(self.source, flavor="mariadb" if self.is_mariadb else "mysql")
         self.node = cluster.nodes[0]
         self.target = f"mysql://{ADMIN_USER}@{self.source.host}:{self.source.port}"
         self.charsets = sorted((row[0], row[3]) for row in self.source.execute("SHOW CHARSET"))
 
     def wait_for_relay(self) -> None:
-        wait_for(
-            lambda: self.node.status()["executed_gtid_set"] == self.source.gtid_executed(),
-            what="the relay to have everything",
-            explain=self.node.status,
-        )
+        wait_stored(self.node, self.source)
 
     def command(self, *words: str) -> "subprocess.CompletedProcess[str]":
         variables = {
@@ -75,6 +79,7 @@ class Drill:
         self._chance = chance = random.Random(seed)
         self.case = case or chance.choice(CASES)
         self.script: list[str] = []
+        self._form = form_of(seed)
         self._schema = f"drill{seed}"
         self._gtids: list[str] = []
         self._said = ""
@@ -96,7 +101,9 @@ class Drill:
         with self._stage.source.connect() as source, self._stage.reference.connect() as reference:
             self._source, self._reference = source, reference
             self._create()
-            self._make_mistake()
+            away = receiver_away(self._stage.cluster, self._stage.source)
+            with away if self._form == LARGE_ENTRIES else contextlib.nullcontext():
+                self._make_mistake()
             self._stage.wait_for_relay()
             outcome = self._judge()
             self._on_both([f"DROP DATABASE {self._schema}"])
@@ -170,6 +177,9 @@ class Drill:
             self._on_both(self._work(4))
             if chance.random() < 0.1:
                 self._on_source(["FLUSH LOCAL BINARY LOGS"])
+        for each in self._work(RUN_TRANSACTIONS if self._form == LONG_RUNS else 0):
+            self._on_both([each])
+            pace()
         self._on_both(later)
         chance.shuffle(self._gtids)
 
