@@ -51,6 +51,8 @@ class Row:
     """Whether the worst value counts, not the median."""
     by_turn: bool = True
     """Whether values can be compared within a turn."""
+    may_end_early: bool = False
+    """Whether a slow row has fewer turns, so that only the first ones have a reference."""
 
     @property
     def source(self) -> str:
@@ -323,6 +325,104 @@ LARGE_ROW = (
     Row(name=LARGE_ROW_TLS, unit="ms", how=How.FACTOR, reference=LARGE_ROW_PLAIN, target=1.3),
 )
 
+AS_COMMITTED, AS_LARGE_ENTRIES, OF_THE_SOURCE = "as committed", "large entries", "the source"
+CATCHES_UP = "catch-up"
+CATCHES_UP_TLS = "catch-up over TLS"
+CATCHES_UP_FILTERED = "filtered catch-up"
+RECONNECTS = "reconnect by GTID"
+FIND_GTID = "find by GTID"
+FIND_STATEMENT = "find by statement"
+LATER_LOG = "later log of an undo"
+PLAN_WITHOUT = "plan --without"
+EXPORT = "binlog export"
+ARCHIVER = "archiver"
+LOG_ON_DISK, INDEX_ON_DISK = "log on disk", "index on disk"
+NOTES_CPU = "CPU of an entry until it has notes"
+SETTLING_CPU = "CPU of an entry until the node is idle"
+LEADER_MEMORY = "memory of the leader"
+_LEADER_MEMORY = Row(
+    name=LEADER_MEMORY, unit="MB", how=How.LIMIT, target=250.0, takes_longest=True, by_turn=False
+)
+
+
+def form_name(what: str, form: str) -> str:
+    """The row of a measurement with a form of the log, or with the source."""
+    return f"{what}, {form}"
+
+
+def _reading(what: str, reference: str = "", target: float = 0.0) -> Iterator[Row]:
+    """The rows of one way to read. Their seconds are CPU time, for the whole log."""
+    row = Row(name="", by_turn=False, may_end_early=True)
+    if reference == form_name(what, OF_THE_SOURCE):
+        yield replace(row, name=reference, is_reference=True)
+    yield replace(row, name=form_name(what, AS_LARGE_ENTRIES))
+    how = How.SPEED if reference else How.TOLD
+    name = form_name(what, AS_COMMITTED)
+    yield replace(row, name=name, how=how, reference=reference, target=target)
+
+
+COMMITTED = (
+    *_reading(CATCHES_UP, form_name(CATCHES_UP, OF_THE_SOURCE), 2.0),
+    *_reading(CATCHES_UP_TLS, form_name(CATCHES_UP_TLS, OF_THE_SOURCE), 1.0),
+    *_reading(CATCHES_UP_FILTERED),
+    *_reading(RECONNECTS, form_name(RECONNECTS, OF_THE_SOURCE), 3.0),
+    *(
+        row
+        for what in (FIND_TABLE, FIND_GTID, FIND_STATEMENT, LATER_LOG)
+        for row in _reading(what, form_name(what, AS_LARGE_ENTRIES), 1.0)
+    ),
+    *_reading(PLAN_WITHOUT),
+    *_reading(EXPORT, form_name(CATCHES_UP, OF_THE_SOURCE), 1.0),
+    *_reading(ARCHIVER, form_name(CATCHES_UP, OF_THE_SOURCE), 1.0),
+    *(
+        Row(name=form_name(what, form), unit="%")
+        for what in (LOG_ON_DISK, INDEX_ON_DISK)
+        for form in (AS_LARGE_ENTRIES, AS_COMMITTED)
+    ),
+    Row(name=NOTES_CPU, unit="µs"),
+    Row(name=SETTLING_CPU, unit="µs"),
+    _LEADER_MEMORY,
+)
+
+RESUMES, STAYS = "silence of a replica that reconnects", "silence of a follower's replica"
+RESUME = tuple(
+    Row(
+        name=f"{series}, {'longest' if is_longest else 'median'}",
+        series=series,
+        how=How.LIMIT,
+        target=0.5,
+        takes_longest=is_longest,
+        by_turn=False,
+    )
+    for series in (RESUMES, STAYS)
+    for is_longest in (False, True)
+)
+
+READERS_RATE, SEARCH_RATE = "rate of all readers", "rate of the search"
+
+
+def beside_name(share: str, has_readers: bool) -> str:
+    """The row of a percentile (`p50`) of commits."""
+    return f"commit {share} {'with' if has_readers else 'without'} readers"
+
+
+READERS_AND_COMMITS = (
+    Row(name=beside_name("p50", False), unit="ms", by_turn=False),
+    Row(name=beside_name("p50", True), unit="ms", by_turn=False),
+    Row(name=beside_name("p99", False), unit="ms", by_turn=False),
+    Row(
+        name=beside_name("p99", True),
+        unit="ms",
+        how=How.FACTOR,
+        reference=beside_name("p99", False),
+        target=2.0,
+        by_turn=False,
+    ),
+    Row(name=READERS_RATE, unit="MB/s", is_compared=False),
+    Row(name=SEARCH_RATE, unit="MB/s", is_compared=False),
+    _LEADER_MEMORY,
+)
+
 MEMORY = (
     Row(
         name="anonymous memory of a node",
@@ -335,6 +435,12 @@ MEMORY = (
 )
 
 WORKLOADS = ("small", "rows", "mixed")
+COMMITTED_PARTS = ("committed-small", "committed-mixed")
+CASES = {
+    **dict.fromkeys(COMMITTED_PARTS, "a relay that keeps up; s and MB/s are of CPU time"),
+    **dict.fromkeys((*WORKLOADS, "at-rest", "gtids"), "large entries, of a relay that catches up"),
+}
+"""Which log a part is about, for its title."""
 PARTS: dict[str, tuple[Row, ...]] = {
     **{name: MIXED if name == "mixed" else THROUGHPUT for name in WORKLOADS},
     "latency": LATENCY,
@@ -347,6 +453,9 @@ PARTS: dict[str, tuple[Row, ...]] = {
     "catch-up": CATCHING_UP,
     "at-rest": AT_REST,
     "gtids": GTIDS,
+    **dict.fromkeys(COMMITTED_PARTS, COMMITTED),
+    "resume": RESUME,
+    "readers-and-commits": READERS_AND_COMMITS,
 }
 WHOLE_RUN = "memory"
 """Not a part that is run, but a summary of the others."""

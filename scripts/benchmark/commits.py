@@ -52,17 +52,17 @@ Slice = Callable[[], list[float]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Source:
+class WaitingSource:
     """A source that waits for acknowledgements, and its clients."""
 
     server: MySQLServer
     sockets: Sequence[socket.socket]
 
-    def commit(self, clients: int) -> list[float]:
+    def commit(self, clients: int, seconds: float = _SLICE_SECONDS) -> list[float]:
         """One slice. Fails if the source did not wait, because that would look fast."""
         status = partial(semi_sync_status, self.server)
         yes, no = status("yes_tx"), status("no_tx")
-        times = _commit(self.sockets[:clients])
+        times = _commit(self.sockets[:clients], seconds)
         if status("yes_tx") == yes or status("no_tx") != no:
             raise AssertionError("the source did not wait for acknowledgements")
         return times
@@ -72,7 +72,7 @@ class _Source:
 class _Relay:
     """One product's cluster, its source, and its values."""
 
-    source: _Source
+    source: WaitingSource
     cluster: KingbusCluster
     series: Series
 
@@ -111,12 +111,12 @@ def measure(products: Sequence[Product], turns: int, directory: Path) -> Measure
     return measured
 
 
-def _start_source(stack: ExitStack, directory: Path) -> _Source:
+def _start_source(stack: ExitStack, directory: Path) -> WaitingSource:
     most = max(catalogue.CLIENTS)
     server = stack.enter_context(make_source(directory, *SEMI_SYNC, f"max_connections={2 * most}"))
     make_tables(server)
     connections: list[Any] = [stack.enter_context(closing(server.connect())) for _ in range(most)]
-    return _Source(server=server, sockets=[each._sock for each in connections])  # noqa: SLF001
+    return WaitingSource(server=server, sockets=[each._sock for each in connections])  # noqa: SLF001
 
 
 def _start_replica(stack: ExitStack, directory: Path) -> Callable[[int], list[float]]:
@@ -185,7 +185,7 @@ def _put(client: etcd.Client) -> list[float]:
     return times
 
 
-def _commit(sockets: Sequence[socket.socket]) -> list[float]:
+def _commit(sockets: Sequence[socket.socket], seconds: float) -> list[float]:
     """Each client commits one row after another for a slice; the seconds of each commit.
 
     One loop over bare sockets: threads with a driver would mostly wait for the interpreter lock.
@@ -198,7 +198,7 @@ def _commit(sockets: Sequence[socket.socket]) -> list[float]:
         client.sendall(_PACKET)
 
     warm = time.perf_counter() + _WARM_UP_SECONDS
-    end = warm + _SLICE_SECONDS
+    end = warm + seconds
     with selectors.DefaultSelector() as selector:
         for client in sockets:
             selector.register(client, selectors.EVENT_READ, client)

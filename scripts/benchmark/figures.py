@@ -59,6 +59,8 @@ class Series:
     """All values of one part by their names, one for each turn, in order."""
 
     values: dict[str, list[Value]] = field(default_factory=dict)
+    remarks: dict[str, str] = field(default_factory=dict)
+    """By name, what limits the meaning of its values."""
 
     def add(self, name: str, value: float, usage: Usage | None = None) -> None:
         """Record one more."""
@@ -149,9 +151,12 @@ def _summary_of(part: str, row: Row, series: Series, load: Load) -> dict[str, An
     if row.reference:
         others = series.plain(row.reference)
         if others:
-            summary |= _judged_against(row, own, others)
+            common = min(len(own), len(others)) if row.may_end_early else None
+            summary |= _judged_against(row, own[:common], others[:common])
     elif row.how is How.LIMIT:
         summary |= {"target": row.target, "met": is_met(row, figure)}
+    if row.source in series.remarks:
+        summary["remark"] = series.remarks[row.source]
     usages = [each.usage for each in recorded if each.usage is not None]
     return summary | _usage(row, usages, load)
 
@@ -160,8 +165,9 @@ def _rates(part: str, row: Row, seconds: float, load: Load) -> dict[str, Any]:
     rates: dict[str, Any] = {
         "seconds": round(seconds, 3),
         "mb_per_second": round(row.reads * load.binlog_bytes / seconds / MB, 1),
-        "events_per_second": round(row.reads * load.events / seconds),
     }
+    if load.events:
+        rates["events_per_second"] = round(row.reads * load.events / seconds)
     floors = [
         {
             "quantity": floor.quantity,

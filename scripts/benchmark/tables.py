@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from scripts.benchmark.catalogue import How, row_named
+from scripts.benchmark.catalogue import CASES, How, row_named
 from scripts.benchmark.comparison import middle_of
 
 HEAD = (
@@ -46,12 +46,19 @@ def report_lines(results: Sequence[Mapping[str, Any]]) -> list[str]:
                 f": {part['transactions']} transactions,"
                 f" {part['bytes_per_transaction']:.0f} bytes each"
             )
+        if part["workload"] in CASES:
+            title += f"; {CASES[part['workload']]}"
         lines.append((title,))
         lines += [_cells(part["workload"], row) for row in part["measurements"]]
         lines += [
             (f"  {row['measurement']}: {_floor(floor, row)}",)
             for row in part["measurements"]
             for floor in row.get("floors", ())
+        ]
+        lines += [
+            (f"  {row['measurement']}: {row['remark']}",)
+            for row in part["measurements"]
+            if "remark" in row
         ]
     return [*aligned(lines), *LEGEND.splitlines()]
 

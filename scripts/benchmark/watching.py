@@ -8,6 +8,7 @@ import ctypes
 import mmap
 import os
 import threading
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -70,6 +71,11 @@ def cpu_seconds(pids: Iterable[int]) -> float:
         with _gone_is_fine():
             total += cpu_seconds_of((_PROC / str(pid) / "stat").read_text())
     return total
+
+
+def exact_cpu_seconds(pid: int) -> float:
+    """CPU time so far of one process, which /proc only has in hundredths of a second."""
+    return time.clock_gettime(~pid << 3 | 2)  # as clock_getcpuclockid(3) numbers its clock
 
 
 @contextlib.contextmanager

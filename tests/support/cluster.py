@@ -134,6 +134,10 @@ class KingbusNode:
         for key, value in settings.items():
             self._settings[key.replace("_", "-")] = value
 
+    def use(self, program: processes.Program) -> None:
+        """Start another revision next time."""
+        self._program = program
+
     def write_config(self) -> None:
         """Write the configuration file; JSON values are YAML."""
         keys: dict[str, object] = {

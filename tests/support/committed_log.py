@@ -11,10 +11,10 @@ import pickle
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, replace
-from typing import Any
+from typing import TypeVar, TypeVarTuple
 
 from kingbus.config.loading import load
 from kingbus.node.machine import AppliedBatch
@@ -35,6 +35,8 @@ from tests.support.servers import MySQLServer
 from tests.support.transaction_entries import Cut, Order
 
 _WRITE_BYTES = 4 << 20
+_T = TypeVar("_T")
+_Ts = TypeVarTuple("_Ts")
 
 
 def store_as_committed(cluster: KingbusCluster, source: MySQLServer) -> int:
@@ -171,8 +173,8 @@ def _commit(log: LogStore, entries: Sequence[Entry], known: HardState, index: in
     log.publish(write)
 
 
-async def _no_threads(*arguments: Any) -> Any:
-    raise AssertionError(f"nobody reads meanwhile: {arguments}")
+async def _no_threads(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+    raise AssertionError(f"nobody reads meanwhile: {function} {args}")
 
 
 class _GatheringFiles(LocalFileSystem):

@@ -323,14 +323,23 @@ def _query_text(body: bytes) -> bytes:
 
 
 def open_dump(
-    *, port: int, user: str, password: str, gtid_set: str, heartbeat_seconds: float
+    *,
+    port: int,
+    user: str,
+    password: str,
+    gtid_set: str,
+    heartbeat_seconds: float,
+    tls: bool = False,
+    ends: bool = False,
 ) -> socket.socket:
-    """A socket on which a dump begins behind `gtid_set` and does not end: a replica of its own.
+    """A socket on which a dump begins behind `gtid_set`: a replica of its own.
 
-    For many at once: nothing reads it but the caller.
+    For many at once: nothing reads it but the caller. With `ends` the dump is non-blocking.
     """
-    connection = _log_in("127.0.0.1", port, user, password)
+    connection = _log_in("127.0.0.1", port, user, password, tls=tls)
     try:
+        if ends:
+            connection.autocommit(True)  # its flag tells the EOF packet from an XID
         replica = uuid.uuid4()
         period = int(heartbeat_seconds * 10**9)
         with connection.cursor() as cursor:
@@ -342,9 +351,13 @@ def open_dump(
             )
         encoded = encode_gtid_set(gtid_set)
         server_id = 10_000 + replica.int % 1_000_000
-        body = struct.pack("<HII", 0, server_id, 0) + struct.pack("<QI", 4, len(encoded)) + encoded
+        body = struct.pack("<HIIQI", _NON_BLOCKING * ends, server_id, 0, 4, len(encoded)) + encoded
         connection._execute_command(_COM_BINLOG_DUMP_GTID, body)
         # The object would close it when it goes.
+        if tls:
+            secured: socket.socket = connection._sock
+            connection._sock = None
+            return secured
         return socket.socket(fileno=connection._sock.detach())
     except BaseException:
         connection._force_close()

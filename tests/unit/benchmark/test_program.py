@@ -73,6 +73,8 @@ def test_an_invalid_report_file_is_an_error(content, tmp_path, capsys):
         (["--scale", "-1"], "must be above 0"),
         (["--read", "a", "b", "c"], "one report or two"),
         (["--setting", "workers"], "'workers' is not KEY=VALUE"),
+        (["--entries", "3000000"], "--entries must be from 2000 to"),
+        (["--file-mb", "1100"], "--file-mb must be from 1 to"),
         (["--only", "everything"], "invalid choice"),
     ],
 )
@@ -89,6 +91,7 @@ def test_parts_are_run_once_in_the_order_given():
     given = program.arguments(["--only", "idle", "--only", "small", "--only", "idle"])
     assert given.only == ["idle", "small"]
     assert program.arguments([]).only is None
+    assert program.arguments(["--only", "committed"]).only == ["committed-small", "committed-mixed"]
     assert list(PARTS)[:2] == ["small", "rows"]
 
 

@@ -1,0 +1,39 @@
+"""The pure steps of the parts that read a log as it was committed."""
+
+import struct
+
+from scripts.benchmark.figures import Load, Series, summarize
+from scripts.benchmark.log_readers import Answer, transactions_of
+from scripts.benchmark.tables import report_lines
+
+
+def event(kind, body=b""):
+    return struct.pack("<4xB4xI6x", kind, 19 + len(body)) + body
+
+
+def test_an_answer_may_only_lack_its_end_if_it_was_stopped():
+    whole = Answer(parts=[1, 2, 3])
+    assert Answer(parts=[1, 2, 3]).agrees_with(whole)
+    assert Answer(parts=[1, 2], is_whole=False).agrees_with(whole)
+    assert not Answer(parts=[1, 2]).agrees_with(whole)
+    assert not Answer(parts=[1, 3], is_whole=False).agrees_with(whole)
+
+
+def test_only_the_transactions_of_a_table_are_compared():
+    own, other = event(19, b"\4shop\0\6prices\0"), event(19, b"\4shop\0\7prices2\0")
+    first, second, third = (event(33) + maps + event(16) for maps in (own * 2, other, other + own))
+    assert transactions_of(first + second + third, "shop.prices") == [first, third]
+
+
+def test_a_row_that_was_stopped_is_judged_by_its_one_turn_and_says_so():
+    series = Series(remarks={"catch-up, as committed": "from the first 5.0% of the log"})
+    for seconds in (2.0, 9.0, 9.0):
+        series.add("catch-up, the source", seconds)
+    series.add("catch-up, as committed", 40.0)
+    load = Load(transactions=1000, binlog_bytes=80_000_000)
+
+    result = summarize("committed-small", series, load, turns=3)
+
+    row = result["measurements"][1]
+    assert (row["mb_per_second"], row["ratio"], row["met"]) == (2.0, 0.05, False)
+    assert "  catch-up, as committed: from the first 5.0% of the log" in report_lines([result])
