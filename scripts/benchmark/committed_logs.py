@@ -1,9 +1,11 @@
 """A shop's binary log, and nodes that hold it as it was committed: one entry a transaction."""
 
+import math
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from operator import sub
 from pathlib import Path
 
 from scripts.benchmark.figures import Load, number_of
@@ -18,7 +20,7 @@ from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 
 QUIET_TABLE, BUSY_TABLE = "shop.prices", "shop.t0"
-TRANSACTION_BYTES = {"small": 495, "mixed": 2690}
+TRANSACTION_BYTES = {"small": 468, "mixed": 2530}
 """On average, by the kind of log."""
 FILE_BYTES_MAX = 1_030_000_000
 """The source begins a new file at 1 GiB, and some parts go on writing."""
@@ -174,13 +176,13 @@ def wait_noted(nodes: Sequence[KingbusNode]) -> None:
 
 
 def wait_idle(nodes: Sequence[KingbusNode], *, period: float = 0.3) -> None:
-    """Wait until the nodes have used next to no CPU for a period."""
-    pids, used = [node.pid for node in nodes], -1e9
+    """Wait until each node has used next to no CPU for a period."""
+    used = [-math.inf] * len(nodes)
 
     def is_idle() -> bool:
         nonlocal used
-        before, used = used, cpu_seconds(pids)
-        return used - before < _IDLE_SHARE * period * len(pids)
+        before, used = used, [cpu_seconds([node.pid]) for node in nodes]
+        return max(map(sub, used, before)) < _IDLE_SHARE * period
 
     wait_for(is_idle, what="the nodes to be idle", seconds=SETTLE_SECONDS_MAX, every=period)
 
@@ -190,5 +192,5 @@ def wait_settled(nodes: Sequence[KingbusNode]) -> None:
     sizes: list[float] = []
     while sizes != (sizes := [node.metric("kingbus_storage_bytes") for node in nodes]):
         wait_noted(nodes)
-        wait_idle(nodes, period=2.0)
+        wait_idle(nodes, period=3.0)
     wait_noted(nodes)
