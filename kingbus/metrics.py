@@ -251,6 +251,9 @@ CHANNEL_REPLICA_UNACKNOWLEDGED_BYTES = _gauge(
 
 # relay: the applied log.
 RELAY_BYTES = _tally("kingbus_relay_bytes_total", "Bytes of batches applied.")
+UNNOTED_BYTES = _gauge(
+    "kingbus_unnoted_bytes", "Bytes of binlog that have no notes yet, and are slower to read."
+)
 
 # dump: what replicas are sent.
 DUMP_CLIENTS = _gauge("kingbus_dump_clients", "Binlog dumps running.")

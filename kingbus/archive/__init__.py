@@ -9,6 +9,7 @@ configuration files or Raft.
 | `directory`, `s3`, `s3_connection` | the two kinds of store |
 | `encrypting_store`, `cipher`, `key_watch` | encryption around either, its format, and its keys |
 | `catalogue`, `archived_file`, `origin` | the archived files, and the entry of each |
+| `file_notes` | the tables and statements of a file, for searches |
 | `archiver`, `file_upload`, `chunks` | copying closed files |
 | `piece_writer`, `pieces` | copying the open file |
 | `file_stream`, `extended_log` | archived files as batches, before those of the node's own log |

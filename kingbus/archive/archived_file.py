@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 
 from kingbus.archive.chunks import CHUNK_BYTES, SUFFIXES, read_twice, unpack
 from kingbus.archive.errors import DamagedError
+from kingbus.archive.file_notes import contents_in
 from kingbus.archive.origin import Origin
 from kingbus.archive.pieces import (
     OBJECT_BYTES_MAX,
@@ -28,6 +29,7 @@ from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.contents import Contents
 from kingbus.state.gaps import missing_before
 from kingbus.texts import unreadable
 
@@ -68,6 +70,12 @@ class ArchivedFile:
     pieces: Pieces | None = None
     origin: Origin = field(default=Origin(), compare=False)
     """For a restore. Not compared, because two leaders may describe it differently."""
+    notes: str = field(default="", compare=False)
+    """Its tables and statements, in the form of `file_notes`; empty if they are not known."""
+
+    def summary(self) -> tuple[GtidSet, Contents | None]:
+        """Its transactions, and its contents if they are known."""
+        return self.after.subtract(self.before), contents_in(self.notes)
 
     @property
     def complete(self) -> bool:
@@ -162,6 +170,7 @@ class ArchivedFile:
             "chunk_crc32": list(self.crcs),
             **({"gtids_missing_before": str(missing_before(row))} if row.missing_before else {}),
             **({"fallen_before": row.fallen} if row.fallen else {}),
+            **({"notes": self.notes} if self.notes else {}),
             **self.origin.encode(),
         }
 
@@ -182,6 +191,7 @@ class ArchivedFile:
                 chunks=tuple(int(each) for each in fields["chunks"]),
                 crcs=tuple(int(each) for each in fields["chunk_crc32"]),
                 origin=Origin.decode(fields),
+                notes=str(fields.get("notes", "")),
             )
         except NOT_AN_ENTRY as error:
             raise DamagedError(f"{key} is not a catalogue entry: {unreadable(error)}") from error

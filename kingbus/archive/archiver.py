@@ -7,7 +7,8 @@ store, or how the leader is determined.
 
 import math
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -17,6 +18,7 @@ from kingbus import metrics
 from kingbus.archive.archived_file import ENTRY_BYTES_MAX, ArchivedFile, entry_key
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveError, ArchiveKeyError, ConflictError, StoreError
+from kingbus.archive.file_notes import contents_of_file, notes_text
 from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.origin import Origin
 from kingbus.archive.piece_writer import PieceWriter
@@ -334,21 +336,32 @@ class Archiver:
             )
         try:
             read = _LogReader(self._log, held.served_name)
-            await self._upload(held, content_bytes(held), after, read)
+            notes = await self._notes_of(held)
+            await self._upload(held, content_bytes(held), after, read, notes=notes)
         except PurgedWhileReadingError:
             if self._catalogue.file(held.ordinal) is None:
                 _log.error("a file was purged before it was archived", file=held.served_name)
         self._last_step = held.ordinal, readings
 
+    async def _notes_of(self, row: FileRow) -> str:
+        with _reading(row.served_name):
+            return notes_text(await contents_of_file(self._log, row))
+
     async def _upload(
-        self, row: FileRow, size: int, after: GtidSet, read: Callable[[int], Awaitable[bytes]]
+        self,
+        row: FileRow,
+        size: int,
+        after: GtidSet,
+        read: Callable[[int], Awaitable[bytes]],
+        *,
+        notes: str = "",
     ) -> None:
         upload = FileUpload(self._store, self._runner, row, size=size, read=read)
         file = await upload.run(after, self._compression, self._leads)
         if file is None:
             return
         self._origin = Origin.of(self._log.state, row, self._origin.names)
-        file = replace(file, origin=self._origin)
+        file = replace(file, origin=self._origin, notes=notes)
         await self._enter(file)
         self._last_success = time.time()
         metrics.ARCHIVE_LAST_SUCCESS.set(self._last_success)
@@ -380,6 +393,17 @@ def _is_same(file: ArchivedFile, row: FileRow) -> bool:
     )
 
 
+@contextmanager
+def _reading(name: str) -> Iterator[None]:
+    """Turn errors of the log into those that the status shows."""
+    try:
+        yield
+    except (ArchiveError, PurgedWhileReadingError):
+        raise
+    except KingbusError as error:
+        raise StoreError(f"{name} cannot be read: {error}") from error
+
+
 class _LogReader:
     """Reads a file of the log from its beginning on."""
 
@@ -389,12 +413,8 @@ class _LogReader:
         self._at = 0
 
     async def __call__(self, size: int) -> bytes:
-        try:
+        with _reading(self._name):
             found = await read_chunk(self._log, self._name, self._at, size)
-        except (ArchiveError, PurgedWhileReadingError):
-            raise
-        except KingbusError as error:
-            raise StoreError(f"{self._name} cannot be read: {error}") from error
         if found is None:
             raise PurgedWhileReadingError(f"{self._name} has been purged")
         self._at += len(found.data)

@@ -10,7 +10,7 @@ memory.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
 from itertools import takewhile
 from typing import Final, TypeVar
@@ -18,17 +18,13 @@ from typing import Final, TypeVar
 from kingbus import metrics
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
-from kingbus.archive.file_stream import (
-    FileStream,
-    first_index,
-    ordinal_at,
-    served_row,
-)
+from kingbus.archive.file_stream import FileStream, ordinal_at, served_row
 from kingbus.binlog.gtid import GtidSet, GtidsHad
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.pacing import Pacing
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import (
     INDEX_BASE,
@@ -37,6 +33,7 @@ from kingbus.relay.served_rows import (
     Readable,
     Row,
     ServedState,
+    Summary,
 )
 from kingbus.state.by_position import has_only_gtids
 from kingbus.state.changes import VisibleEnd
@@ -180,6 +177,10 @@ class ExtendedLog:
     def state(self) -> ExtendedState:
         return self._state
 
+    @property
+    def pacing(self) -> Pacing:
+        return self._live.pacing
+
     def reading(self) -> AbstractContextManager[None]:
         return self._live.reading()
 
@@ -190,6 +191,11 @@ class ExtendedLog:
         """None for archived rows, which are not in a segment."""
         return self._live.stored(row) if row.index < INDEX_BASE else None
 
+    def summary_of(self, file: FileRow) -> Summary | None:
+        """What the entry of an archived file says; None for one that is held."""
+        archived = self._catalogue.file(file.ordinal) if file.first_index >= INDEX_BASE else None
+        return None if archived is None else archived.summary
+
     async def in_thread(self, function: Callable[[], _T]) -> _T:
         return await self._live.in_thread(function)
 
@@ -198,7 +204,9 @@ class ExtendedLog:
 
     # -- rows -------------------------------------------------------------------------------
 
-    async def read_rows(self, after_index: int, limit: int) -> list[Row]:
+    async def read_rows(
+        self, after_index: int, limit: int, *, join_after: int | None = None
+    ) -> list[Row]:
         """The next rows, like the log's. After an archived file it continues with the next file.
 
         Raises PurgedWhileReadingError if a file is in neither, or if the part of the log that was
@@ -210,14 +218,15 @@ class ExtendedLog:
             if not held or index < held[0].first_index:
                 raise PurgedWhileReadingError("the part of the log that was being read is purged")
             self._passed()
-            return await self._live.read_rows(after_index, limit)
+            return await self._live.read_rows(after_index, limit, join_after=join_after)
         if self._file is None:
             self._open_at(index)
         self._drop_before(index)
         while True:
             await self._fill()
             rows = [row for row, _ in self._window][:limit]
-            if len(rows) >= ROWS_MIN:
+            # A reader that joins all of them has none yet, and may not want the next file.
+            if len(rows) >= ROWS_MIN or (rows and join_after == after_index):
                 return rows
             following = await self._following()
             if following is not None:
@@ -273,17 +282,24 @@ class ExtendedLog:
 
     # -- batches ----------------------------------------------------------------------------
 
-    async def read_batches(self, index: int, through: int) -> Mapping[int, ServedBatch]:
-        if index < INDEX_BASE:
-            return await self._live.read_batches(index, through)
-        found = self._found(index)
+    async def read_batch(self, row: Row) -> ServedBatch:
+        if row.index < INDEX_BASE:
+            return await self._live.read_batch(row)
+        found = self._found(row.index)
         if found is None:
-            assert index == first_index(ordinal_at(index)), "rows of the window are asked for"
-            self._open_at(index)
-            await self._fill()
-            # If it is also the last row of the file, it has the last index.
-            found = self._window[0][1]
-        return {index: found}
+            assert row.row.start_position == FIRST_POSITION, "rows of the window are asked for"
+            found = await self._first_batch(row.index)
+        return found
+
+    async def read_start(self, file: FileRow) -> ServedBatch:
+        if file.first_index < INDEX_BASE:
+            return await self._live.read_start(file)
+        return self._found(file.first_index) or await self._first_batch(file.first_index)
+
+    async def _first_batch(self, index: int) -> ServedBatch:
+        self._open_at(index)
+        await self._fill()
+        return self._window[0][1]
 
     def _found(self, index: int) -> ServedBatch | None:
         return next((batch for row, batch in self._window if row.index == index), None)

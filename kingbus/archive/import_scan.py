@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import DamagedError
+from kingbus.archive.file_notes import FILE_BYTES_MAX
 from kingbus.archive.file_stream import FilePackets, stream_of_file
 from kingbus.archive.import_files import ANOTHER_COPY, FoundFile, Head, ImportRefusedError
 from kingbus.binlog.errors import MalformedEventError, SourceError
@@ -21,6 +22,8 @@ from kingbus.binlog.mariadb_order import fallen_of
 from kingbus.binlog.packet_layout import EVENT_AT
 from kingbus.crc import crc32
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.contents import Contents, contents_of
+from kingbus.relay.served_batch import ServedBatch
 
 
 @dataclass(slots=True, kw_only=True)
@@ -34,6 +37,7 @@ class Scan:
     crcs: list[int] = field(default_factory=list)
     gtids: GtidSet = field(default_factory=GtidSet)
     first_gtid: GtidSet = field(default_factory=GtidSet)
+    contents: Contents = field(default_factory=Contents)
     has_anonymous: bool = False
     has_end: bool = False
     """Its last event is ROTATE or STOP."""
@@ -114,6 +118,9 @@ def _count(scan: Scan, batch: IngestedBatch) -> None:
         raise DamagedError(f"it lacks the events from position {start} to {meta.start_position}")
     if meta.HasField("file_start"):
         row.start.CopyFrom(meta.file_start)
+    served = ServedBatch.of(b"", meta, memoryview(batch.packets))
+    contents = contents_of(served, served.count, has_checksums=bool(row.start.checksum_algorithm))
+    scan.contents = scan.contents.union(contents, FILE_BYTES_MAX)
     if meta.gtid_runs:
         first, last = meta.gtid_runs[0], meta.gtid_runs[-1]
         scan.has_anonymous |= not all(run.uuid for run in meta.gtid_runs)

@@ -19,6 +19,7 @@ from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.backup_lists import list_keys
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.file_notes import notes_text
 from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.import_files import ImportRefusedError, longer_by
 from kingbus.archive.import_scan import Scan
@@ -163,7 +164,7 @@ class ImportWriter:
 
         entry = trio.run(upload)
         assert entry is not None
-        data = replace(entry, origin=file.origin).encode()
+        data = replace(entry, origin=file.origin, notes=notes_text(scan.contents)).encode()
         self._put(entry.entry_key, data, lambda found: found == data)
         with suppress(StoreError):  # deleting may be forbidden, and the pieces do no harm
             for piece in pieces.all:

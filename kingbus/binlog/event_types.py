@@ -77,6 +77,9 @@ ROWS_TYPES: Final = frozenset(
 )
 """MySQL's types with changed rows."""
 
+ALL_ROWS_TYPES: Final = ROWS_TYPES | {each for each in EventType if "ROWS_COMPRESSED" in each.name}
+"""These, and MariaDB's with compressed rows."""
+
 HEARTBEAT_TYPES: Final = frozenset((EventType.HEARTBEAT, EventType.HEARTBEAT_V2))
 """Types that are only sent, and never in a file."""
 

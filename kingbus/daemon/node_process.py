@@ -7,6 +7,7 @@
      |- channels.run                    receiver and listener of each channel, see `channels`
      |- purger.run                      keeps the log within its reserve
      |- packer.run                      packs closed segments of small entries
+     |- noter.run                       notes spans of the log, for its readers
      |- neighbours.run                  reports the replicas here to the other members
      |- archiver.run                    copies closed files while this node leads, if configured
      |- authentication                  asks the others whether the cluster requires credentials
@@ -106,6 +107,7 @@ class NodeProcess:
             nursery.start_soon(control.authentication.run)
             nursery.start_soon(data.purger.run)
             nursery.start_soon(data.packer.run)
+            nursery.start_soon(data.noter.run)
             nursery.start_soon(data.replica_memory.run, data.purger.table)
             nursery.start_soon(data.neighbours.run)
             if data.archiving is not None:

@@ -91,6 +91,142 @@ class BatchRow(_message.Message):
 Global___BatchRow: _TypeAlias = BatchRow  # noqa: Y015
 
 @_typing.final
+class Span(_message.Message):
+    """The note of a span: rows that readers take as one. Keyed by (channel, first_index)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    AFTER_FIELD_NUMBER: _builtins.int
+    FIRST_INDEX_FIELD_NUMBER: _builtins.int
+    LAST_INDEX_FIELD_NUMBER: _builtins.int
+    ROW_FIELD_NUMBER: _builtins.int
+    IS_WHOLE_FIELD_NUMBER: _builtins.int
+    CONTENTS_FIELD_NUMBER: _builtins.int
+    after: _builtins.int
+    """the channel has no row between this index and first_index"""
+    first_index: _builtins.int
+    last_index: _builtins.int
+    """equals first_index for an entry that is not joined with others"""
+    is_whole: _builtins.bool
+    """it neither begins nor ends inside a transaction"""
+    contents: _builtins.bytes
+    """Contents, in the form of storage/note_seal.py; empty: unknown"""
+    @_builtins.property
+    def row(self) -> Global___BatchRow: ...
+    def __init__(
+        self,
+        *,
+        after: _builtins.int = ...,
+        first_index: _builtins.int = ...,
+        last_index: _builtins.int = ...,
+        row: Global___BatchRow | None = ...,
+        is_whole: _builtins.bool = ...,
+        contents: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["row", b"row"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "contents", b"contents", "first_index", b"first_index", "is_whole", b"is_whole", "last_index", b"last_index", "row", b"row"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Span: _TypeAlias = Span  # noqa: Y015
+
+@_typing.final
+class SpanLayout(_message.Message):
+    """How the batch of a span with several entries is made. Keyed by (channel, last_index), as one zstd frame.
+    All lists of numbers hold the differences between neighbours.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    META_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    CRC_FIELD_NUMBER: _builtins.int
+    entries: _builtins.bytes
+    """i64 little-endian each: the columns of relay/spans/layout.py, one after the other"""
+    crc: _builtins.int
+    """CRC32 of the packets"""
+    @_builtins.property
+    def meta(self) -> _command_pb2.EventBatch: ...
+    def __init__(
+        self,
+        *,
+        meta: _command_pb2.EventBatch | None = ...,
+        entries: _builtins.bytes = ...,
+        crc: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["crc", b"crc", "entries", b"entries", "meta", b"meta"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SpanLayout: _TypeAlias = SpanLayout  # noqa: Y015
+
+@_typing.final
+class Contents(_message.Message):
+    """What a span or an archived file contains; see relay/contents.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Table(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        SCHEMA_FIELD_NUMBER: _builtins.int
+        NAME_FIELD_NUMBER: _builtins.int
+        TYPES_FIELD_NUMBER: _builtins.int
+        schema: _builtins.bytes
+        name: _builtins.bytes
+        types: _builtins.bytes
+        """of its events, one byte each"""
+        def __init__(
+            self,
+            *,
+            schema: _builtins.bytes = ...,
+            name: _builtins.bytes = ...,
+            types: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "schema", b"schema", "types", b"types"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TABLES_FIELD_NUMBER: _builtins.int
+    STATEMENTS_FIELD_NUMBER: _builtins.int
+    HAS_MORE_TABLES_FIELD_NUMBER: _builtins.int
+    HAS_MORE_STATEMENTS_FIELD_NUMBER: _builtins.int
+    HAS_ANNOTATIONS_FIELD_NUMBER: _builtins.int
+    HAS_COMPRESSED_FIELD_NUMBER: _builtins.int
+    has_more_tables: _builtins.bool
+    """too many, so none is listed"""
+    has_more_statements: _builtins.bool
+    has_annotations: _builtins.bool
+    has_compressed: _builtins.bool
+    @_builtins.property
+    def tables(self) -> _containers.RepeatedCompositeFieldContainer[Global___Contents.Table]: ...
+    @_builtins.property
+    def statements(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        tables: _abc.Iterable[Global___Contents.Table] | None = ...,
+        statements: _abc.Iterable[_builtins.bytes] | None = ...,
+        has_more_tables: _builtins.bool = ...,
+        has_more_statements: _builtins.bool = ...,
+        has_annotations: _builtins.bool = ...,
+        has_compressed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_annotations", b"has_annotations", "has_compressed", b"has_compressed", "has_more_statements", b"has_more_statements", "has_more_tables", b"has_more_tables", "statements", b"statements", "tables", b"tables"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Contents: _TypeAlias = Contents  # noqa: Y015
+
+@_typing.final
 class FileRow(_message.Message):
     """One file, keyed by (channel, ordinal)."""
 

@@ -5,13 +5,12 @@ recovered.
 
     times, statements                      parse times, and the tables in statements
     commit_times, row_counts               read events; image_sizes handles many rows at once
-    whole_log, walk, file_scan, moments    read the log in order, and find a moment in it
+    whole_log, file_scan, moments          read the log in order, and find a moment in it
     doubts                                 says if the times around an end contradict it
     ends                                   the end of the log at a transaction or moment
     question, criteria, search             a search: its options, its conditions, and its steps
     phrases, xa_outcomes, search_limits    compare statements; how XA ended; what a search misses
     scanner, prefilter, descriptions       find and describe the transactions in a file's batches
-    small_batches                          join batches, so that many are filtered at once
     plan, plan_backup, plan_start          what a recovery needs, by what the backup contains
     dump_contents, plan_statements         the rows and the end of a dump; the SQL to type
     dependence, dependents                 which transactions depend on some that are left out

@@ -56,7 +56,7 @@ class Times:
     """Known to have been committed at another server first."""
     may_be_later: Flags
     """Only the beginning of its statement is known, so it may be as late as `received`."""
-    received: int
+    received: Numbers
     """They had been received by then; 0 if unknown."""
 
 
@@ -75,7 +75,8 @@ def times_of(
 ) -> Times:
     """As `commit_times`, with the evidence."""
     starts = batch.transaction_packets
-    starts = starts[np.searchsorted(starts, first) : np.searchsorted(starts, packets)]
+    chosen = slice(np.searchsorted(starts, first), np.searchsorted(starts, packets))
+    starts = starts[chosen]
     logged, original = _exact(batch, starts)
     is_exact = logged > 0
     is_replicated, is_timed = original != logged, is_exact
@@ -84,20 +85,19 @@ def times_of(
         logged = np.where(is_exact, logged, ended * MICROSECONDS)
         original = np.where(is_exact, original, np.minimum(begun, ended) * MICROSECONDS)
         is_timed = is_exact | has_end
-    seconds = batch.meta.received_time or (file.last_received if file is not None else 0)
-    received = (seconds + 1) * MICROSECONDS if seconds else 0
-    if arrived := batch.meta.caught_up_time * 1000:
+    seconds = batch.receipts.received[chosen]
+    seconds = np.where(seconds > 0, seconds, file.last_received if file is not None else 0)
+    received = np.where(seconds > 0, (seconds + 1) * MICROSECONDS, 0)
+    time = np.where((received > 0) & (logged > received + SLACK), received - MICROSECONDS, logged)
+    latest = np.where(is_exact & (time == logged), time, time + MICROSECONDS - 1)
+    arrived = batch.receipts.caught_up[chosen] * 1000
+    if (is_fresh := arrived > 0).any():
         # A logged time that agrees is kept, so that it is the same when read from the archive.
         rounding = np.where(is_exact, 0, MICROSECONDS)
         agrees = (logged - SLACK <= arrived) & (arrived <= logged + rounding + SLACK)
-        time = np.where(agrees, logged, arrived)
-        latest = np.where(is_exact, time, np.maximum(time, arrived))
-        is_timed = np.ones_like(is_exact)
-    else:
-        time = logged
-        if received:
-            time = np.where(logged > received + SLACK, received - MICROSECONDS, logged)
-        latest = np.where(is_exact & (time == logged), time, time + MICROSECONDS - 1)
+        time = np.where(is_fresh, np.where(agrees, logged, arrived), time)
+        latest = np.where(is_fresh, np.where(is_exact, time, np.maximum(time, arrived)), latest)
+        is_timed = is_timed | is_fresh
     return Times(
         time=time,
         latest=latest,
@@ -132,26 +132,17 @@ def file_is_later(file: FileRow, limit: int) -> bool:
     return min(known, default=0) * MICROSECONDS > limit + SLACK
 
 
-def _number(batch: ServedBatch, places: Numbers, size: int) -> Numbers:
-    """The little-endian number of up to seven bytes at each place."""
-    data = np.frombuffer(batch.packets, np.uint8)
-    found = np.zeros(len(places), dtype=np.int64)
-    for byte in range(size):
-        found |= data.take(places + byte, mode="clip").astype(np.int64) << (8 * byte)
-    return found
-
-
 def _exact(batch: ServedBatch, starts: Numbers) -> tuple[Numbers, Numbers]:
     """The commits at the source and at the first server; 0 if the GTID event has none."""
     places, types = batch.offsets[starts] + _EVENT_AT, batch.event_types[starts]
     plain = (types == EventType.GTID) | (types == EventType.ANONYMOUS_GTID)
     at = places + GTID_TIMESTAMP
     has_time = plain & (at + GTID_TIMESTAMP_BYTES <= batch.offsets[starts + 1])
-    immediate = np.where(has_time, _number(batch, at, GTID_TIMESTAMP_BYTES), 0)
+    immediate = np.where(has_time, batch.numbers_at(at, GTID_TIMESTAMP_BYTES), 0)
     original = immediate
     if (has_original := immediate >= _HAS_ORIGINAL).any():
         immediate = immediate & (_HAS_ORIGINAL - 1)
-        second = _number(batch, at + GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_BYTES)
+        second = batch.numbers_at(at + GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_BYTES)
         # A replica of an older server logs 0.
         original = np.where(has_original & (second > 0), second, immediate)
     for number in np.flatnonzero(types == EventType.GTID_TAGGED).tolist():
@@ -176,17 +167,17 @@ def _seconds(batch: ServedBatch, starts: Numbers, packets: int) -> tuple[Numbers
     firsts = np.searchsorted(begins, starts)
     lasts = np.append(firsts[1:], len(begins)) - 1
     # Without a GTID event, only the last event shows when a transaction was committed.
-    begun = _number(batch, places[np.where(_WITHOUT_GTID[types[firsts]], lasts, firsts)], 4)
+    begun = batch.numbers_at(places[np.where(_WITHOUT_GTID[types[firsts]], lasts, firsts)], 4)
     numbers = np.arange(len(begins))
     query = np.maximum.accumulate(np.where(_HAS_EXEC_TIME[types], numbers, -1))[lasts]
     has_query = query >= firsts
-    took = _number(batch, places[query] + _EXEC_TIME_AT, 4).astype(np.int32).astype(np.int64)
-    ended = _number(batch, places[query], 4) + took
+    took = batch.numbers_at(places[query] + _EXEC_TIME_AT, 4).astype(np.int32).astype(np.int64)
+    ended = batch.numbers_at(places[query], 4) + took
     ended = np.where(took < 0, ended, np.maximum(begun, ended))
     rows = np.maximum.accumulate(np.where(_HAS_ROWS[types], numbers, -1))[lasts]
     has_end = has_query & (query > rows)
     # A COMMIT of its own, which began later than the statement that changed the rows.
-    has_end |= (rows >= firsts) & (begun > _number(batch, places[rows], 4))
+    has_end |= (rows >= firsts) & (begun > batch.numbers_at(places[rows], 4))
     is_open = batch.meta.visible_transactions < len(batch.transaction_packets)
     if is_open and packets == batch.count:
         has_end[-1] = False

@@ -22,14 +22,14 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.commit_times import commit_times
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.dependence import Dependence, Finding, Tracer
-from kingbus.recovery.prefilter import Relevant
+from kingbus.recovery.prefilter import Relevant, may_match
 from kingbus.recovery.scanner import TURN, events_in
-from kingbus.recovery.search import STEP_BYTES, STEP_ROWS
 from kingbus.recovery.statements import ALL_TABLES, Table
-from kingbus.recovery.walk import FileWalk
+from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Readable, Row, gtids_of
+from kingbus.relay.served_rows import Readable, Row
+from kingbus.relay.walk import Needs, Steps
 
 TABLES_MAX: Final = 20
 """With more tables, reading every transaction is cheaper than looking for each table."""
@@ -66,7 +66,7 @@ async def find_dependents(
 ) -> Dependents:
     """Those up to the end. Raises PurgedWhileReadingError, InstallingError and StoreError."""
     reader = _Reader(left_out, end.executed, listed_max, Tracer(only))
-    await read_from(log, left_out, end, reader.take)
+    await read_from(log, left_out, end, reader.needs, reader.take)
     reader.finish()
     return reader.found
 
@@ -75,40 +75,26 @@ async def read_from(
     log: Readable,
     gtids: GtidSet,
     end: LogEnd,
+    needs: Needs,
     take: Callable[[FileRow, Sequence[tuple[Row, ServedBatch]]], None],
 ) -> None:
-    """Give `take`, in a thread, the batches from the first of these transactions to the end."""
+    """Give `take`, in a thread, what it `needs` from the first of these transactions to the end."""
     if not gtids:
         return
     state, has_begun = log.state, False
+
+    def needs_from_first(own: GtidSet, contents: Contents | None) -> bool:
+        nonlocal has_begun
+        has_begun = has_begun or own.overlaps(gtids)
+        return has_begun and needs(own, contents)
+
     first = state.file_before(state.executed.subtract(gtids))
-    begin = 0 if first is None else first.ordinal
+    files = [each for each in state.files if first is None or first.ordinal <= each.ordinal]
+    steps = Steps(log, files, needs_from_first, end=(end.ordinal, end.position))
     with log.reading():
-        for file in [each for each in state.files if begin <= each.ordinal <= end.ordinal]:
-            walk, is_over = FileWalk(log, file), False
-            while not is_over:
-                parts, is_over = await _next_parts(walk, gtids, end, has_begun=has_begun)
-                has_begun |= bool(parts)
-                await log.in_thread(partial(take, walk.file, parts))
-
-
-async def _next_parts(
-    walk: FileWalk, gtids: GtidSet, end: LogEnd, *, has_begun: bool
-) -> tuple[list[tuple[Row, ServedBatch]], bool]:
-    """The next batches to read, and whether the file ends with them."""
-    parts: list[tuple[Row, ServedBatch]] = []
-    size = 0
-    for _ in range(STEP_ROWS):
-        row = await walk.next_row()
-        if row is None or (row.row.file, row.row.start_position) >= (end.ordinal, end.position):
-            return parts, True
-        has_begun = has_begun or gtids_of(row.row.gtids).overlaps(gtids)
-        if has_begun:
-            parts.append((row, await walk.batch(row)))
-            size += row.row.bytes
-        if size >= STEP_BYTES:
-            break
-    return parts, False
+        while (step := await steps.next()) is not None:
+            if step.parts:
+                await log.in_thread(partial(take, step.file, step.parts))
 
 
 class _Reader:
@@ -127,6 +113,20 @@ class _Reader:
         self._last: tuple[_Gtid, int] | None = None  # of the batch before, with its time
         self._open: tuple[_Gtid, int, Finding] | None = None
 
+    def needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
+        wanted = self._wanted()
+        if wanted is None or contents is None or gtids.overlaps(self.left_out):
+            return True
+        return any(may_match(each, contents) for each in wanted)
+
+    def _wanted(self) -> list[Criteria] | None:
+        """What finds the transactions that may concern the tracer; None if all may."""
+        tables = self._tracer.tables
+        if len(tables) > TABLES_MAX or any(each.schema == ALL_TABLES for each in tables):
+            return None
+        named = (Criteria(text=each.name) for each in tables if each.name != ALL_TABLES)
+        return [*(Criteria(table=each) for each in tables), *named]
+
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         for row, batch in parts:
@@ -137,50 +137,49 @@ class _Reader:
         self.found.left_out_changes = list(self._tracer.left_out_changes)
 
     def _take(self, file: FileRow, batch: ServedBatch, count: int) -> None:
-        """Span 0 continues the transaction of the batch before; the others begin one each."""
+        """Part 0 continues the transaction of the batch before; the others begin one each."""
         starts: list[int] = batch.transaction_packets[batch.transaction_packets < count].tolist()
         bounds, times = [0, *starts, count], commit_times(batch, count, file=file).tolist()
 
-        def transaction(span: int) -> tuple[_Gtid, int] | None:
-            gtid = batch.transaction_before(bounds[span] + 1) if span else None
-            return self._last if gtid is None else (gtid, times[span - 1])
+        def transaction(part: int) -> tuple[_Gtid, int] | None:
+            gtid = batch.transaction_before(bounds[part] + 1) if part else None
+            return self._last if gtid is None else (gtid, times[part - 1])
 
         done, known = -1, -1
         while known != len(self._tracer.tables):
             known = len(self._tracer.tables)
-            for turn, span in enumerate(self._spans(batch, count, starts, after=done)):
+            for turn, part in enumerate(self._parts(batch, count, starts, after=done)):
                 if turn % TURN == 0:
                     time.sleep(0)  # otherwise the event loop waits 5 ms for the interpreter
-                if (begun := transaction(span)) is not None and self._enter(*begun):
-                    self._read(batch, bounds[span], bounds[span + 1])
-                done = span
+                if (begun := transaction(part)) is not None and self._enter(*begun):
+                    self._read(batch, bounds[part], bounds[part + 1])
+                done = part
                 if known != len(self._tracer.tables):
                     break
         self._last = transaction(len(starts))
 
-    def _spans(self, batch: ServedBatch, count: int, starts: list[int], *, after: int) -> list[int]:
+    def _parts(self, batch: ServedBatch, count: int, starts: list[int], *, after: int) -> list[int]:
         """Those that may matter."""
-        tables = self._tracer.tables
-        if len(tables) > TABLES_MAX or any(each.schema == ALL_TABLES for each in tables):
+        wanted = self._wanted()
+        if wanted is None:
             return list(range(after + 1, len(starts) + 1))
         found = set(self._left_out_in(batch, count))
         if self._open is not None and self._last is not None and self._open[0] == self._last[0]:
             found.add(0)
-        named = (Criteria(text=each.name) for each in tables if each.name != ALL_TABLES)
-        for criteria in (*(Criteria(table=each) for each in tables), *named):
+        for criteria in wanted:
             packets = Relevant(criteria, crc_bytes=self._crc_bytes).packets(batch, count)
             packets = np.arange(count) if packets is None else packets
             found.update(np.searchsorted(starts, packets, side="right").tolist())
         return sorted(each for each in found if each > after)
 
     def _left_out_in(self, batch: ServedBatch, count: int) -> Iterator[int]:
-        span = 1
+        part = 1
         for uuid, tag, first, last in batch.runs_before(count):
             if uuid and self.left_out.overlaps_run(uuid, tag, first, last):
                 for number in range(first, last + 1):
                     if self.left_out.contains_gtid(uuid, tag, number):
-                        yield span + number - first
-            span += last - first + 1
+                        yield part + number - first
+            part += last - first + 1
 
     def _enter(self, gtid: _Gtid, committed: int) -> bool:
         """Whether the transaction is to be read."""

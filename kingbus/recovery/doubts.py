@@ -106,7 +106,7 @@ class Doubts:
             )
         if last is None or not last.times.may_be_later[last.place]:
             return ""
-        if self._is_skipped or 0 < last.times.received <= self.limit:
+        if self._is_skipped or 0 < last.times.received[last.place] <= self.limit:
             return ""
         return (
             "the log only tells when the last statement before the end began, and it may have "

@@ -25,6 +25,7 @@ from kingbus.recovery.plan_statements import LEFT_OUT_MAX
 from kingbus.recovery.prefilter import Relevant
 from kingbus.recovery.scanner import events_in
 from kingbus.recovery.statements import ALL_TABLES, read_statement
+from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
@@ -50,8 +51,12 @@ async def survey_filter(
 ) -> Survey:
     """About these transactions. Raises PurgedWhileReadingError, InstallingError and StoreError."""
     reader = _Reader(patterns, gtids)
-    await read_from(log, gtids, end, reader.take)
+    await read_from(log, gtids, end, _has_statements, reader.take)
     return reader.found
+
+
+def _has_statements(_gtids: GtidSet, contents: Contents | None) -> bool:
+    return contents is None or contents.has_compressed or contents.statements != frozenset()
 
 
 class _Reader:

@@ -10,8 +10,8 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.commit_times import file_is_later, file_is_over, none_later, times_of
 from kingbus.recovery.doubts import Doubts
 from kingbus.recovery.file_scan import FileScan, begins_transaction
-from kingbus.recovery.walk import FileWalk
 from kingbus.relay.served_rows import INDEX_BASE, Readable, Row
+from kingbus.relay.walk import FileWalk
 
 NEAR_BYTES: Final = 16 << 20
 """A moment is searched by bisection until this many bytes of a file are left."""
@@ -22,12 +22,13 @@ BEYOND_ROWS: Final = 4096
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Later:
-    """The first later transaction: the number of its file, and its place among those of the row."""
+    """The first later transaction: its file's number, its place in the row, its position."""
 
     file: int
     scan: FileScan
     row: Row
     place: int
+    position: int
 
 
 class Moments:
@@ -55,12 +56,13 @@ class Moments:
                 if doubts is not None:
                     doubts.take_before(batch, times, place)
                 if place < len(is_later):
-                    return Later(file=number, scan=scan, row=row, place=place)
+                    position = batch.position_of(int(batch.transaction_packets[place]))
+                    return Later(file=number, scan=scan, row=row, place=place, position=position)
         return None
 
     async def check_beyond(self, later: Later, doubts: Doubts) -> None:
         """Show `doubts` the first later transaction, and some of those after it."""
-        first, place, size, rows = later.row.index, later.place, 0, 0
+        first, size, rows = later.row.first, 0, 0
         for file in self.files[later.file :]:
             if not first and file_is_later(file, doubts.limit):
                 return
@@ -68,8 +70,11 @@ class Moments:
             while (row := await walk.next_row()) is not None:
                 if begins_transaction(row):
                     batch = await walk.batch(row)
-                    doubts.take_after(batch, times_of(batch, row.row.packets, file=file), place)
-                place, size, rows = 0, size + row.row.bytes, rows + 1
+                    times = times_of(batch, row.row.packets, file=file)
+                    place = batch.transactions_before(later.position) if first else 0
+                    if place < len(times.time):
+                        doubts.take_after(batch, times, place)
+                size, rows = size + row.row.bytes, rows + 1
                 if size >= BEYOND_BYTES or rows >= BEYOND_ROWS:
                     return
             first = 0
@@ -112,7 +117,7 @@ class Moments:
             row = await self._log.find_row(file, middle)
             if row is None:
                 break
-            batch = (await self._log.read_batches(row.index, row.index))[row.index]
+            batch = await self._log.read_batch(row)
             received = batch.meta.received_time
             # What a source with a fast clock stamped later is read, to be named in a doubt.
             if received and none_later(max(received, batch.meta.last_time)) <= limit:

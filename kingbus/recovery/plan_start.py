@@ -69,8 +69,7 @@ async def _last_end(scan: FileScan, position: int) -> LogEnd | None:
         if row.row.end_position <= position or not begins_transaction(row):
             continue
         batch = await scan.batch(row)
-        starts = batch.transaction_packets[batch.transaction_packets < row.row.packets]
-        later = np.flatnonzero([batch.position_of(int(start)) >= position for start in starts])
-        if len(later):
-            return await scan.end_before(row, int(later[0]))
+        place = batch.transactions_before(position)
+        if place < np.count_nonzero(batch.transaction_packets < row.row.packets):
+            return await scan.end_before(row, place)
     return await scan.last_end()

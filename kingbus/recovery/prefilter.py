@@ -9,48 +9,35 @@ import numpy as np
 import numpy.typing as npt
 
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import (
-    LOAD_BYTES,
-    QUERY_POST_HEADER,
-    QUERY_SCHEMA_LENGTH,
-    QUERY_STATUS_LENGTH,
-    TABLE_ID_BYTES,
-)
-from kingbus.binlog.header import HEADER_BYTES
-from kingbus.binlog.table_map import (
-    BODY_AT,
-)
+from kingbus.binlog.packet_layout import EVENT_AT
+from kingbus.binlog.table_map import BODY_AT
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.phrases import phrase_of
 from kingbus.recovery.row_counts import ROW_EVENTS
 from kingbus.recovery.statements import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table
-from kingbus.relay.served_batch import PACKET_HEADER, Numbers, ServedBatch
+from kingbus.relay.contents import (
+    ANNOTATIONS,
+    COMPRESSED,
+    ROWS,
+    Contents,
+    Types,
+    statements_in,
+    table_ids,
+    type_table,
+    types_of,
+)
+from kingbus.relay.served_batch import Numbers, ServedBatch
 
-_EVENT_AT: Final = PACKET_HEADER + 1
-_SHORT_STATEMENT: Final = len("ROLLBACK")
-"""Statements up to this length change nothing."""
 _WORDS_MAX: Final = 3
 """Words of a phrase that are looked for; each takes a pass over the batch."""
 
 _Flags = npt.NDArray[np.bool_]
 
-
-def _table(*types: int) -> _Flags:
-    table = np.zeros(256, dtype=np.bool_)
-    table[list(types)] = True
-    return table
-
-
-_UNREAD: Final = _table(EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED)
-"""These must be decompressed to see their content."""
-_STATEMENTS: Final = _table(EventType.QUERY, EventType.EXECUTE_LOAD_QUERY)
-_TEXTS: Final = _STATEMENTS | _table(EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS)
 _ROWS: Final = {
-    kind: _table(*(type_ for type_, does in ROW_EVENTS.items() if does == kind))
+    kind: type_table(*(type_ for type_, does in ROW_EVENTS.items() if does == kind))
     for kind in (INSERT, UPDATE, DELETE)
 }
-_ANY_ROWS: Final = _table(*ROW_EVENTS)
-_COMPRESSED: Final = _UNREAD | _table(*(each for each in EventType if "COMPRESSED" in each.name))
+_OF_ANY_SIZE: Final = COMPRESSED | type_table(*(it for it in EventType if "COMPRESSED" in it.name))
 _LOWER: Final = np.arange(256, dtype=np.uint8)
 _LOWER[65:91] += 32
 
@@ -81,8 +68,8 @@ class Relevant:
         criteria = self._criteria
         if criteria.table is None and not criteria.kind and not criteria.text:
             return None
-        types = np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
-        parts = [np.flatnonzero(_UNREAD[types])]
+        types = types_of(batch, count)
+        parts = [np.flatnonzero(COMPRESSED[types])]
         if criteria.text:
             parts.append(self._texts(batch, types))
         else:
@@ -91,21 +78,21 @@ class Relevant:
 
     def statements(self, batch: ServedBatch, count: int) -> Numbers:
         """Likewise only the statements, except those inside compressed transactions."""
-        types = np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
+        types = types_of(batch, count)
         compressed = np.flatnonzero(types == EventType.QUERY_COMPRESSED)
         return np.union1d(compressed, self._statements(batch, types))
 
     def may_be_large(self, batch: ServedBatch, starts: Numbers, count: int) -> _Flags:
         """Which transactions have room for `min_rows` in this batch: a row takes a byte or more."""
-        types = np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
-        room = np.diff(batch.offsets[: count + 1]).astype(np.float64) * _ANY_ROWS[types]
-        room[_COMPRESSED[types]] = np.inf
+        types = types_of(batch, count)
+        room = np.diff(batch.offsets[: count + 1]).astype(np.float64) * ROWS[types]
+        room[_OF_ANY_SIZE[types]] = np.inf
         room[self._statements(batch, types)] = np.inf
         return np.add.reduceat(room, starts) >= self._criteria.min_rows
 
     # -- changed rows -----------------------------------------------------------------------
 
-    def _with_rows(self, batch: ServedBatch, types: npt.NDArray[np.uint8]) -> Numbers:
+    def _with_rows(self, batch: ServedBatch, types: Types) -> Numbers:
         table, kind = self._criteria.table, self._criteria.kind
         if kind == DDL:
             return _NONE
@@ -114,28 +101,20 @@ class Relevant:
             return rows
         data = np.frombuffer(batch.packets, np.uint8)
         maps = np.flatnonzero(types == EventType.TABLE_MAP)
-        maps = maps[_with_names(data, batch.offsets[maps] + _EVENT_AT + BODY_AT, table)]
+        maps = maps[_with_names(data, batch.offsets[maps] + EVENT_AT + BODY_AT, table)]
         if not kind:
             return maps
-        self._ids.update(_table_ids(data, batch, maps).tolist())
-        return rows[np.isin(_table_ids(data, batch, rows), list(self._ids))]
+        self._ids.update(table_ids(batch, maps).tolist())
+        return rows[np.isin(table_ids(batch, rows), list(self._ids))]
 
     # -- statements -------------------------------------------------------------------------
 
-    def _statements(self, batch: ServedBatch, types: npt.NDArray[np.uint8]) -> Numbers:
+    def _statements(self, batch: ServedBatch, types: Types) -> Numbers:
         """Statements that may be of the requested kind, and name the table or its whole schema."""
-        queries = np.flatnonzero(_STATEMENTS[types])
+        queries, _, texts, ends = statements_in(batch, types, crc_bytes=self._crc_bytes)
         if not len(queries):
             return queries
         data = np.frombuffer(batch.packets, np.uint8)
-        places = batch.offsets[queries] + _EVENT_AT
-        ends = batch.offsets[queries + 1] - self._crc_bytes
-        texts = places + QUERY_POST_HEADER + 1 + data[places + QUERY_SCHEMA_LENGTH]
-        texts += data[places + QUERY_STATUS_LENGTH]
-        texts += data[places + QUERY_STATUS_LENGTH + 1].astype(np.int64) << 8
-        texts += LOAD_BYTES * (types[queries] == EventType.EXECUTE_LOAD_QUERY)
-        matters = ends - texts > _SHORT_STATEMENT
-        queries, texts, ends = queries[matters], texts[matters], ends[matters]
         if self._criteria.kind:
             words = np.zeros(len(queries), dtype=np.int64)
             for byte in range(4):
@@ -143,7 +122,7 @@ class Relevant:
             others = [word for word, does in _KIND_OF_WORD.items() if does != self._criteria.kind]
             matters = ~np.isin(words, others)
             queries, texts, ends = queries[matters], texts[matters], ends[matters]
-        names = self._names()
+        names = _names(self._criteria.table)
         if not names:
             return queries
         view = batch.packets
@@ -154,24 +133,16 @@ class Relevant:
         ]
         return queries[np.array(named, dtype=np.bool_)]
 
-    def _names(self) -> list[bytes]:
-        """Texts, one of which is in every statement about the table; none if that is uncertain."""
-        table = self._criteria.table
-        if table is None or table.name == ALL_TABLES:
-            return []
-        # Other character sets and quotation marks are encoded differently.
-        plain = all(each.isascii() and each not in '`"' for each in str(table))
-        return [table.name.lower().encode(), b"database", b"schema"] if plain else []
-
     # -- text -------------------------------------------------------------------------------
 
-    def _texts(self, batch: ServedBatch, types: npt.NDArray[np.uint8]) -> Numbers:
-        texts = np.flatnonzero(_TEXTS[types])
-        words = sorted(phrase_of(self._criteria.text).words, key=len)[-_WORDS_MAX:]
+    def _texts(self, batch: ServedBatch, types: Types) -> Numbers:
+        statements = statements_in(batch, types, crc_bytes=self._crc_bytes)[0]
+        texts = np.union1d(statements, np.flatnonzero(ANNOTATIONS[types]))
+        words = _words(self._criteria.text)
         if not words or not len(texts):
             return texts
         data = bytes(batch.packets).lower()
-        rarest, *others = sorted((word.encode() for word in words), key=data.count)
+        rarest, *others = sorted(words, key=data.count)
         found, at = [], data.find(rarest)
         while at >= 0:
             packet = int(np.searchsorted(batch.offsets, at, side="right")) - 1
@@ -185,12 +156,49 @@ class Relevant:
 _NONE: Final = np.zeros(0, dtype=np.int64)
 
 
-def _table_ids(data: npt.NDArray[np.uint8], batch: ServedBatch, packets: Numbers) -> Numbers:
-    places = batch.offsets[packets] + _EVENT_AT + HEADER_BYTES
-    ids = np.zeros(len(packets), dtype=np.int64)
-    for byte in range(TABLE_ID_BYTES):
-        ids |= data[places + byte].astype(np.int64) << (8 * byte)
-    return ids
+def may_match(criteria: Criteria, contents: Contents | None) -> bool:
+    """False only if `Relevant.packets` finds nothing in a part of the log with these contents."""
+    if contents is None or contents.has_compressed or contents.statements is None:
+        return True
+    if criteria.text:
+        words = _words(criteria.text)
+        return contents.has_annotations or any(
+            all(word in statement for word in words) for statement in contents.statements
+        )
+    if criteria.table is None and not criteria.kind:
+        return True
+    names = _names(criteria.table) or [b""]
+    has_name = any(name in statement for statement in contents.statements for name in names)
+    return has_name or _may_have_rows(criteria, contents)
+
+
+def _may_have_rows(criteria: Criteria, contents: Contents) -> bool:
+    table, kind = criteria.table, criteria.kind
+    if kind == DDL or contents.tables is None:
+        return kind != DDL
+    events = [each for each in contents.tables if not kind or _ROWS[kind][each[2]]]
+    if table is None:
+        return bool(events)
+    own_schema, own_name = table.schema.encode().lower(), table.name.encode().lower()
+    return any(
+        (schema == own_schema and (name == own_name or table.name == ALL_TABLES))
+        or (kind and not name)  # mapped in the batch before
+        for schema, name, _ in events
+    )
+
+
+def _names(table: Table | None) -> list[bytes]:
+    """Texts, one of which is in every statement about the table; none if that is uncertain."""
+    if table is None or table.name == ALL_TABLES:
+        return []
+    # Other character sets and quotation marks are encoded differently.
+    plain = all(each.isascii() and each not in '`"' for each in str(table))
+    return [table.name.lower().encode(), b"database", b"schema"] if plain else []
+
+
+def _words(text: str) -> list[bytes]:
+    """Words that are in every statement with this phrase."""
+    return [word.encode() for word in sorted(phrase_of(text).words, key=len)[-_WORDS_MAX:]]
 
 
 def _with_names(data: npt.NDArray[np.uint8], places: Numbers, table: Table) -> Numbers:

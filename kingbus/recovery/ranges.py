@@ -5,9 +5,9 @@ from functools import partial
 
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.walk import FileWalk
 from kingbus.relay.served_batch import event_bytes
 from kingbus.relay.served_rows import Readable, clipped
+from kingbus.relay.walk import FileWalk
 
 
 class RangeError(KingbusError):
@@ -24,9 +24,9 @@ async def read_ranges(
 
     Raises RangeError, and what reading raises.
     """
-    walk = FileWalk(log, file)
     data, data_at = b"", 0
     with log.reading():
+        walk = await FileWalk.at(log, file, ranges[0][0] if ranges else 0)
         for start, stop in ranges:
             at = start
             while at < stop:

@@ -20,7 +20,6 @@ from kingbus.recovery.criteria import Criteria, Found
 from kingbus.recovery.descriptions import Description, Tables
 from kingbus.recovery.file_scan import behind_transaction, position_at
 from kingbus.recovery.prefilter import Relevant
-from kingbus.recovery.small_batches import is_small, joined
 from kingbus.relay.served_batch import PACKET_HEADER, PACKET_PAYLOAD_MAX, Numbers, ServedBatch
 from kingbus.relay.served_rows import Row
 
@@ -60,24 +59,6 @@ class FileScanner:
         self._open: _Begun | None = None
         self.is_past = False
         """Whether everything after the last batch was committed too late."""
-
-    def narrowed(self, parts: Sequence[tuple[Row, ServedBatch]]) -> list[tuple[Row, ServedBatch]]:
-        """Without the small batches in which `take` would find nothing.
-
-        The last one stays, because `is_past` comes from it.
-        """
-        small = [
-            at for at, (row, batch) in enumerate(parts[:-1]) if is_small(batch, row.row.packets)
-        ]
-        keeps = np.ones(len(parts), dtype=np.bool_)
-        if len(small) > 1:
-            batches = [parts[at][1] for at in small]
-            ends = np.cumsum([each.count for each in batches])
-            relevant = self._relevant.packets(joined(batches), int(ends[-1]))
-            if relevant is not None:
-                keeps[small] = False
-                keeps[np.take(small, ends.searchsorted(relevant, side="right"))] = True
-        return [parts[at] for at in np.flatnonzero(keeps).tolist()]
 
     def take(self, row: Row, batch: ServedBatch, limit: int) -> list[Found]:
         """Up to `limit` matching transactions that end in the next batch."""
@@ -143,8 +124,8 @@ class FileScanner:
         if times is not None and self._criteria.since is not None:
             allowed &= times.latest >= self._criteria.since
         if self._criteria.position is not None:
-            positions = [batch.position_of(start) for start in starts.tolist()]
-            allowed &= np.array(positions) == self._criteria.position
+            first, stop = (batch.transactions_before(self._criteria.position + at) for at in (0, 1))
+            allowed[:first] = allowed[stop:] = False
         if self._criteria.gtids is not None:
             at = 0
             for run in batch.meta.gtid_runs:

@@ -1,13 +1,11 @@
 """Searches log and archive for transactions, from the oldest on.
 
-Files and batches are skipped if their rows show that nothing matches. The others are read, and
-searched in threads, a few megabytes at a time.
+Files and rows are passed over if their GTIDs, times or notes show that nothing matches. The others
+are read, and searched in threads, about a megabyte at a time.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
-from typing import Final
 
 import trio
 
@@ -19,22 +17,12 @@ from kingbus.recovery.descriptions import Tables
 from kingbus.recovery.ends import before_all
 from kingbus.recovery.file_scan import FileScan
 from kingbus.recovery.moments import Moments
+from kingbus.recovery.prefilter import may_match
 from kingbus.recovery.scanner import FileScanner
-from kingbus.recovery.walk import FileWalk
+from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import INDEX_BASE, Readable, Row, clipped, gtids_of
-
-STEP_BYTES: Final = 4 << 20
-STEP_ROWS: Final = 1024
-"""Rows searched in one step: some milliseconds, after which the search can be cancelled."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Progress:
-    """The progress: `read` bytes of `size` were searched."""
-
-    read: int
-    size: int
+from kingbus.relay.served_rows import Readable, Row
+from kingbus.relay.walk import FileWalk, Progress, Steps
 
 
 class Search:
@@ -42,18 +30,16 @@ class Search:
 
     def __init__(self, log: Readable, criteria: Criteria, *, limit: int) -> None:
         self.left = limit
-        self.progress = Progress(read=0, size=0)
         self._log = log
         self._criteria = criteria
-        self._end = log.state.visible
+        self._end = log.state.visible.file, log.state.visible.position
         self._tables = Tables()
-        self._files: list[FileRow] = []
-        self._first = 0  # index of the first row in the next file
-        self._before = 0  # bytes of the files that are done
-        self._is_begun = False
-        self._is_taken = False  # the last row was searched
-        self._scanner: FileScanner | None = None
-        self._walk: FileWalk | None = None
+        self._steps: Steps | None = None
+        self._scanner: tuple[FileRow, FileScanner] | None = None
+
+    @property
+    def progress(self) -> Progress:
+        return Progress(read=0, size=0) if self._steps is None else self._steps.progress
 
     async def step(self) -> Sequence[Found] | None:
         """The results of the next part of the log; None after the end, or when the limit is
@@ -63,15 +49,13 @@ class Search:
         """
         found: Sequence[Found] | None = None
         with self._log.reading():
-            if not self._is_begun:
-                await self._begin()
-            found = await self._step()
+            self._steps = self._steps or await self._begin()
+            found = await self._step(self._steps)
         return found  # noqa: RET504 - `reading` may end the block early, and then raises
 
-    async def _begin(self) -> None:
-        self._is_begun = True
+    async def _begin(self) -> Steps:
         moments, criteria = Moments(self._log), self._criteria
-        files = moments.files
+        files, first = moments.files, 0
         if criteria.gtids is not None:
             files = await self._with_gtids(files, criteria.gtids)
         if criteria.until is not None:
@@ -81,12 +65,8 @@ class Search:
             left = {moments.files[each].ordinal for each in numbers}
             files = [each for each in files if each.ordinal in left]
             if files:
-                self._first = await moments.near(files[0], criteria.since - 1)
-        for file in files:
-            copy = FileRow()
-            copy.CopyFrom(file)
-            self._files.append(copy)
-        self.progress = Progress(read=0, size=sum(map(_size, self._files)))
+                first = await moments.near(files[0], criteria.since - 1)
+        return Steps(self._log, files, self._needs, end=self._end, first=first)
 
     async def _with_gtids(self, files: Sequence[FileRow], gtids: GtidSet) -> list[FileRow]:
         """The files that have transactions of this set.
@@ -116,66 +96,33 @@ class Search:
             ranges += [(middle, last), (first, middle)]
         return found
 
-    async def _step(self) -> Sequence[Found] | None:
-        if self._walk is None:
-            if not self._files or self.left <= 0:
-                return None
-            self._walk = FileWalk(self._log, self._files[0], first=self._first)
-            self._scanner = FileScanner(self._files[0], self._criteria, self._tables)
-            self._first, self._is_taken = 0, False
-        parts, is_over = await self._read(self._walk)
-        found = await self._log.in_thread(partial(self._scan, parts)) if parts else []
-        is_over |= self._scanner is not None and self._scanner.is_past
+    def _needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
+        wanted = self._criteria.gtids
+        return (wanted is None or gtids.overlaps(wanted)) and may_match(self._criteria, contents)
+
+    async def _step(self, steps: Steps) -> Sequence[Found] | None:
+        step = await steps.next() if self.left > 0 else None
+        if step is None or not step.parts:
+            return None if step is None else ()
+        if self._scanner is None or self._scanner[0] is not step.file:
+            self._scanner = step.file, FileScanner(step.file, self._criteria, self._tables)
+        scanner = self._scanner[1]
+        found = await self._log.in_thread(partial(_scan, scanner, step.parts, self.left))
         self.left -= len(found)
-        if self.left <= 0:
-            self._files.clear()
-        if is_over or self.left <= 0:
-            self._walk = None
-        if is_over and self._files:
-            self._before += _size(self._files.pop(0))
-            self._note(self._before)
-        return found
-
-    async def _read(self, walk: FileWalk) -> tuple[list[tuple[Row, ServedBatch]], bool]:
-        """The next batches to search, and whether the file ends with them."""
-        parts: list[tuple[Row, ServedBatch]] = []
-        size = 0
-        for _ in range(STEP_ROWS):
-            row = await walk.next_row()
-            if row is None or self._end.index < row.index < INDEX_BASE:
-                return parts, True
-            row = clipped(row, self._end)
-            self._is_taken = self._may_matter(row)
-            if self._is_taken:
-                parts.append((row, await walk.batch(row)))
-                size += row.row.bytes
-            self._note(self._before + row.row.end_position - walk.file.start_position)
-            if size >= STEP_BYTES:
-                break
-        return parts, False
-
-    def _may_matter(self, row: Row) -> bool:
-        """Whether a matching transaction may start or continue in the row."""
-        gtids = self._criteria.gtids
-        if gtids is None or (row.row.begins_in_transaction and self._is_taken):
-            return True
-        return gtids_of(row.row.gtids).overlaps(gtids)
-
-    def _note(self, read: int) -> None:
-        self.progress = Progress(read=read, size=self.progress.size)
-
-    def _scan(self, parts: Sequence[tuple[Row, ServedBatch]]) -> list[Found]:
-        assert self._scanner is not None
-        found: list[Found] = []
-        for row, batch in self._scanner.narrowed(parts):
-            found += self._scanner.take(row, batch, self.left - len(found))
-            if len(found) >= self.left:
-                break
+        if scanner.is_past:
+            steps.leave_file()
         return found
 
 
-def _size(file: FileRow) -> int:
-    return file.end_position - file.start_position
+def _scan(
+    scanner: FileScanner, parts: Sequence[tuple[Row, ServedBatch]], limit: int
+) -> list[Found]:
+    found: list[Found] = []
+    for row, batch in parts:
+        found += scanner.take(row, batch, limit - len(found))
+        if len(found) >= limit:
+            break
+    return found
 
 
 async def find_beside(log: Readable, moment: int) -> tuple[Found | None, Found | None]:
@@ -193,9 +140,7 @@ async def find_beside(log: Readable, moment: int) -> tuple[Found | None, Found |
         if later is not None:
             number, scan = later.file, later.scan
             start = await scan.start_before(later.row, later.place)
-            batch = await scan.batch(later.row)
-            position = batch.position_of(int(batch.transaction_packets[later.place]))
-            after = await _found_at(log, moments.files[number], later.row, position)
+            after = await _found_at(log, moments.files[number], later.row, later.position)
         file = moments.files[min(number, len(moments.files) - 1)] if moments.files else None
         while start is None and number:
             number -= 1
@@ -212,7 +157,7 @@ async def find_beside(log: Readable, moment: int) -> tuple[Found | None, Found |
 
 async def _found_at(log: Readable, file: FileRow, row: Row, position: int) -> Found | None:
     """The transaction that begins at this position, in this row."""
-    walk = FileWalk(log, file, first=row.index)
+    walk = FileWalk(log, file, first=row.first)
     scanner = FileScanner(walk.file, Criteria(position=position), Tables())
     while (each := await walk.next_row()) is not None:
         batch = await walk.batch(each)

@@ -15,20 +15,22 @@ import numpy as np
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.criteria import Criteria, Found
 from kingbus.recovery.descriptions import QUERIES, query_of
-from kingbus.recovery.prefilter import Relevant
+from kingbus.recovery.prefilter import Relevant, may_match
 from kingbus.recovery.scanner import events_in
-from kingbus.recovery.walk import FileWalk
+from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row, clipped
+from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row
+from kingbus.relay.walk import Steps
 
 PREPARED: Final = "prepared"
 COMMITTED: Final = "committed"
 ROLLED_BACK: Final = "rolled back"
 
-_STEP_BYTES: Final = 4 << 20
+_XA: Final = Criteria(text="XA")
 _END: Final = re.compile(r"XA (COMMIT|ROLLBACK) (X'\w*',X'\w*',-?\d+)", re.IGNORECASE)
 
 _End = tuple[int, str, str]
@@ -49,20 +51,26 @@ async def with_outcomes(log: Readable, every: Sequence[Found]) -> list[Found]:
     if first.file not in numbers:
         raise PurgedWhileReadingError(f"{first.file} was purged while it was read")
     prepared: dict[str, int] = {}
+    steps = Steps(log, files[numbers[first.file] :], _needs, position=first.position)
     with log.reading():
-        for number in range(numbers[first.file], len(files)):
-            after = first.position if number == numbers[first.file] else 0
-            walk = FileWalk(log, files[number])
-            while (ahead or prepared) and (parts := await _read(log, walk, after)):
-                for position, xid, outcome in await log.in_thread(partial(_ends, walk.file, parts)):
-                    while ahead:
-                        found = every[ahead[0]]
-                        if (numbers[found.file], found.position) > (number, position):
-                            break
-                        prepared[found.xid.lower()] = ahead.popleft()
-                    if (at := prepared.pop(xid, None)) is not None:
-                        result[at] = _ended(every[at], outcome)
+        while (ahead or prepared) and (step := await steps.next()) is not None:
+            number = numbers[step.file.served_name]
+            for position, xid, outcome in await log.in_thread(
+                partial(_ends, step.file, step.parts)
+            ):
+                while ahead:
+                    found = every[ahead[0]]
+                    if (numbers[found.file], found.position) > (number, position):
+                        break
+                    prepared[found.xid.lower()] = ahead.popleft()
+                if (at := prepared.pop(xid, None)) is not None:
+                    result[at] = _ended(every[at], outcome)
     return result
+
+
+def _needs(_gtids: GtidSet, contents: Contents | None) -> bool:
+    # The text of a statement that changes rows is never that of XA COMMIT.
+    return may_match(_XA, contents and replace(contents, has_annotations=False))
 
 
 def _ended(found: Found, outcome: str) -> Found:
@@ -71,19 +79,9 @@ def _ended(found: Found, outcome: str) -> Found:
     return replace(found, xa=outcome)
 
 
-async def _read(log: Readable, walk: FileWalk, after: int) -> list[tuple[Row, ServedBatch]]:
-    """The next batches that end after a position; none at the end of the file."""
-    parts, size = [], 0
-    while size < _STEP_BYTES and (row := await walk.next_row()) is not None:
-        if row.row.end_position > after:
-            parts.append((clipped(row, log.state.visible), await walk.batch(row)))
-            size += row.row.bytes
-    return parts
-
-
 def _ends(file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> list[_End]:
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-    relevant = Relevant(Criteria(text="XA"), crc_bytes=crc_bytes)
+    relevant = Relevant(_XA, crc_bytes=crc_bytes)
     ends = []
     for row, batch in parts:
         packets = relevant.packets(batch, row.row.packets)

@@ -7,7 +7,7 @@ A row that reaches past the end is shortened to the packets before it. So it is 
 sent from the log's file.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Final, TypeVar
 
@@ -16,11 +16,11 @@ import trio
 from kingbus.binlog.gtid import GtidSet, GtidsHad
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
-from kingbus.pb.record_pb2 import BatchRow, FileRow
+from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
+from kingbus.relay.pacing import Pacing
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import PacketFile, Readable, Row, ServedState
-from kingbus.state.batch_rows import forget_unread
+from kingbus.relay.served_rows import PacketFile, Readable, Row, ServedState, Summary, shortened
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.rising_names import RisingNames
 
@@ -154,6 +154,10 @@ class EndedLog:
         self._last: Row | None = None
         self.state = EndedState(lambda: log.state, end)
 
+    @property
+    def pacing(self) -> Pacing:
+        return self._log.pacing
+
     def reading(self) -> AbstractContextManager[None]:
         return self._log.reading()
 
@@ -163,11 +167,15 @@ class EndedLog:
         self._reached()
         await trio.sleep_forever()
 
-    async def read_rows(self, after_index: int, limit: int) -> list[Row]:
-        if self._last is not None and after_index + 1 == self._last.index:
+    async def read_rows(
+        self, after_index: int, limit: int, *, join_after: int | None = None
+    ) -> list[Row]:
+        last = self._last
+        if last is not None and after_index + 1 == last.index and not last.joined_from:
             await trio.lowlevel.checkpoint()
-            return [self._last]
-        return await self._until_end(await self._log.read_rows(after_index, limit))
+            return [last]
+        rows = await self._log.read_rows(after_index, limit, join_after=join_after)
+        return await self._until_end(rows)
 
     async def find_row(self, file: FileRow, position: int) -> Row | None:
         row = self._log.state.file(file.ordinal)
@@ -178,8 +186,14 @@ class EndedLog:
         found = await self._log.find_row(row, position)
         return None if found is None else (await self._until_end([found]))[0]
 
-    async def read_batches(self, index: int, through: int) -> Mapping[int, ServedBatch]:
-        return await self._log.read_batches(index, through)
+    async def read_batch(self, row: Row) -> ServedBatch:
+        return await self._log.read_batch(row)
+
+    async def read_start(self, file: FileRow) -> ServedBatch:
+        return await self._log.read_start(file)
+
+    def summary_of(self, file: FileRow) -> Summary | None:
+        return self._log.summary_of(file)
 
     def stored(self, row: Row) -> PacketFile | None:
         return self._log.stored(row)
@@ -191,22 +205,9 @@ class EndedLog:
         end = self._end.ordinal, self._end.position
         kept = [each for each in rows if (each.row.file, each.row.start_position) < end]
         if kept and (kept[-1].row.file, kept[-1].row.end_position) >= end:
-            if self._last is None or self._last.index != kept[-1].index:
-                index = kept[-1].index
-                batches = await self._log.read_batches(index, index)
-                self._last = _shortened(kept[-1], batches[index], self._end.position)
-            kept[-1] = self._last
+            row, last = kept[-1], self._last
+            if last is None or (last.first, last.index) != (row.first, row.index):
+                batch = await self._log.read_batch(row)
+                last = self._last = shortened(row, batch, self._end.position)
+            kept[-1] = last
         return kept
-
-
-def _shortened(row: Row, batch: ServedBatch, position: int) -> Row:
-    """The row up to `position`."""
-    packet = batch.packet_at(position)
-    cut = BatchRow()
-    cut.CopyFrom(row.row)
-    forget_unread(cut)
-    cut.packets = cut.packets if packet is None else min(packet, cut.packets)
-    cut.end_position = position
-    cut.first_transaction = min(cut.first_transaction, cut.packets)
-    cut.gtids = batch.gtids_before(cut.packets).encode()
-    return Row(row.index, cut)

@@ -7,16 +7,15 @@ Must not know who reads.
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Final
+from functools import partial
 
 from kingbus.binlog.header import FILE_MAGIC, FIRST_POSITION
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch, event_bytes
+from kingbus.relay.served_batch import PACKET_HEADER, event_bytes
 from kingbus.relay.served_rows import PurgedWhileReadingError, Row
-
-ROWS_AT_ONCE: Final = 64
+from kingbus.relay.walk import FileWalk
 
 
 class PastEndError(KingbusError):
@@ -90,19 +89,13 @@ class _Reading:
 
     async def read(self, start: int, stop: int) -> bytes:
         row = await self._find(position_at(self._file, start))
-        rows, at = [row], await self._begin_of(row)
+        walk = FileWalk(self._log, self._file, first=row.first)
+        at = await self._begin_of(row)
         assert at <= start
         while at < stop:
-            for each in rows:
-                if each.row.file != self._file.ordinal:
-                    raise self._purged()
-                at = await self._take(each, at, start, stop)
-                if at >= stop:
-                    break
-            else:
-                rows = await self._log.read_rows(rows[-1].index, ROWS_AT_ONCE)
-                if not rows:
-                    raise self._purged()
+            if (each := await walk.next_row()) is None:
+                raise self._purged()
+            at = await self._take(walk, each, at, start, stop)
         return b"".join(self._parts)
 
     def _purged(self) -> PurgedWhileReadingError:
@@ -121,10 +114,10 @@ class _Reading:
         """The offset of a row's first byte; an event begins in the row."""
         position = row.row.start_position
         if row.row.begins_in_event:
-            position = (await self._batch(row)).first_byte
+            position = (await self._log.read_batch(row)).first_byte
         return _offset_of(self._file, position)
 
-    async def _take(self, row: Row, at: int, start: int, stop: int) -> int:
+    async def _take(self, walk: FileWalk, row: Row, at: int, start: int, stop: int) -> int:
         """Keep the requested part of the row at offset `at`; returns where the row ends."""
         inside = row.row.begins_in_event and row.row.start_position == row.row.end_position
         if inside:
@@ -132,9 +125,7 @@ class _Reading:
             end = at + row.row.bytes - PACKET_HEADER * row.row.packets
             if end <= start:
                 return end
-        data = event_bytes(await self._batch(row), row.row.packets)
+        batch = await walk.batch(row)
+        data = await self._log.in_thread(partial(event_bytes, batch, row.row.packets))
         self._parts.append(data[max(start - at, 0) : max(stop - at, 0)])
         return at + len(data)
-
-    async def _batch(self, row: Row) -> ServedBatch:
-        return (await self._log.read_batches(row.index, row.index))[row.index]

@@ -11,9 +11,10 @@ from kingbus.binlog.mariadb_order import position_of, server_ends
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.served_rows import Row, gtids_of
+from kingbus.relay.walk import FileWalk
 
-ROWS: Final = 512
-"""Rows per read, backwards from the position."""
+ENTRIES: Final = 512
+"""The entries before the position that are looked at first; then eight times as many, and so on."""
 
 
 async def position_before(log: ChannelLog, file: FileRow, position: int) -> Position | None:
@@ -29,30 +30,28 @@ async def position_before(log: ChannelLog, file: FileRow, position: int) -> Posi
     row = await log.find_row(file, position)
     if row is None:
         return Position(begun)
-    last, found = row.index, dict[int, tuple[int, int]]()
-    if position < row.row.end_position:
-        batch = (await log.read_batches(row.index, row.index))[row.index]
-        packet = batch.packet_at(position)
-        if packet is None:
-            return None
-        last, found = row.index - 1, dict(Position({}).after(batch.runs_before(packet)).last)
+    if position < row.row.end_position and (await log.read_batch(row)).packet_at(position) is None:
+        return None
     following = state.file(file.ordinal + 1)
     ended = state.executed
     if following is not None:
         ended = GtidSet.decode(state.previous_gtids(following))
     # Only these have transactions in the file.
     domains = {split_key(key)[0] for key in server_ends(ended.subtract(before))}
-    while domains - found.keys() and last >= file.first_index:
-        after = max(last - ROWS, file.first_index - 1)
-        for each in reversed(await log.read_rows(after, last - after)):
-            ends = Position.of(gtids_of(each.row.gtids)).last
-            if each.index <= last and ends.keys() - found.keys():
-                found = {**(await _last_in(log, each)).last, **found}
-        last = after
+    first, entries, found = row.index + 1, ENTRIES, dict[int, tuple[int, int]]()
+    while domains - found.keys() and first > file.first_index:
+        first, entries = max(first - entries, file.first_index), 8 * entries
+        found = await _last_of_each(FileWalk(log, file, first=first, end=position))
     return Position({**begun, **found})
 
 
-async def _last_in(log: ChannelLog, row: Row) -> Position:
-    """The last GTID of each domain in a row. Only its batch has the order of several servers."""
-    batch = (await log.read_batches(row.index, row.index))[row.index]
-    return Position({}).after(batch.runs_before(row.row.packets))
+async def _last_of_each(walk: FileWalk) -> dict[int, tuple[int, int]]:
+    """The last GTID of each domain in these rows. Only a batch has the order of several servers."""
+    newest: dict[int, Row] = {}
+    while (row := await walk.next_row()) is not None:
+        newest |= dict.fromkeys(Position.of(gtids_of(row.row.gtids)).last, row)
+    found = {}
+    for domain, row in newest.items():
+        runs = (await walk.batch(row)).runs_before(row.row.packets)
+        found[domain] = Position({}).after(runs).last[domain]
+    return found

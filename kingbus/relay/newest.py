@@ -25,7 +25,7 @@ async def newest_transaction(log: Readable) -> Newest | None:
             row = await log.find_row(file, row.row.start_position - 1)
         if row is None:
             continue
-        batch = (await log.read_batches(row.index, row.index))[row.index]
+        batch = await log.read_batch(row)
         starts = batch.transaction_packets
         packet = int(starts[starts < row.row.packets][-1])
         gtid = batch.transaction_before(packet + 1)

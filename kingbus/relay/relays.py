@@ -131,6 +131,7 @@ class Relays:
         """The log of the default channel."""
         self.channels = {0: self.default}
         """The logs of all channels, by number."""
+        self.default.pacing.are_commits_waiting = self._has_semi_sync
         self._changed = Broadcast()
         self._state_store = database
         self._log = log
@@ -342,6 +343,10 @@ class Relays:
     def flush(self) -> None:
         """Write what `apply_steady` has deferred. Raises FatalStorageError."""
         self._state_store.write_deferred()
+
+    def _has_semi_sync(self) -> bool:
+        configs = (channel.state.source_config for channel in self.channels.values())
+        return any(config is not None and config.semi_sync for config in configs)
 
     def has_readers(self) -> bool:
         """Whether a dump, or another long read, is running on any channel."""

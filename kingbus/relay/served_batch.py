@@ -8,7 +8,7 @@ share one object, which never changes.
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -28,6 +28,13 @@ Span = tuple[int, int, bool]
 """First packet, the packet after the last one, and whether they are sent."""
 
 
+class Receipts(NamedTuple):
+    """`EventBatch.received_time` and `caught_up_time` of each transaction of a batch."""
+
+    received: Numbers
+    caught_up: Numbers
+
+
 class ServedBatch:
     """`packets` are the raw packets of the entry, each `length(3) sequence(1)` and its payload."""
 
@@ -42,6 +49,14 @@ class ServedBatch:
     def of(cls, data: bytes | memoryview, meta: EventBatch, packets: memoryview) -> "ServedBatch":
         batch = cls(data)
         batch._parts = (meta, packets)
+        return batch
+
+    @classmethod
+    def joined(cls, meta: EventBatch, packets: bytes, receipts: Receipts) -> "ServedBatch":
+        """The batch of several entries."""
+        batch = cls.of(b"", meta, memoryview(packets))
+        batch.size = len(packets) + len(meta.packet_offsets)
+        batch.receipts = receipts
         return batch
 
     def _decoded(self) -> tuple[EventBatch, memoryview]:
@@ -173,6 +188,23 @@ class ServedBatch:
         """The packet with which each transaction begins."""
         return np.frombuffer(self.meta.transaction_packets, "<u4").astype(np.int64)
 
+    @cached_property
+    def receipts(self) -> Receipts:
+        count, meta = len(self.transaction_packets), self.meta
+        return Receipts(np.full(count, meta.received_time), np.full(count, meta.caught_up_time))
+
+    def numbers_at(self, places: Numbers, size: int) -> Numbers:
+        """The little-endian number of up to seven bytes at each offset of the packets."""
+        data = np.frombuffer(self.packets, np.uint8)
+        found = data.take(places, mode="clip").astype(np.int64)
+        for byte in range(1, size):
+            found |= data.take(places + byte, mode="clip").astype(np.int64) << (8 * byte)
+        return found
+
+    def transactions_before(self, position: int) -> int:
+        """How many of the transactions that start in the batch do so before this position."""
+        return int(self._positions[self.transaction_packets].searchsorted(position))
+
     def transaction_before(self, packet: int) -> tuple[bytes, str, int] | None:
         """The last transaction that begins before this packet, as uuid, tag and number."""
         return self.last_transaction if packet == self.count else self._transaction_before(packet)
@@ -242,12 +274,17 @@ class ServedBatch:
         return spans
 
 
-def event_bytes(batch: ServedBatch, packets: int) -> bytes:
-    """The first packets without packet headers, as they are in the file."""
+def event_bytes(
+    batch: ServedBatch, packets: int, *, only: npt.NDArray[np.bool_] | None = None
+) -> bytes:
+    """The first packets without packet headers, as they are in the file; with `only`, some."""
     offsets = batch.offsets[:packets]
     end = int(batch.offsets[packets])
     raw = np.frombuffer(batch.packets[:end], np.uint8)
-    keep = np.ones(end, dtype=np.bool_)
+    if only is None:
+        keep = np.ones(end, dtype=np.bool_)
+    else:
+        keep = only.repeat(np.diff(batch.offsets[: packets + 1]))
     for at in range(PACKET_HEADER):
         keep[offsets + at] = False
     keep[offsets[batch.begins_event[:packets]] + PACKET_HEADER] = False

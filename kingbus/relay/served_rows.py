@@ -5,9 +5,9 @@ Must not know where rows and packets come from: `channel_log.ChannelLog` reads t
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import lru_cache
 from typing import Final, Protocol, TypeVar
 
@@ -18,7 +18,8 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import BatchRow, FileRow
-from kingbus.raft.types import Entry, EntryType
+from kingbus.relay.contents import Contents
+from kingbus.relay.pacing import Pacing
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.state.batch_rows import forget_unread
 from kingbus.state.changes import VisibleEnd
@@ -28,11 +29,6 @@ RECENT_ROWS: Final = 4096
 """Rows kept in memory, at most twice as many: seconds at full load, minutes otherwise."""
 SHARED_BYTES: Final = 16 << 20
 """Decoded batches kept for all readers together."""
-READ_BYTES: Final = 1 << 20
-"""Bytes read ahead in one call. Large enough that a thread's round trip (0.1 ms) does not matter,
-and small enough that a thousand slow readers hold no more than a gigabyte."""
-READ_ENTRIES: Final = 1024
-"""Entries read ahead at once. Only matters for small entries."""
 READERS_MAX: Final = 8
 """Threads that read at the same time. More would only queue at the disk."""
 
@@ -70,12 +66,37 @@ class ChannelRemovedError(KingbusError):
     """The channel that is being read was removed."""
 
 
+def _unknown() -> None:
+    return None
+
+
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One batch of the log: its index, and its row in the batch index."""
+    """One batch of the log: an entry with its row in the batch index, or a span of entries.
+
+    The `index` of a span is that of its last entry.
+    """
 
     index: int
     row: BatchRow
+    _: KW_ONLY
+    joined_from: int = 0
+    """The first entry of a span; 0 for a single entry."""
+    entries: Sequence[int] = field(default=(), compare=False)
+    """All entries of a span that has no note."""
+    is_whole: bool = field(default=False, compare=False)
+    """Its note says that it neither begins nor ends inside a transaction."""
+    contents: Callable[[], Contents | None] = field(default=_unknown, compare=False)
+    """Opens what its note says about the events, if it has one. Any thread."""
+
+    @property
+    def first(self) -> int:
+        """The index of its first entry."""
+        return self.joined_from or self.index
+
+
+Summary = Callable[[], tuple[GtidSet, Contents | None]]
+"""Opens what is known of a whole file: its transactions, and its contents. Any thread."""
 
 
 class ServedState(Protocol):
@@ -113,11 +134,17 @@ class Readable(Protocol):
 
     @property
     def state(self) -> ServedState: ...
+    @property
+    def pacing(self) -> Pacing: ...
     def reading(self) -> AbstractContextManager[None]: ...
     async def wait_beyond(self, visible: VisibleEnd) -> None: ...
-    async def read_rows(self, after_index: int, limit: int) -> list[Row]: ...
+    async def read_rows(
+        self, after_index: int, limit: int, *, join_after: int | None = None
+    ) -> list[Row]: ...
     async def find_row(self, file: FileRow, position: int) -> Row | None: ...
-    async def read_batches(self, index: int, through: int) -> Mapping[int, ServedBatch]: ...
+    async def read_batch(self, row: Row) -> ServedBatch: ...
+    async def read_start(self, file: FileRow) -> ServedBatch: ...
+    def summary_of(self, file: FileRow) -> Summary | None: ...
     def stored(self, row: Row) -> PacketFile | None: ...
     async def in_thread(self, function: Callable[[], _T]) -> _T: ...
 
@@ -138,6 +165,19 @@ def clipped(row: Row, visible: VisibleEnd) -> Row:
     cut.packets = visible.packets
     cut.end_position = visible.position
     return Row(row.index, cut)
+
+
+def shortened(row: Row, batch: ServedBatch, position: int) -> Row:
+    """The row up to `position`, at which an event begins or the row ends."""
+    packet = batch.packet_at(position)
+    cut = BatchRow()
+    cut.CopyFrom(row.row)
+    forget_unread(cut)
+    cut.packets = cut.packets if packet is None else min(packet, cut.packets)
+    cut.end_position = position
+    cut.first_transaction = min(cut.first_transaction, cut.packets)
+    cut.gtids = batch.gtids_before(cut.packets).encode()
+    return replace(row, row=cut)
 
 
 class RecentRows:
@@ -171,64 +211,59 @@ class RecentRows:
         self._indexes[at:] = [self._indexes[n] for n in keep]
         self._rows[at:] = [self._rows[n] for n in keep]
 
-    def after(self, index: int, limit: int) -> list[Row] | None:
+    def after(self, index: int, limit: int) -> list[tuple[int, BatchRow]] | None:
         """The rows after `index`, or None if some of them are not in memory."""
         if index + 1 < self.first:
             return None
         at = bisect_left(self._indexes, index + 1)
-        pairs = zip(self._indexes[at : at + limit], self._rows[at : at + limit], strict=True)
-        return [Row(found, row) for found, row in pairs]
+        return list(zip(self._indexes[at : at + limit], self._rows[at : at + limit], strict=True))
+
+
+BatchKey = int | tuple[int, int]
+"""The index of an entry, or the first and the last of a span."""
 
 
 class SharedBatches:
-    """Batches by index. Drops the least recently used ones when they take too many bytes."""
+    """Batches for all readers. Drops the least recently used ones when they take too many bytes."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._bytes = 0
-        self._batches: OrderedDict[int, ServedBatch] = OrderedDict()
-        self._reading: dict[int, trio.Event] = {}
+        self._batches: OrderedDict[BatchKey, ServedBatch] = OrderedDict()
+        self._reading: dict[BatchKey, trio.Event] = {}
 
-    async def read(
-        self, index: int, entries_from: Callable[[], Awaitable[Sequence[Entry]]]
-    ) -> Mapping[int, ServedBatch]:
-        """The batch of entry `index`, and those that were read with it.
+    async def read(self, key: BatchKey, load: Callable[[], Awaitable[ServedBatch]]) -> ServedBatch:
+        """The batch from memory, or else from `load`.
 
-        `entries_from` reads the entries from this one on. Other tasks that want the same batch wait
-        for that, and read it themselves only if that failed or the batch is too large to be kept.
+        Other tasks that want the same batch wait for that, and load it themselves only if it failed
+        or the batch is too large to be kept.
         """
-        while (batch := self.get(index)) is None:
-            if (reading := self._reading.get(index)) is not None:
+        while (batch := self.get(key)) is None:
+            if (reading := self._reading.get(key)) is not None:
                 await reading.wait()
                 continue
-            done = self._reading[index] = trio.Event()
+            done = self._reading[key] = trio.Event()
             try:
-                entries = await entries_from()
+                batch = await load()
             finally:
-                del self._reading[index]
+                del self._reading[key]
                 done.set()
-            batches = {
-                entry.index: ServedBatch(entry.data)
-                for entry in entries
-                if entry.type is EntryType.NORMAL and entry.data
-            }
-            for at, each in batches.items():
-                self.put(at, each)
-            return batches
+            self.put(key, batch)
+            return batch
         await trio.lowlevel.checkpoint()
-        return {index: batch}
-
-    def get(self, index: int) -> ServedBatch | None:
-        batch = self._batches.get(index)
-        if batch is not None:
-            self._batches.move_to_end(index)
         return batch
 
-    def put(self, index: int, batch: ServedBatch) -> None:
+    def get(self, key: BatchKey) -> ServedBatch | None:
+        batch = self._batches.get(key)
+        if batch is not None:
+            self._batches.move_to_end(key)
+        return batch
+
+    def put(self, key: BatchKey, batch: ServedBatch) -> None:
         # One large entry would push out all others. It has few packets and is decoded quickly.
-        if index in self._batches or batch.size > self._bytes_max // 4:
+        if key in self._batches or batch.size > self._bytes_max // 4:
             return
-        self._batches[index] = batch
+        self._batches[key] = batch
         self._bytes += batch.size
         while self._bytes > self._bytes_max:
             _, oldest = self._batches.popitem(last=False)

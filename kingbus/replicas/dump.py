@@ -4,8 +4,8 @@
 packets. A batch is sent as it is stored, except for its packets' sequence numbers, which numpy
 writes into a copy of limited size; a packet larger than that is sent without a copy. If the numbers
 are right already, nothing is copied, and a batch that need not be examined goes from the log's file
-to the socket. A slow replica delays only itself: a dump holds one read of batches (about 1 MiB, or
-one entry) and one output buffer, and waits for the sink.
+to the socket. A slow replica delays only itself: a dump holds one batch (a span of about 1 MiB,
+or one entry) and one output buffer, and waits for the sink.
 
 A dump reads only what was visible when it asked, and always reads its current row again. If that
 row was shortened meanwhile, it has nothing more to send.
@@ -64,9 +64,8 @@ from kingbus.state.changes import VisibleEnd
 ROWS: Final = 256
 """Rows per read: a few milliseconds if all of them are skipped. At least 2, because the first may
 have been sent already."""
-SPARSE: Final = 4
-"""If there are more entries than this per row of the dump, most belong to other channels, and
-reading ahead would cost more than it saves."""
+FREE_BYTES: Final = 4 << 20
+"""Read before a dump gives way to commits, so that a replica that reconnects never waits."""
 GATHER_BYTES: Final = 64 << 10
 """Small batches are sent together up to this size."""
 ASK_BYTES: Final = 1 << 20
@@ -173,7 +172,9 @@ class _Dump:
         self._packet = 0  # and how many of its packets are done
         visible = relay.state.visible
         self._newest = visible.file, visible.index  # at the start of the dump
-        self._ahead: dict[int, ServedBatch] = {}
+        self._alone_until = 0  # entries up to this one are not joined
+        self._pace = relay.pacing.reader(free_bytes=FREE_BYTES)
+        self._read: tuple[tuple[int, int], ServedBatch] | None = None
 
     async def open(self, begin: Begin) -> None:
         """Sends the first events and finds the first packet."""
@@ -181,7 +182,8 @@ class _Dump:
         self.session.note_file(file, self._relay.state)
         description: bytes | memoryview = file.description
         if not description:
-            description = (await self._inspect(file.first_index, file.first_index)).event(0)
+            self._read = (file.first_index, file.first_index), await self._relay.read_start(file)
+            description = self._read[1].event(0)
         if begin.refusal is not None:
             name = self._request.file_name
             await self._out.send(self.session.hold(name, begin.position, file, description))
@@ -208,7 +210,7 @@ class _Dump:
             if row.row.file != file.ordinal:
                 return
             if row.row.first_transaction < row.row.packets:
-                batch = await self._inspect(row.index, row.index)
+                batch = await self._batch(row)
                 first = batch.transaction_before(row.row.first_transaction + 1)
                 assert first is not None
                 self.session.note_first(first)
@@ -229,7 +231,7 @@ class _Dump:
         self._index, self._packet = row.index, row.row.packets
         if begin.position > row.row.end_position:
             return  # after a gap, and nothing after that is visible yet
-        packet = (await self._inspect(row.index, row.index)).packet_at(begin.position)
+        packet = (await self._batch(row)).packet_at(begin.position)
         if packet is not None:
             self._packet = packet
         elif begin.position < row.row.end_position:
@@ -273,21 +275,26 @@ class _Dump:
         is_bounded = self._request.until is not None
         while True:
             visible = self._relay.state.visible
-            rows = await self._relay.read_rows(self._index - 1, ROWS)
+            join_after = max(self._index, self._alone_until)
+            rows = await self._relay.read_rows(self._index - 1, ROWS, join_after=join_after)
             self.session.leave_out(self._relay.state.given_up)
             moved = False
-            sparse = rows and rows[-1].index - rows[0].index > SPARSE * len(rows)
             for row in rows:
                 if is_bounded and row.index > self._index and not row.row.begins_in_transaction:
                     last = self.session.last_of_all()
                     if last is not None:
                         await self._out.send([last])
                         return
-                moved |= await self._pass(row, row.index if sparse else rows[-1].index)
+                if row.joined_from and self.session.may_end_in(row, is_new=self._is_new(row)):
+                    # Read entry by entry, so that the replica gets all up to that very transaction.
+                    self._alone_until, moved = row.index, True
+                    break
+                moved |= await self._pass(row)
             await self._out.flush()
             if moved:
                 await self._keep_alive()
                 continue
+            self._read = None
             self._check_held()
             last = self.session.last_of_all()
             if last is not None:
@@ -305,7 +312,11 @@ class _Dump:
         if not self.session.is_held_in(self._relay.state):
             raise self.session.purged()
 
-    async def _pass(self, row: Row, last_index: int) -> bool:
+    def _is_new(self, row: Row) -> bool:
+        """Whether the row ends with an entry that came after the start of the dump."""
+        return (row.row.file, row.index) > self._newest
+
+    async def _pass(self, row: Row) -> bool:
         """Sends what the replica needs of a row; False if the row was done before."""
         first = self._packet if row.index == self._index else 0
         if first >= row.row.packets:
@@ -315,22 +326,23 @@ class _Dump:
         if file is None or not session.is_held_in(state):
             raise session.purged()
         if file.ordinal != session.file:
-            await self._enter(file, state.file(session.file), row, last_index)
+            await self._enter(file, state.file(session.file), row)
         self._progress.state = SENDING
         while (domain := session.unknown_domain_in(row)) is not None:
             await self._out.flush()
             session.check_domain(domain, ends_of(domain, self._relay.state.executed))
-        refusal = session.skipping_refusal(row, is_new=(row.row.file, row.index) > self._newest)
+        refusal = session.skipping_refusal(row, is_new=self._is_new(row))
         if refusal is not None:
             await self._out.flush()
             raise refusal
         if session.needs_order(row):
-            session.note_order(row, await self._inspect(row.index, last_index))
+            session.note_order(row, await self._batch(row))
         if not session.skips(row, first, file):
+            await self._pace.give_way(row.row.bytes)
             if self._out.takes_files and session.is_whole(row, first, file):
-                await self._pass_whole(row, file, last_index)
+                await self._pass_whole(row, file)
             else:
-                batch = await self._batch(row.index, last_index)
+                batch = await self._batch(row)
                 try:
                     await self._send(session.pieces(row, batch, first, file, state), batch, row)
                 except UnfilterableError as error:
@@ -354,7 +366,7 @@ class _Dump:
             by_gtid=self._request.kind == "gtid",
         )
 
-    async def _enter(self, file: FileRow, left: FileRow | None, row: Row, last_index: int) -> None:
+    async def _enter(self, file: FileRow, left: FileRow | None, row: Row) -> None:
         """The dump continues in a file that starts with this row."""
         session = self.session
         self._progress.state = FINISHED_FILE
@@ -363,7 +375,7 @@ class _Dump:
         if refusal is not None:
             await self._out.flush()
             raise refusal
-        description = (await self._inspect(row.index, last_index)).event(0)
+        description = (await self._batch(row)).event(0)
         self._out.add(session.enter(file, left=left, format_description=description))
         if self._filtered is not None:
             self._filtered.note_file()
@@ -372,7 +384,7 @@ class _Dump:
             await self._out.flush()
             raise refusal
 
-    async def _pass_whole(self, row: Row, file: FileRow, last_index: int) -> None:
+    async def _pass_whole(self, row: Row, file: FileRow) -> None:
         """Sends a complete row, from the log's file if possible.
 
         Heartbeats make the stored sequence numbers the right ones. That pays even if the row has to
@@ -385,12 +397,12 @@ class _Dump:
             out.add(session.beats(beats))
             beats = 0
         packets: PacketFile | None = None
-        if out.next_sequence == row.row.first_sequence and row.index not in self._ahead:
+        if out.next_sequence == row.row.first_sequence and not self._has_read(row):
             packets = self._relay.stored(row)
         if packets is None or not await out.send_unread(
             packets, row.row.packets, self._relay.in_thread
         ):
-            batch = await self._batch(row.index, last_index)
+            batch = await self._batch(row)
             await self._send(session.pieces_with_beats(row, batch, beats), batch, row)
             return
         session.pass_whole(row)
@@ -432,20 +444,14 @@ class _Dump:
         ends_transaction = bool(meta.visible_transactions) or meta.closes_transaction
         return meta.visible_packets if ends_transaction else 0
 
-    async def _batch(self, index: int, through: int) -> ServedBatch:
-        batch = self._ahead.pop(index, None)
-        if batch is None:
-            batches = await self._relay.read_batches(index, through)
-            batch = batches.get(index)
-            assert batch is not None, f"entry {index} has a row and is no batch"
-            self._ahead = dict(batches) if len(batches) > 1 else {}
-            self._ahead.pop(index, None)
-        return batch
+    def _has_read(self, row: Row) -> bool:
+        return self._read is not None and self._read[0] == (row.first, row.index)
 
-    async def _inspect(self, index: int, through: int) -> ServedBatch:
-        """Like `_batch`, for a batch that will be sent later."""
-        batch = self._ahead[index] = await self._batch(index, through)
-        return batch
+    async def _batch(self, row: Row) -> ServedBatch:
+        if self._read is None or not self._has_read(row):
+            self._read = None  # a dump holds one batch
+            self._read = (row.first, row.index), await self._relay.read_batch(row)
+        return self._read[1]
 
     # -- waiting ----------------------------------------------------------------------------
 

@@ -230,6 +230,15 @@ class DumpSession:
             return None
         return refused(errors.equal_server_ids(self._request.server_id, self._made.file_name))
 
+    def may_end_in(self, row: Row, *, is_new: bool) -> bool:
+        """Whether the dump may be refused in this row, or reach its position `until`."""
+        until = self._window.until if self._window is not None else None
+        return (
+            (until is not None and bool(until.ahead) and until.is_in(gtids_of(row.row.gtids)))
+            or self.unknown_domain_in(row) is not None
+            or self.skipping_refusal(row, is_new=is_new) is not None
+        )
+
     # -- MariaDB positions ------------------------------------------------------------------
 
     def note_file(self, file: FileRow, state: ServedState) -> None:

@@ -9,15 +9,16 @@ from functools import partial
 from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES
-from kingbus.binlog.header import FIRST_POSITION
 from kingbus.filtering.outbox import UnfilterableError
 from kingbus.filtering.stream import FilteredStream, Pause
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import INDEX_BASE, Readable, Row
+from kingbus.relay.served_rows import INDEX_BASE, Readable
+from kingbus.relay.walk import FileWalk
 
 ARCHIVED_FILES_MAX: Final = 8
+STRETCH_BYTES: Final = 1 << 20
 
 
 class PreparedSearch:
@@ -40,36 +41,23 @@ class PreparedSearch:
         file, archived = self._relay.state.file(ordinal), 0
         while file is not None and archived < ARCHIVED_FILES_MAX:
             is_archived = file.first_index >= INDEX_BASE
-            found = await (self._forwards if is_archived else self._backwards)(file, position)
+            found = await self._in_file(file, position, position if is_archived else STRETCH_BYTES)
             if found is not None:
                 return found
             file, archived = self._relay.state.file(file.ordinal - 1), archived + is_archived
             position = 0 if file is None else file.end_position
         return False
 
-    async def _backwards(self, file: FileRow, position: int) -> bool | None:
+    async def _in_file(self, file: FileRow, position: int, stretch_bytes: int) -> bool | None:
         before = position
-        while (row := await self._relay.find_row(file, before - 1)) is not None:
-            before = row.row.start_position
-            if row.row.first_transaction < row.row.packets:
-                found = await self._in_stretch(file, row, position)
-                if found is not None:
-                    return found
+        while before > file.cut_position:
+            start = max(before - stretch_bytes, file.cut_position)
+            walk = await FileWalk.at(self._relay, file, start, end=position)
+            found = await self._in_stretch(walk, before)
+            if found is not None:
+                return found
+            before = start
         return None
-
-    async def _forwards(self, file: FileRow, position: int) -> bool | None:
-        stream, is_open = self._stream(file), False
-        row = await self._relay.find_row(file, FIRST_POSITION)
-        while row is not None and row.row.file == file.ordinal:
-            batch = (await self._relay.read_batches(row.index, row.index))[row.index]
-            first, last = 0 if is_open else row.row.first_transaction, row.row.packets
-            if (stop := batch.packet_at(position)) is not None:
-                last = min(last, stop)
-            is_open = await self._read(stream, batch, first, last)
-            if stop is not None or row.row.end_position > position:
-                break
-            row = next(iter(await self._relay.read_rows(row.index, 2)), None)
-        return stream.emptied.get(self._xid)
 
     def _stream(self, file: FileRow) -> FilteredStream:
         stream = FilteredStream(self._patterns)
@@ -77,19 +65,18 @@ class PreparedSearch:
         stream.out.crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         return stream
 
-    async def _in_stretch(self, file: FileRow, row: Row, position: int) -> bool | None:
-        """Look at the transactions that begin in this row and before the position."""
-        stream = self._stream(file)
-        first, last = row.row.first_transaction, row.row.packets
-        while True:
-            batch = (await self._relay.read_batches(row.index, row.index))[row.index]
-            if (stop := batch.packet_at(position)) is not None:
-                last = min(last, stop)
-            is_open = await self._read(stream, batch, first, last)
-            if not (is_open and last == batch.count and batch.meta.ends_in_transaction):
-                return stream.emptied.get(self._xid)
-            row = (await self._relay.read_rows(row.index, 2))[0]
-            first, last = 0, min(row.row.first_transaction, row.row.packets)
+    async def _in_stretch(self, walk: FileWalk, before: int) -> bool | None:
+        """Look at the transactions of the rows that begin before this position."""
+        stream, is_open = self._stream(walk.file), False
+        while (row := await walk.next_row()) is not None:
+            first, last = 0 if is_open else row.row.first_transaction, row.row.packets
+            if row.row.start_position >= before:
+                if not (is_open and row.row.begins_in_transaction):
+                    break
+                last = min(row.row.first_transaction, last)
+            if first < last:
+                is_open = await self._read(stream, await walk.batch(row), first, last)
+        return stream.emptied.get(self._xid)
 
     async def _read(
         self, stream: FilteredStream, batch: ServedBatch, first: int, last: int

@@ -54,10 +54,9 @@ async def _writer_of(relay: Readable, file: FileRow) -> int:
     description: bytes | memoryview = file.description
     if not description:
         try:
-            batches = await relay.read_batches(file.first_index, file.first_index)
+            description = (await relay.read_start(file)).event(0)
         except PurgedWhileReadingError:
             return 0
-        description = batches[file.first_index].event(0)
     return EventHeader.decode(description).server_id
 
 

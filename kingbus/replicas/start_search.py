@@ -203,8 +203,7 @@ class StartSearch:
             request, file = self._request, self._relay.state.files[-1]
             description: bytes | memoryview = file.description
             if not description:
-                batches = await self._relay.read_batches(file.first_index, file.first_index)
-                description = batches[file.first_index].event(0)
+                description = (await self._relay.read_start(file)).event(0)
             names = request.rising_names
             name = request.file_name or (file.served_name if names is None else names().of(file))
             position = request.position if request.file_name else FIRST_POSITION
@@ -285,12 +284,12 @@ class StartSearch:
         """The time of the last of these transactions, which have just arrived; 0 if unknown."""
         last: Row | None = None
         after, end = self._seen_index - 1, self._relay.state.visible.index
-        while after < end and (rows := await self._relay.read_rows(after, ROWS)):
+        while after < end and (rows := await self._relay.read_rows(after, ROWS, join_after=after)):
             last = next((row for row in rows[::-1] if gtids.meets(gtids_of(row.row.gtids))), last)
             after = rows[-1].index
         if last is None:
             return 0
-        batch = (await self._relay.read_batches(last.index, last.index))[last.index]
+        batch = await self._relay.read_batch(last)
         for packet in map(int, batch.transaction_packets[::-1]):
             transaction = batch.transaction_before(packet + 1)
             if transaction is not None and gtids.contains_gtid(*transaction):
@@ -338,10 +337,10 @@ class StartSearch:
                 return False
             if position >= row.row.end_position:
                 return position in {row.row.end_position, *(gap.end for gap in file.gaps)}
-            batches = await self._relay.read_batches(row.index, row.index)
+            batch = await self._relay.read_batch(row)
         except PurgedWhileReadingError:
             return False  # the dump will notice that too
-        return batches[row.index].packet_at(position) is not None
+        return batch.packet_at(position) is not None
 
     async def _catch_up(self, node: ClusterReads, seconds_max: float) -> bool:
         """Wait until this node has applied everything committed; False without a leader."""

@@ -13,10 +13,6 @@ from kingbus.replicas.dump_request import DumpRefusedError, refused
 _ROWS = 256
 
 
-async def _batch(relay: Readable, row: Row) -> ServedBatch:
-    return (await relay.read_batches(row.index, row.index))[row.index]
-
-
 async def start_around(
     relay: Readable, file: FileRow, row: Row, position: int
 ) -> tuple[int, int, int] | None:
@@ -24,7 +20,7 @@ async def start_around(
 
     None if the position, which is in `row`, is between transactions.
     """
-    batch = await _batch(relay, row)
+    batch = await relay.read_batch(row)
     packet = batch.packet_at(position)
     if packet is not None:
         is_of_file = kinds.OF_TYPE[batch.event_type(packet)] == kinds.FILE
@@ -34,7 +30,7 @@ async def start_around(
         return None
     while True:
         if row.row.first_transaction < row.row.packets:
-            batch = await _batch(relay, row)
+            batch = await relay.read_batch(row)
             for start in reversed(batch.transaction_packets.tolist()):
                 if start < row.row.packets and batch.position_of(start) <= position:
                     return row.index, start, batch.position_of(start)
@@ -58,7 +54,7 @@ async def end_after(relay: Readable, row: Row, packet: int) -> int:
     """The first position between transactions after this packet of a row."""
     rows: list[Row] = []
     while True:
-        batch = await _batch(relay, row)
+        batch = await relay.read_batch(row)
         for start in batch.transaction_packets.tolist():
             if packet < start < row.row.packets:
                 return batch.position_of(start)

@@ -90,7 +90,7 @@ async def find_stored(log: ChannelLog, uuid: bytes, tag: str, number: int) -> St
         return None
     file = state.files[place]
     after = file.first_index - 1
-    while rows := await log.read_rows(after, ROWS_AT_ONCE):
+    while rows := await log.read_rows(after, ROWS_AT_ONCE, join_after=after):
         for row in rows:
             if row.row.file != file.ordinal:
                 return None
@@ -118,7 +118,7 @@ async def _in_row(
 
 async def _batch(log: ChannelLog, row: Row) -> ServedBatch | None:
     try:
-        return (await log.read_batches(row.index, row.index))[row.index]
+        return await log.read_batch(row)
     except PurgedWhileReadingError:
         return None
 

@@ -6,7 +6,8 @@ Events are described as by a MySQL server; of events that are not decoded only t
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Protocol
+
+import numpy as np
 
 from kingbus.binlog import charsets
 from kingbus.binlog.checksum import CRC_BYTES
@@ -32,13 +33,13 @@ from kingbus.mysql.constants import PACKET_PAYLOAD_MAX
 from kingbus.mysql.errors import show_binlog_events_failed
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
-from kingbus.relay.served_rows import Row, ServedState
+from kingbus.relay.served_rows import Readable
+from kingbus.relay.walk import FileWalk
 from kingbus.sql.queries import BinlogEventRow
 
 INFO_CHARS_MAX = 1024
 """Characters of each statement, so that ten thousand rows have at most ten megabytes."""
 
-ROWS_AT_ONCE = 64
 
 _STATEMENT_ENDS = {0x01: "STMT_END_F"}
 _ROW_FLAGS = {
@@ -72,18 +73,8 @@ _NAMES: Mapping[int, str] = {
 """Types whose names at a server are not just the constant's name in other case."""
 
 
-class Log(Protocol):
-    """The applied log, implemented by `channel_log.ChannelLog`."""
-
-    @property
-    def state(self) -> ServedState: ...
-    async def read_rows(self, after_index: int, limit: int) -> list[Row]: ...
-    async def find_row(self, file: FileRow, position: int) -> Row | None: ...
-    async def read_batches(self, index: int, through: int) -> Mapping[int, ServedBatch]: ...
-
-
 async def read_binlog_events(
-    log: Log, file: str, position: int, offset: int, limit: int
+    log: Readable, file: str, position: int, offset: int, limit: int
 ) -> Sequence[BinlogEventRow] | None:
     """Up to `limit` visible events of a file, starting `offset` events after `position`.
 
@@ -101,18 +92,18 @@ async def read_binlog_events(
     if row is None:
         return None
     position = max(position, FIRST_POSITION)
-    walk = _Walk(row, offset=offset, limit=limit)
-    if await _walk_from(log, row, position, walk):
-        return walk.rows
+    page = _Page(row, offset=offset, limit=limit)
+    if await _fill_from(log, row, position, page):
+        return page.rows
     moved = await _moved_on(log, row, position)
-    if moved != position and await _walk_from(log, row, moved, walk):
-        return walk.rows
+    if moved != position and await _fill_from(log, row, moved, page):
+        return page.rows
     raise show_binlog_events_failed(
         f"Error reading Log_event at position {position}: no event begins there"
     )
 
 
-async def _walk_from(log: Log, row: FileRow, position: int, walk: "_Walk") -> bool:
+async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") -> bool:
     """Collect the rows; False if the position is neither an event's start nor the end."""
     first = await log.find_row(row, position)
     if first is None:
@@ -124,43 +115,35 @@ async def _walk_from(log: Log, row: FileRow, position: int, walk: "_Walk") -> bo
         first = await log.find_row(row, position)
         if first is None:
             return True
-    rows = [first]
-    while rows:
-        for found in rows:
-            if found.row.file != row.ordinal:
-                return True
-            batch = (await log.read_batches(found.index, found.index))[found.index]
-            if walk.take(batch, found.row.packets, position):
-                return True
-            if not walk.found:
-                # No event starts there, or the position is the end of the file.
-                return position >= row.end_position
-        rows = await log.read_rows(rows[-1].index, ROWS_AT_ONCE)
+    rows = FileWalk(log, row, first=first.first)
+    while (found := await rows.next_row()) is not None:
+        if page.take(await rows.batch(found), found.row.packets, position):
+            return True
+        if not page.found:
+            # No event starts there, or the position is the end of the file.
+            return position >= row.end_position
     return True
 
 
-async def _moved_on(log: Log, row: FileRow, position: int) -> int:
+async def _moved_on(log: Readable, row: FileRow, position: int) -> int:
     """The position where MySQL continues.
 
     For any position it first reads the events that every file starts with, and one more.
     """
-    first = await log.find_row(row, FIRST_POSITION)
-    rows = [] if first is None else [first]
-    while rows:
-        for found in rows:
-            if found.row.file != row.ordinal:
-                return position
-            batch = (await log.read_batches(found.index, found.index))[found.index]
-            for packet in range(found.row.packets):
-                type_ = batch.event_type(packet)
-                if type_ < 0:
-                    continue
-                begin = batch.position_of(packet)
-                if begin >= position:
-                    return begin
-                if type_ not in _OF_EVERY_FILE:
-                    return max(position, begin + _header(batch, packet).size)
-        rows = await log.read_rows(rows[-1].index, ROWS_AT_ONCE)
+    if row.cut_position:
+        return position
+    rows = FileWalk(log, row)
+    while (found := await rows.next_row()) is not None:
+        batch = await rows.batch(found)
+        for packet in range(found.row.packets):
+            type_ = batch.event_type(packet)
+            if type_ < 0:
+                continue
+            begin = batch.position_of(packet)
+            if begin >= position:
+                return begin
+            if type_ not in _OF_EVERY_FILE:
+                return max(position, begin + _header(batch, packet).size)
     return position
 
 
@@ -169,7 +152,7 @@ def _header(batch: ServedBatch, packet: int) -> EventHeader:
     return EventHeader.decode(batch.packets[begin : begin + HEADER_BYTES])
 
 
-class _Walk:
+class _Page:
     """Collects the rows of one answer, batch by batch."""
 
     def __init__(self, file: FileRow, *, offset: int, limit: int) -> None:
@@ -193,15 +176,10 @@ class _Walk:
             if at is None or at >= packets:
                 return False
             self.found, start = True, at
-        for packet in range(start, packets):
-            if len(self.rows) >= self._limit:
-                return True
-            if batch.event_type(packet) < 0:
-                continue
-            if self._offset:
-                self._offset -= 1
-            else:
-                self.rows.append(self._row(batch, packet))
+        events = start + np.flatnonzero(batch.begins_event[start:packets])
+        shown = events[self._offset :][: self._limit - len(self.rows)]
+        self._offset = max(self._offset - len(events), 0)
+        self.rows += [self._row(batch, packet) for packet in shown.tolist()]
         return len(self.rows) >= self._limit
 
     def _row(self, batch: ServedBatch, packet: int) -> BinlogEventRow:

@@ -20,7 +20,7 @@ from kingbus.state.batches import UNREAD_BYTES_MIN, move_visible_end
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.contents import RelayContents
 
-_ONE_INTERVAL: Final = Struct("<Q16sQQQ")
+ONE_INTERVAL: Final = Struct("<Q16sQQQ")
 """`GtidSet.encode` of one uuid without a tag: 1, the uuid, 1, and the half-open interval."""
 
 
@@ -116,7 +116,7 @@ def _add_gtids(state: RelayContents, meta: EventBatch, runs: Sequence[Run]) -> b
     uuid, tag, first, last = runs[-1]
     is_single = not runs[1:] and not tag and last - first + 1 == meta.visible_transactions
     if is_single and last <= GTID_NUMBER_MAX and state.executed.add_next(uuid, tag, first, last):
-        encoded = _ONE_INTERVAL.pack(1, uuid, 1, first, last + 1)
+        encoded = ONE_INTERVAL.pack(1, uuid, 1, first, last + 1)
     elif fault_in_gtids(state, meta, runs):
         return None
     else:

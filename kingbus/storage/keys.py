@@ -8,6 +8,8 @@
 | `m`                         | record.Members                                     |
 | `s` channel u32             | record.RelayState, the newest checkpoint           |
 | `b` channel u32, index u64  | record.BatchRow                                    |
+| `n` channel u32, index u64  | record.Span that begins with that entry            |
+| `l` channel u32, index u64  | record.SpanLayout of the span that ends with it    |
 | `f` channel u32, ordinal u64| record.FileRow                                     |
 | `t` channel u32, ordinal u64| record.RelayState: the start of that file          |
 | `i`                         | raft.Snapshot that is being installed              |
@@ -29,7 +31,9 @@ __all__ = [
     "channel_of",
     "checkpoint_key",
     "file_key",
+    "layout_key",
     "number_of",
+    "span_key",
     "start_key",
 ]
 
@@ -53,6 +57,16 @@ def checkpoint_key(channel: int) -> bytes:
 def batch_key(channel: int, index: int) -> bytes:
     """The key of the row for the batch in entry `index`."""
     return _ROW.pack(b"b", channel, index)
+
+
+def span_key(channel: int, index: int) -> bytes:
+    """The key of the note of the span that begins with entry `index`."""
+    return _ROW.pack(b"n", channel, index)
+
+
+def layout_key(channel: int, index: int) -> bytes:
+    """The key of the layout of the span that ends with entry `index`."""
+    return _ROW.pack(b"l", channel, index)
 
 
 def file_key(channel: int, ordinal: int) -> bytes:

@@ -14,6 +14,7 @@ class MemoryStore:
         self.calls_left = 1 << 30
         self.order: list[str] = []
         self.largest_get = 0
+        self.read: set[str] = set()
 
     def _call(self) -> None:
         if self.calls_left <= 0:
@@ -28,6 +29,7 @@ class MemoryStore:
         self._call()
         if key not in self.objects:
             raise StoreError(f"{key} does not exist")
+        self.read.add(key)
         found = self.objects[key][start : start + size_max]
         self.largest_get = max(self.largest_get, len(found))
         return found

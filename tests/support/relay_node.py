@@ -12,7 +12,7 @@ import trio.testing
 from kingbus.binlog.events import Heartbeat, Rotate
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command
-from kingbus.pb.record_pb2 import BatchRow, FileRow, Members
+from kingbus.pb.record_pb2 import BatchRow, FileRow, Members, Span
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
@@ -44,6 +44,8 @@ class MemoryDatabase:
     def __init__(self) -> None:
         self.rows: dict[int, BatchRow] = {}
         self.files: dict[int, FileRow] = {}
+        self.notes: dict[int, Span] = {}
+        self.layouts: dict[int, bytes] = {}
         self.record: StateRecord | None = None
         self.applied_index = 0
         self.members_record: Members | None = None
@@ -79,7 +81,8 @@ class MemoryDatabase:
 
     def _put(self, changes: StateWrite) -> None:
         for index in changes.deleted_batches:
-            self.rows.pop(index, None)
+            for kept in (self.rows, self.notes, self.layouts):
+                kept.pop(index, None)
         for ordinal in changes.deleted_files:
             self.files.pop(ordinal, None)
         self.rows.update(changes.batches)
@@ -113,6 +116,23 @@ class MemoryDatabase:
         found = [at for at in rows if at <= index]
         return (max(found), rows[max(found)]) if found else None
 
+    def write_spans(self, channel: int, spans, *, replaces: int = 0) -> None:
+        own = self._of(channel)
+        own.layouts.pop(replaces, None)
+        own.notes.update({span.first_index: span for span, _ in spans})
+        own.layouts.update({span.last_index: layout for span, layout in spans if layout})
+
+    def spans(self, channel: int, first_index: int, limit: int) -> list[Span]:
+        notes = self._of(channel).notes
+        return [notes[index] for index in sorted(notes) if index >= first_index][:limit]
+
+    def last_span(self, channel: int) -> Span | None:
+        notes = self._of(channel).notes
+        return notes[max(notes)] if notes else None
+
+    def span_layout(self, channel: int, last_index: int) -> bytes | None:
+        return self._of(channel).layouts.get(last_index)
+
 
 class MemoryLog:
     """The log store's reads over a list; `cached` has the newest `in_memory` entries."""
@@ -141,6 +161,23 @@ class MemoryLog:
         if lo < self.first:
             raise CompactedError
         return self._cut(lo, hi, max_bytes)
+
+    def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]:
+        entries = self.read(lo, hi, max_bytes)
+        return entries, [len(entry.data) for entry in entries]
+
+    def read_tails(self, indexes, lengths, places) -> bytes:
+        self.reads += 1
+        if indexes[0] < self.first:
+            raise CompactedError
+        parts = zip(indexes, lengths, places, strict=True)
+        return b"".join(self.entries[at - 1].data[end - size : end] for at, size, end in parts)
+
+    def seal_note(self, data: bytes) -> bytes:
+        return b"." + data
+
+    def open_note(self, stored: bytes) -> bytes:
+        return stored[1:]
 
     def _cut(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
         assert hi <= len(self.entries) + 1

@@ -113,7 +113,7 @@ async def backlog_of(log: ChannelLog, index: int) -> Backlog:
         if not rows:
             return Backlog()
         first = rows[0]
-        meta = (await log.read_batches(first.index, first.index))[first.index].meta
+        meta = (await log.read_batch(first)).meta
     size = 0
     for file in log.state.files:
         if file.ordinal >= first.row.file:

@@ -10,6 +10,7 @@ from kingbus.daemon.packer import SegmentPacker
 from kingbus.daemon.replica_memory import ReplicaMemory
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.wiring.consensus import Consensus
+from kingbus.relay.noting import SpanNoter
 from kingbus.replicas.neighbours import CALL_METHOD as REPLICAS_METHOD
 from kingbus.replicas.neighbours import DRAIN_METHOD, Neighbours
 from kingbus.retention.purger import CALL_METHOD as RETENTION_METHOD
@@ -53,6 +54,12 @@ class DataPath:
         )
         self.packer = SegmentPacker(opened.store, view)
         self.capacity = Capacity(node=node, room=consensus.room, disk=disk, purger=self.purger)
+        self.noter = SpanNoter(
+            opened.relays.channels,
+            database=opened.database,
+            log=opened.store,
+            may_write=lambda: not consensus.room.reason,
+        )
         self.replica_memory = ReplicaMemory(
             opened.directory, cluster_id=identity.cluster_id, runner=runner
         )

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from kingbus.archive import archived_file, file_upload
 from kingbus.archive.errors import StoreError
 from kingbus.binlog.gtid import GtidSet
-from kingbus.relay import channel_log, served_rows
+from kingbus.relay import served_rows
 from kingbus.relay.log_end import LogEnd
 from kingbus.replicas import dump
 from kingbus.replicas.dump_request import DumpRequest
@@ -317,7 +317,6 @@ async def test_whenever_files_are_purged_under_a_dump(
     or out of order, and where it cannot go on the replica is told to come back."""
     monkeypatch.setattr(dump, "ROWS", 2)
     monkeypatch.setattr(dump, "GATHER_BYTES", 1)
-    monkeypatch.setattr(channel_log, "READ_BYTES", 1)
     monkeypatch.setattr(served_rows, "RECENT_ROWS", 1)
     node, files = archived(count=6)
     node.node.relay._shared = served_rows.SharedBatches(0)

@@ -7,12 +7,13 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.recovery import moments, scanner, search
+from kingbus.recovery import moments, scanner
 from kingbus.recovery.criteria import Criteria, Found
 from kingbus.recovery.ends import EndError
 from kingbus.recovery.search import Search, find_beside
 from kingbus.recovery.statements import Table
 from kingbus.recovery.whole_log import whole_log
+from kingbus.relay import walk
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.changes import START, Change, change, load, run
 from tests.support.recovery.searches import found, new_file, numbers
@@ -144,7 +145,7 @@ def test_exactly_the_matching_transactions_are_found(
     with pytest.MonkeyPatch.context() as patch:
         small_chunks(patch, 300)
         patch.setattr(scanner, "KEPT_BYTES_MAX", kept)
-        patch.setattr(search, "STEP_BYTES", step)
+        patch.setattr(walk, "STEP_BYTES", step)
         trio.run(check)
 
 

@@ -17,7 +17,7 @@ from kingbus.raft.types import Entry, EntryType
 from kingbus.relay import channel_log
 from kingbus.relay import relays as relay_module
 from kingbus.relay.relays import RelayLoadError, Relays
-from kingbus.relay.served_rows import PurgedWhileReadingError
+from kingbus.relay.served_rows import PurgedWhileReadingError, Row
 from kingbus.replicas.dump_request import DumpRequest
 from kingbus.state import packed_sets
 from kingbus.state.changes import VisibleEnd
@@ -354,23 +354,22 @@ async def test_rows_never_pass_the_visible_end_of_when_they_were_asked_for() -> 
 
 
 async def test_one_read_serves_all_who_want_the_batch() -> None:
-    """What was read ahead with it is shared, too."""
     node = RelayNode()
     node.hold(binlog(30), size=4)
     node.restart()
     node.relay._shared._batches.clear()
     node.log.reads = 0
-    batches = []
+    batches, (row,) = [], await node.relay.read_rows(2, 1)
 
     async def read() -> None:
-        batches.append((await node.relay.read_batches(3, 20))[3])
+        batches.append(await node.relay.read_batch(row))
 
     async with trio.open_nursery() as nursery:
         for _ in range(10):
             nursery.start_soon(read)
     assert node.log.reads == 1
     assert all(batch is batches[0] for batch in batches)
-    assert list(await node.relay.read_batches(20, 25)) == [20]
+    assert await node.relay.read_batch(row) is batches[0]
     assert node.log.reads == 1
 
 
@@ -400,8 +399,7 @@ async def test_shared_batches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     large.transaction(101, [5000])
     node.hold(large)
     assert len(shared._batches) == count
-    batch = (await node.relay.read_batches(len(node.log.entries), 0))[len(node.log.entries)]
-    assert batch.count == 6
+    assert (await node.relay.read_start(node.relay.state.files[-1])).count == 6
 
 
 def test_entries_of_one_run_across_a_gap_leave_no_row_of_before() -> None:
@@ -441,7 +439,7 @@ async def test_reading_purged_data_names_the_cause() -> None:
     node.relay._shared._batches.clear()
     node.log.first = 10
     with pytest.raises(PurgedWhileReadingError, match="entry 3"):
-        await node.relay.read_batches(3, 5)
+        await node.relay.read_batch(Row(3, node.database.rows[3]))
 
 
 async def test_a_reader_that_is_cancelled_does_not_leave_the_others_waiting() -> None:
@@ -449,7 +447,7 @@ async def test_a_reader_that_is_cancelled_does_not_leave_the_others_waiting() ->
     node = RelayNode()
     node.hold(binlog(5), size=4)
     node.relay._shared._batches.clear()
-    held = trio.Event()
+    held, row = trio.Event(), Row(3, node.database.rows[3])
 
     async def slow(function, *args):  # type: ignore[no-untyped-def]
         if not held.is_set():
@@ -464,11 +462,11 @@ async def test_a_reader_that_is_cancelled_does_not_leave_the_others_waiting() ->
 
             async def cancelled() -> None:
                 with first:
-                    await node.relay.read_batches(3, 3)
+                    await node.relay.read_batch(row)
 
             nursery.start_soon(cancelled)
             await held.wait()
-            nursery.start_soon(node.relay.read_batches, 3, 3)
+            nursery.start_soon(node.relay.read_batch, row)
             await trio.testing.wait_all_tasks_blocked()
             first.cancel()
 

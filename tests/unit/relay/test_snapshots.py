@@ -4,10 +4,10 @@ import pytest
 import trio
 
 from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.pb.record_pb2 import Members
+from kingbus.pb.record_pb2 import BatchRow, Members
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Snapshot
-from kingbus.relay.served_rows import InstallingError, PurgedWhileReadingError
+from kingbus.relay.served_rows import InstallingError, PurgedWhileReadingError, Row
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.snapshot_files import UnreadableSnapshotError, pack_snapshot
@@ -137,7 +137,7 @@ async def test_an_installed_state_is_served(autojump_clock):
     node = RelayNode(in_memory=100)
     node.hold(*files(2))
     held = node.relay.state.files[0].first_index
-    assert held in await node.relay.read_batches(held, held)
+    assert (await node.relay.read_batch(Row(held, BatchRow()))).count
     assert await node.relay.read_rows(0, 10)
     told = []
     snapshots = RelaySnapshots(
@@ -170,4 +170,4 @@ async def test_an_installed_state_is_served(autojump_clock):
     node.log.first = 51
     assert await node.relay.read_rows(0, 10) == []
     with pytest.raises(PurgedWhileReadingError):
-        await node.relay.read_batches(held, held)
+        await node.relay.read_batch(Row(held, BatchRow()))

@@ -12,6 +12,7 @@ from kingbus.binlog.checksum import is_intact
 from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
 from kingbus.relay.relays import Relays
+from kingbus.relay.served_rows import Row
 from kingbus.replicas import dump
 from kingbus.replicas.dump import run_dump
 from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
@@ -411,7 +412,8 @@ class InterruptedNode(RelayNode):
     async def _run(self, function: Callable[..., Any], *args: Any) -> Any:
         found = function(*args)
         await trio.lowlevel.checkpoint()
-        if function == self.database.batch_rows and len(found) == 1 and self.then:
+        is_rows = isinstance(found, list) and all(isinstance(each, Row) for each in found)
+        if is_rows and len(found) == 1 and self.then:
             self.then.pop()()
         return found
 
@@ -630,9 +632,9 @@ async def test_a_long_skipped_stretch_does_not_look_dead(
             relay = super().load()
             read_rows = relay.default.read_rows
 
-            async def slow(after_index, limit):  # type: ignore[no-untyped-def]
+            async def slow(after_index, limit, **more):  # type: ignore[no-untyped-def]
                 await trio.sleep(0.4)
-                return await read_rows(after_index, min(limit, 4))
+                return await read_rows(after_index, min(limit, 4), **more)
 
             relay.default.read_rows = slow
             return relay

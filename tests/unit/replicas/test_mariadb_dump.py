@@ -227,7 +227,7 @@ async def test_the_gtids_before_each_position_are_known(
     batch_bytes: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As a source knows them, for a replica by position that is switched to GTIDs later."""
-    monkeypatch.setattr(gtid_position, "ROWS", 2)
+    monkeypatch.setattr(gtid_position, "ENTRIES", 2)
     first, _ = two_domains()
     second = MariaDBFile("mdb-bin.000002").begin(GtidSet.parse("0-1-3,5-1-3")).insert(4).insert(5)
     node = holding(first, second, batch_bytes=batch_bytes)

@@ -1,6 +1,5 @@
 """SHOW BINLOG EVENTS shows the events of a file, wherever the batches of the log are cut."""
 
-from collections.abc import Mapping
 from itertools import pairwise
 
 import pytest
@@ -11,62 +10,28 @@ from hypothesis import strategies as st
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql.errors import MySQLError
-from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import ServedBatch
-from kingbus.relay.served_rows import Row
 from kingbus.sql.binlog_events import read_binlog_events
-from kingbus.state.command import encode
-from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import (
     GTID,
     QUERY,
     UUID_A,
     XID,
     BinlogFile,
-    Cutter,
-    batch_command,
     gtids,
     packets_of,
-    session_command,
 )
+from tests.support.relay_node import RelayNode
 
 
-class MemoryLog:
-    """An applied log in memory: a real relay state, and rows and batches in dictionaries."""
-
-    def __init__(self) -> None:
-        self.state = RelayState()
-        self._rows: dict[int, Row] = {}
-        self._batches: dict[int, ServedBatch] = {}
-        self.state.apply(1, session_command())
-        self._cutter = Cutter(session=1, epoch=1)
-
+class MemoryLog(RelayNode):
     def append(self, file: BinlogFile, cuts: list[int]) -> None:
         """A whole file, in batches that end before these packets."""
+        if self.cutter is None:
+            self.session()
         packets = packets_of(file.events)
         bounds = sorted({0, len(packets), *(cut % len(packets) for cut in cuts)})
         for start, end in pairwise(bounds):
-            meta, raw = self._cutter.cut(file, packets[start:end])
-            index = self.state.index + 1
-            changes = self.state.apply(index, batch_command(meta), packet_bytes=len(raw))
-            assert changes.accepted, changes.reason
-            self._rows[index] = Row(index, changes.batch_row)
-            self._batches[index] = ServedBatch(encode(batch_command(meta), raw))
-
-    async def read_rows(self, after_index: int, limit: int) -> list[Row]:
-        return [row for index, row in self._rows.items() if index > after_index][:limit]
-
-    async def find_row(self, file: FileRow, position: int) -> Row | None:
-        found = [
-            row
-            for row in self._rows.values()
-            if row.row.file == file.ordinal and row.row.start_position <= position
-        ]
-        return found[-1] if found else None
-
-    async def read_batches(self, index: int, through: int) -> Mapping[int, ServedBatch]:
-        del through
-        return {index: self._batches[index]}
+            self.batch(file, packets[start:end])
 
 
 def two_files() -> tuple[BinlogFile, BinlogFile]:
@@ -88,13 +53,15 @@ def test_all_events_of_a_file_in_order(cuts: list[int]) -> None:
         first, second = two_files()
         log.append(first, cuts)
         log.append(second, cuts)
-        rows = await read_binlog_events(log, "", 4, 0, 1000)
+        rows = await read_binlog_events(log.relay, "", 4, 0, 1000)
 
         assert [(row.position, row.end_position) for row in rows] == [
             (event.start, event.end) for event in first.events
         ]
         assert {row.file for row in rows} == {"binlog.000001"}
-        from_third = await read_binlog_events(log, "binlog.000001", first.events[2].start, 1, 4)
+        from_third = await read_binlog_events(
+            log.relay, "binlog.000001", first.events[2].start, 1, 4
+        )
         assert from_third == rows[3:7]
 
     trio.run(check)
@@ -109,7 +76,7 @@ async def test_a_statement_is_in_the_character_set_of_its_client() -> None:
     drop = head + "DROP TABLE süß".encode("latin-1")
     file._add(QUERY, drop, in_transaction=True, ends=True)
     log.append(file, [])
-    assert (await read_binlog_events(log, file.name, 4, 0, 9))[-1].info == "DROP TABLE süß"
+    assert (await read_binlog_events(log.relay, file.name, 4, 0, 9))[-1].info == "DROP TABLE süß"
 
 
 async def test_info_column_of_each_event() -> None:
@@ -119,7 +86,8 @@ async def test_info_column_of_each_event() -> None:
     log.append(first, [])
     log.append(second, [])
     shown = [
-        (row.event_type, row.info) for row in await read_binlog_events(log, first.name, 4, 0, 6)
+        (row.event_type, row.info)
+        for row in await read_binlog_events(log.relay, first.name, 4, 0, 6)
     ]
     uuid = str(gtids("a:1")).partition(":")[0]
 
@@ -131,9 +99,9 @@ async def test_info_column_of_each_event() -> None:
         ("Write_rows", f"table_id: {0x010101010101} flags: STMT_END_F"),
         ("Xid", "COMMIT /* xid=1 */"),
     ]
-    last = (await read_binlog_events(log, first.name, first.events[-1].start, 0, 6))[0]
+    last = (await read_binlog_events(log.relay, first.name, first.events[-1].start, 0, 6))[0]
     assert (last.event_type, last.info) == ("Rotate", "binlog.000002;pos=4")
-    assert (await read_binlog_events(log, second.name, 4, 1, 1))[0].info == f"{uuid}:1-3"
+    assert (await read_binlog_events(log.relay, second.name, 4, 1, 1))[0].info == f"{uuid}:1-3"
 
 
 @pytest.mark.parametrize(
@@ -165,7 +133,7 @@ async def test_info_column_of_statements_and_table_maps(version: str, flags: str
     file._add(XID, (1).to_bytes(8, "little"), ends=True, **inside)
     file.rotate("binlog.000002")
     log.append(file, [])
-    shown = [row.info for row in await read_binlog_events(log, file.name, 4, 3, 5)]
+    shown = [row.info for row in await read_binlog_events(log.relay, file.name, 4, 3, 5)]
 
     assert shown == [
         "use `a``b`; CREATE TABLE t (a INT) /* xid=77 */",
@@ -179,18 +147,18 @@ async def test_info_column_of_statements_and_table_maps(version: str, flags: str
 async def test_places_that_are_not_there() -> None:
     """An unknown file is told apart from a position inside an event, and from the end."""
     log = MemoryLog()
-    assert await read_binlog_events(log, "", 4, 0, 10) == []
+    assert await read_binlog_events(log.relay, "", 4, 0, 10) == []
     first, second = two_files()
     log.append(first, [5])
     log.append(second, [])
 
-    assert await read_binlog_events(log, "nosuch", 4, 0, 10) is None
+    assert await read_binlog_events(log.relay, "nosuch", 4, 0, 10) is None
     inside = first.events[3].start + 1
     with pytest.raises(MySQLError, match=f"at position {inside}: no event") as caught:
-        await read_binlog_events(log, first.name, inside, 0, 10)
+        await read_binlog_events(log.relay, first.name, inside, 0, 10)
     assert caught.value.code == 1220
-    assert await read_binlog_events(log, first.name, first.end, 0, 10) == []
-    assert await read_binlog_events(log, first.name, 1 << 70, 0, 10) == []
+    assert await read_binlog_events(log.relay, first.name, first.end, 0, 10) == []
+    assert await read_binlog_events(log.relay, first.name, 1 << 70, 0, 10) == []
 
 
 @given(st.lists(st.integers(0, 50), max_size=6), st.integers(0, 400))
@@ -205,11 +173,11 @@ def test_a_position_near_the_begin_is_moved_on(cuts: list[int], position: int) -
         log.append(second, cuts)
         starts = [event.start for event in first.events]
         if position <= starts[3] or position in starts:
-            rows = await read_binlog_events(log, first.name, position, 0, 1000)
+            rows = await read_binlog_events(log.relay, first.name, position, 0, 1000)
             assert [row.position for row in rows] == [at for at in starts if at >= position]
         else:
             with pytest.raises(MySQLError, match="1220"):
-                await read_binlog_events(log, first.name, position, 0, 10)
+                await read_binlog_events(log.relay, first.name, position, 0, 10)
 
     assert 200 < two_files()[0].events[3].start < 300
     trio.run(check)

@@ -12,6 +12,7 @@ from kingbus.archive.errors import ArchiveKeyError
 from kingbus.cli.main import invoke
 from kingbus.recovery import question, search
 from kingbus.recovery.search_limits import not_received
+from kingbus.relay import walk
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from tests.support.admin.running_api import RunningApi
 from tests.support.archived_node import ArchivedNode
@@ -304,7 +305,7 @@ def test_a_search_that_fails_is_no_answer(
             raise PurgedWhileReadingError("binlog.000001 was purged while it was read")
         return await step(self)
 
-    monkeypatch.setattr(search, "STEP_BYTES", 1)
+    monkeypatch.setattr(walk, "STEP_BYTES", 1)
     monkeypatch.setattr(search.Search, "step", purged)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)  # with a progress bar
     assert invoke(["binlog", "find", "--json"]) == 1

@@ -1,0 +1,195 @@
+"""What a part of the log contains, in brief, so that a search can pass over it unread. Pure.
+
+Also finds the events that this is made of, for all packets of a batch at once. Must not know what
+is searched for.
+"""
+
+from dataclasses import dataclass, replace
+from typing import Final, Self
+
+import numpy as np
+import numpy.typing as npt
+from google.protobuf.message import DecodeError
+
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.event_types import ALL_ROWS_TYPES, EventType
+from kingbus.binlog.events import (
+    LOAD_BYTES,
+    QUERY_POST_HEADER,
+    QUERY_SCHEMA_LENGTH,
+    QUERY_STATUS_LENGTH,
+    TABLE_ID_BYTES,
+)
+from kingbus.binlog.header import HEADER_BYTES
+from kingbus.binlog.packet_layout import EVENT_AT
+from kingbus.binlog.table_map import BODY_AT
+from kingbus.pb import record_pb2
+from kingbus.relay.served_batch import Numbers, ServedBatch
+
+SPAN_BYTES_MAX: Final = 16 << 10
+"""The most that is kept of a span's names, and of its statements."""
+
+Types = npt.NDArray[np.uint8]
+TableEvent = tuple[bytes, bytes, int]
+"""Schema and table in lower case, and the type of an event about it."""
+
+
+def type_table(*types: int) -> npt.NDArray[np.bool_]:
+    """Says for each type of event whether it is one of these."""
+    table = np.zeros(256, dtype=np.bool_)
+    table[list(types)] = True
+    return table
+
+
+COMPRESSED: Final = type_table(EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED)
+"""These must be decompressed to see their tables."""
+ANNOTATIONS: Final = type_table(EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS)
+ROWS: Final = type_table(*ALL_ROWS_TYPES)
+_STATEMENTS: Final = type_table(EventType.QUERY, EventType.EXECUTE_LOAD_QUERY)
+_HEAD_BYTES: Final = len("ROLLBACK")
+"""Statements up to this length change nothing."""
+_SAVEPOINTS: Final = [int.from_bytes(each, "little") for each in (b"SAVEPOINT"[:7], b"ROLLBAC")]
+"""The first bytes with which a server logs setting a savepoint, and going back to one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contents:
+    """None stands for "too many to list".
+
+    `tables` has a TABLE_MAP for each table, and its row events. Empty names stand for a table
+    whose TABLE_MAP is in an earlier batch. `statements` are those that may change something, in
+    lower case, each after its current schema.
+    """
+
+    tables: frozenset[TableEvent] | None = frozenset()
+    statements: frozenset[bytes] | None = frozenset()
+    has_annotations: bool = False
+    """Row events come with the text of their statement."""
+    has_compressed: bool = False
+
+    def union(self, other: "Contents", bytes_max: int = SPAN_BYTES_MAX) -> "Contents":
+        """The contents of both parts together."""
+        tables = statements = None
+        if self.tables is not None and other.tables is not None:
+            tables = self.tables | other.tables
+        if self.statements is not None and other.statements is not None:
+            statements = self.statements | other.statements
+        return Contents(
+            tables=tables,
+            statements=statements,
+            has_annotations=self.has_annotations or other.has_annotations,
+            has_compressed=self.has_compressed or other.has_compressed,
+        ).within(bytes_max)
+
+    def within(self, bytes_max: int) -> Self:
+        """Without the lists that take more than this."""
+        found = self
+        names = {(schema, name) for schema, name, _ in self.tables or ()}
+        if sum(len(schema) + len(name) for schema, name in names) > bytes_max:
+            found = replace(found, tables=None)
+        if sum(map(len, self.statements or ())) > bytes_max:
+            found = replace(found, statements=None)
+        return found
+
+    def encode(self) -> bytes:
+        """Equal contents have equal bytes."""
+        stored = record_pb2.Contents(
+            statements=sorted(self.statements or ()),
+            has_more_tables=self.tables is None,
+            has_more_statements=self.statements is None,
+            has_annotations=self.has_annotations,
+            has_compressed=self.has_compressed,
+        )
+        types: dict[tuple[bytes, bytes], list[int]] = {}
+        for schema, name, type_ in sorted(self.tables or ()):
+            types.setdefault((schema, name), []).append(type_)
+        for (schema, name), own in types.items():
+            stored.tables.add(schema=schema, name=name, types=bytes(own))
+        return stored.SerializeToString(deterministic=True)
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self | None:
+        """None if it is damaged."""
+        try:
+            stored = record_pb2.Contents.FromString(data)
+        except DecodeError:
+            return None
+        tables = ((each.schema, each.name, type_) for each in stored.tables for type_ in each.types)
+        return cls(
+            tables=None if stored.has_more_tables else frozenset(tables),
+            statements=None if stored.has_more_statements else frozenset(stored.statements),
+            has_annotations=stored.has_annotations,
+            has_compressed=stored.has_compressed,
+        )
+
+
+def contents_of(batch: ServedBatch, count: int, *, has_checksums: bool) -> Contents:
+    """The contents of the first `count` packets."""
+    types = types_of(batch, count)
+    _, schemas, _, ends = statements_in(batch, types, crc_bytes=CRC_BYTES * has_checksums)
+    statements = None
+    if int((ends - schemas).sum()) <= SPAN_BYTES_MAX:
+        statements = frozenset(map(bytes.lower, _parts(batch, schemas, ends)))
+    return Contents(
+        tables=_tables(batch, types),
+        statements=statements,
+        has_annotations=bool(ANNOTATIONS[types].any()),
+        has_compressed=bool(COMPRESSED[types].any()),
+    ).within(SPAN_BYTES_MAX)
+
+
+def types_of(batch: ServedBatch, count: int) -> Types:
+    """The type of the event that begins with each of the first packets; 0 if none does."""
+    return np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
+
+
+def statements_in(
+    batch: ServedBatch, types: Types, *, crc_bytes: int
+) -> tuple[Numbers, Numbers, Numbers, Numbers]:
+    """The statements that may change something.
+
+    Returns their packets, and the offsets at which their current schemas begin, their texts
+    begin, and their texts end.
+    """
+    packets = np.flatnonzero(_STATEMENTS[types])
+    places = batch.offsets[packets] + EVENT_AT
+    ends = batch.offsets[packets + 1] - crc_bytes
+    schemas = places + QUERY_POST_HEADER + batch.numbers_at(places + QUERY_STATUS_LENGTH, 2)
+    schemas += LOAD_BYTES * (types[packets] == EventType.EXECUTE_LOAD_QUERY)
+    texts = schemas + 1 + batch.numbers_at(places + QUERY_SCHEMA_LENGTH, 1)
+    long = np.flatnonzero(ends - texts > _HEAD_BYTES)
+    if len(long):
+        long = long[~np.isin(batch.numbers_at(texts[long], 7), _SAVEPOINTS)]
+    return packets[long], schemas[long], texts[long], ends[long]
+
+
+def table_ids(batch: ServedBatch, packets: Numbers) -> Numbers:
+    """The number of the table in each of these TABLE_MAP or row events."""
+    return batch.numbers_at(batch.offsets[packets] + EVENT_AT + HEADER_BYTES, TABLE_ID_BYTES)
+
+
+def _tables(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
+    maps = np.flatnonzero(types == EventType.TABLE_MAP)
+    events = batch.offsets[maps] + EVENT_AT
+    names = events + BODY_AT + 2 + batch.numbers_at(events + BODY_AT, 1)
+    ends = names + 1 + batch.numbers_at(names, 1)
+    named: dict[int, set[tuple[bytes, bytes]]] = {}
+    for head in _parts(batch, events + HEADER_BYTES, ends):
+        body = head[BODY_AT - HEADER_BYTES :] or b"\0"
+        schema, name = body[1 : 1 + body[0]], body[3 + body[0] :]
+        number = int.from_bytes(head[:TABLE_ID_BYTES], "little")
+        named.setdefault(number, set()).add((schema.lower(), name.lower()))
+    found = {(*table, int(EventType.TABLE_MAP)) for each in named.values() for table in each}
+    rows = np.flatnonzero(ROWS[types])
+    numbers = table_ids(batch, rows)
+    starts = batch.transaction_packets
+    numbers[rows < (starts[0] if len(starts) else len(types))] = -1
+    for pair in np.unique(numbers << 8 | types[rows]).tolist():
+        found.update((*table, pair & 0xFF) for table in named.get(pair >> 8, [(b"", b"")]))
+    return frozenset(found)
+
+
+def _parts(batch: ServedBatch, starts: Numbers, ends: Numbers) -> set[bytes]:
+    """The different bytes between these pairs of offsets."""
+    views = map(batch.packets.__getitem__, map(slice, starts.tolist(), ends.tolist()))
+    return set(map(memoryview.tobytes, views))

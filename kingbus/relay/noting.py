@@ -1,0 +1,281 @@
+"""Makes the notes of spans in the background, oldest first, on every node for itself.
+
+Each row before the visible end gets into one note. The newest span is noted again as it grows, so
+only a few hundred entries are ever without a note. Notes are derived data: a crash may lose the
+newest, and a rebuilt database has none, so they are simply made again.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Protocol
+
+import trio
+
+from kingbus import metrics
+from kingbus.beat import next_beat
+from kingbus.log import get_logger
+from kingbus.pb.record_pb2 import BatchRow, FileRow, Span
+from kingbus.raft.errors import CompactedError, UnavailableError
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.contents import Contents, contents_of
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_rows import ServedState
+from kingbus.relay.spans.layout import Layout
+from kingbus.relay.spans.reading import SpanEntries, SpanReader, SpanRows
+from kingbus.relay.spans.runs import SPAN_BYTES, Stored, continues, join, runs_of
+from kingbus.storage.errors import StorageError
+
+POLL_SECONDS: Final = 1.0
+STEP_ROWS: Final = 256
+"""Rows noted in one step, which takes a few milliseconds; fewer wait for more."""
+STEP_BYTES: Final = 512 << 10
+"""The same for large entries."""
+LOADED_BYTES: Final = 32 << 20
+"""Nothing is noted while a channel grows by more than this between two polls. Its entries are large
+then, and the processor is needed to store them."""
+
+_log = get_logger("replication")
+
+
+class NoteRows(SpanRows, Protocol):
+    """The database; see `StateStore`."""
+
+    def last_span(self, channel: int) -> Span | None: ...
+    def write_spans(
+        self, channel: int, spans: Sequence[tuple[Span, bytes]], *, replaces: int
+    ) -> None: ...
+
+
+class NoteEntries(SpanEntries, Protocol):
+    """The log; see `LogStore`."""
+
+    def seal_note(self, data: bytes) -> bytes: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Draft:
+    """A span before it is stored. Only one of small rows has a layout, and can grow."""
+
+    after: int
+    first: int
+    last: int
+    row: BatchRow
+    is_whole: bool = False
+    layout: Layout | None = None
+    contents: Contents | None = None
+
+
+@dataclass(slots=True, kw_only=True)
+class _Progress:
+    """How far a channel is noted: up to the entry `index`, which ends at `place`."""
+
+    state: ServedState
+    index: int = 0
+    place: tuple[int, int] = (0, 0)
+    newest: _Draft | None = None
+    stored_last: int = 0
+    """Where `newest` ended when it was stored; 0 if it was not."""
+
+
+class SpanNoter:
+    """Notes all channels. `may_write` returns whether the disk has room for notes."""
+
+    def __init__(
+        self,
+        channels: Mapping[int, ChannelLog],
+        *,
+        database: NoteRows,
+        log: NoteEntries,
+        may_write: Callable[[], bool],
+    ) -> None:
+        self._channels = channels
+        self._database = database
+        self._log = log
+        self._reader = SpanReader(database, log)
+        self._may_write = may_write
+        self._progress: dict[int, _Progress] = {}
+        self._failure = ""
+
+    async def run(self) -> None:
+        """Run until cancelled. Raises FatalStorageError."""
+        pacing = self._channels[0].pacing
+        pace, seen = pacing.reader(is_background=True), pacing.applied_bytes
+        while True:
+            until = next_beat(POLL_SECONDS)
+            grown, seen = pacing.applied_bytes - seen, pacing.applied_bytes
+            while grown < LOADED_BYTES and trio.current_time() < until:
+                if not (size := await self.step()):
+                    break
+                await pace.give_way(size)
+            metrics.UNNOTED_BYTES.set(sum(map(_unnoted_bytes, self._progress.values())))
+            await trio.sleep_until(until)
+
+    async def step(self, *, rows_min: int = STEP_ROWS) -> int:
+        """Note some rows of each channel that has enough; returns the bytes that they have."""
+        self._progress = {
+            number: progress
+            for number, progress in self._progress.items()
+            if number in self._channels and self._channels[number].state is progress.state
+        }
+        size = 0
+        for number, channel in list(self._channels.items()):
+            if channel.state.files and not channel.is_installing and self._may_write():
+                size += await self._step(number, channel, rows_min)
+        return size
+
+    async def _step(self, number: int, channel: ChannelLog, rows_min: int) -> int:
+        state = channel.state
+        try:
+            if number not in self._progress:
+                last = await channel.in_thread(partial(self._database.last_span, number))
+                self._progress[number] = _resumed(state, last)
+            progress, visible = self._progress[number], state.visible.index
+            _pass_purged(progress)
+            if visible - progress.index <= rows_min and _unnoted_bytes(progress) < STEP_BYTES:
+                return 0
+            crc = {file.ordinal: file.start.checksum_algorithm for file in _files_left(progress)}
+            drafts = await channel.in_thread(partial(self._drafts, number, progress, visible, crc))
+        except (CompactedError, UnavailableError):
+            return 0  # purged or replaced meanwhile
+        except StorageError as error:
+            self._report(error)
+            return 0
+        if not drafts:
+            return 0
+        newest = drafts[-1]
+        is_caught_up = visible - newest.last <= rows_min
+        due = drafts if is_caught_up or newest.layout is None else drafts[:-1]
+        notes = await channel.in_thread(partial(self._encoded, due)) if due else []
+        # No turn of the loop comes between this check and the write, so a purge removes all notes.
+        is_replaced = channel.state is not state or channel.is_installing or channel.removed
+        if is_replaced or state.files[0].first_index > drafts[0].first or not self._may_write():
+            return 0
+        if notes:
+            self._database.write_spans(number, notes, replaces=progress.stored_last)
+            progress.stored_last = newest.last if due[-1] is newest else 0
+        size = sum(draft.row.bytes for draft in drafts)
+        if progress.newest is not None and progress.newest.first == drafts[0].first:
+            size -= progress.newest.row.bytes
+        progress.index, progress.place = newest.last, (newest.row.file, newest.row.end_position)
+        progress.newest = newest if newest.layout is not None else None
+        if progress.newest is None:
+            progress.stored_last = 0
+        return size
+
+    def _drafts(
+        self, number: int, progress: _Progress, visible: int, crc: Mapping[int, int]
+    ) -> list[_Draft]:
+        """The spans of the next rows, after the newest so far, which may have grown. Blocks."""
+        rows = self._database.batch_rows(number, progress.index + 1, STEP_ROWS + 1)
+        rows = [each for each in rows if each[0] <= visible]
+        rows_after = dict(zip((index for index, _ in rows), rows[1:], strict=False))
+        drafts = [] if progress.newest is None else [progress.newest]
+        after, size = progress.index, 0
+        for run, is_small in runs_of(rows):
+            if size >= STEP_BYTES or run[0][1].file not in crc:
+                break
+            has_checksums = bool(crc[run[0][1].file])
+            try:
+                if is_small:
+                    drafts[-1:] = self._with_run(drafts[-1:], after, run, has_checksums)
+                else:
+                    drafts.append(self._alone(after, run[0], rows_after[run[0][0]], has_checksums))
+            except StorageError as error:
+                # Readers of these entries find the damage themselves, and all others can pass.
+                self._report(error)
+                row = join([each for _, each in run]) if is_small else run[0][1]
+                drafts.append(_Draft(after=after, first=run[0][0], last=run[-1][0], row=row))
+            after, size = run[-1][0], size + sum([row.bytes for _, row in run])
+        return drafts if size else []
+
+    def _alone(self, after: int, stored: Stored, following: Stored, has_checksums: bool) -> _Draft:
+        index, row = stored
+        entries, _ = self._log.read_placed(index, index + 1, 0)
+        batch = ServedBatch(entries[0].data)
+        return _Draft(
+            after=after,
+            first=index,
+            last=index,
+            row=row,
+            is_whole=not (row.begins_in_transaction or following[1].begins_in_transaction),
+            contents=contents_of(batch, row.packets, has_checksums=has_checksums),
+        )
+
+    def _with_run(
+        self, newest: list[_Draft], after: int, run: Sequence[Stored], has_checksums: bool
+    ) -> list[_Draft]:
+        """The newest span, if there is one, with this run in it or in a span after it."""
+        indexes, rows = zip(*run, strict=True)
+        layout, packets = self._reader.join(indexes)
+        batch, first = layout.batch(packets), indexes[0]
+        contents = contents_of(batch, batch.count, has_checksums=has_checksums)
+        for before in newest:
+            if before.layout is None or before.contents is None:
+                break
+            if before.row.bytes < SPAN_BYTES and continues(before.row, rows[0]):
+                newest, after, first = [], before.after, before.first
+                rows, layout = (before.row, *rows), before.layout.followed_by(layout, packets)
+                contents = before.contents.union(contents)
+        draft = _Draft(
+            after=after,
+            first=first,
+            last=indexes[-1],
+            row=join(rows) if len(rows) > 1 else rows[0],
+            is_whole=True,
+            layout=layout,
+            contents=contents,
+        )
+        return [*newest, draft]
+
+    def _encoded(self, drafts: Sequence[_Draft]) -> list[tuple[Span, bytes]]:
+        """The notes, each with its layout if it needs one."""
+        notes = []
+        for draft in drafts:
+            note = Span(
+                after=draft.after,
+                first_index=draft.first,
+                last_index=draft.last,
+                row=draft.row,
+                is_whole=draft.is_whole,
+            )
+            if draft.contents is not None:
+                note.contents = self._log.seal_note(draft.contents.encode())
+            layout = draft.layout if draft.first < draft.last else None
+            notes.append((note, b"" if layout is None else layout.encode()))
+        return notes
+
+    def _report(self, error: StorageError) -> None:
+        if error.explain() != self._failure:
+            self._failure = error.explain()
+            _log.error("part of the log cannot be read for its notes", error=self._failure)
+
+
+def _resumed(state: ServedState, last: Span | None) -> _Progress:
+    if last is None:
+        return _Progress(state=state)
+    return _Progress(
+        state=state, index=last.last_index, place=(last.row.file, last.row.end_position)
+    )
+
+
+def _pass_purged(progress: _Progress) -> None:
+    """Go on at the first row that is held, if a purge has overtaken the notes."""
+    file = progress.state.files[0]
+    first = progress.index + 1 if progress.newest is None else progress.newest.first
+    if first < file.first_index:
+        progress.index, progress.place = file.first_index - 1, (file.ordinal, file.cut_position)
+        progress.newest, progress.stored_last = None, 0
+
+
+def _files_left(progress: _Progress) -> Sequence[FileRow]:
+    files = progress.state.files
+    return files[max(progress.place[0] - files[0].ordinal, 0) :] if files else []
+
+
+def _unnoted_bytes(progress: _Progress) -> int:
+    ordinal, position = progress.place
+    return sum(
+        file.end_position - (position if file.ordinal == ordinal else 0)
+        for file in _files_left(progress)
+    )

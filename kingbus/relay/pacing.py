@@ -1,0 +1,83 @@
+"""Makes long reads give way to commits that wait for this node.
+
+With semi-sync, every commit at the source waits for the event loop, and so for the interpreter and
+for a processor. While such commits arrive, readers with a backlog take turns, with a rest after
+each. A reader may always read twice what the log grows by, so it catches up however many wait.
+"""
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+QUIET_SECONDS: Final = 1.0
+"""After this long without a new entry, readers run freely."""
+REST: Final = 3
+"""Readers rest this many times as long as they have worked."""
+REST_SECONDS_MAX: Final = 0.1
+SECONDS_A_BYTE: Final = 1e-9
+"""The work on the event loop, which is not measured: numbering packets and sending them."""
+SPEED_MIN: Final = 2
+CREDIT_BYTES_MAX: Final = 16 << 20
+"""What a reader can save up while it does not wait for its turn."""
+
+
+class Pacing:
+    """The turns of all readers of a node. Use it only on the event loop."""
+
+    def __init__(self) -> None:
+        self.applied_bytes = 0
+        """Whoever applies batches adds their bytes."""
+        self.are_commits_waiting: Callable[[], bool] = lambda: False
+        self._turns = trio.StrictFIFOLock()
+        self._next_at = -math.inf
+
+    def reader(self, *, free_bytes: int = 0, is_background: bool = False) -> "Pace":
+        """The pace of one more reader, whose first `free_bytes` do not wait.
+
+        Nobody waits for a reader that `is_background`, so it gives way without semi-sync too.
+        """
+        return Pace(self, free_bytes, is_background=is_background)
+
+    def worked(self, seconds: float) -> None:
+        """A reader has worked this long, so the next turn comes later."""
+        now = trio.current_time()
+        self._next_at = min(max(now, self._next_at) + REST * seconds, now + REST_SECONDS_MAX)
+
+    async def turn(self, size: int) -> None:
+        """Wait for the turn to read this many bytes."""
+        async with self._turns:
+            latest = trio.current_time() + REST_SECONDS_MAX
+            await trio.sleep_until(self._next_at)
+            await trio.sleep_until(min(self._next_at, latest))  # the turn before has ended since
+            self.worked(size * SECONDS_A_BYTE)
+
+
+class Pace:
+    """One reader's part in `Pacing`."""
+
+    def __init__(self, pacing: Pacing, free_bytes: int, *, is_background: bool) -> None:
+        self._pacing = pacing
+        self._is_background = is_background
+        self._credit: float = free_bytes
+        self._applied_bytes = pacing.applied_bytes
+        self._quiet_at = -math.inf
+
+    async def give_way(self, size: int) -> None:
+        """Call this for each part of the log that is read."""
+        self._earn(CREDIT_BYTES_MAX)
+        if self._credit >= size:
+            self._credit -= size
+        elif trio.current_time() < self._quiet_at and (
+            self._is_background or self._pacing.are_commits_waiting()
+        ):
+            await self._pacing.turn(size)
+            self._earn(math.inf)
+
+    def _earn(self, credit_max: float) -> None:
+        """Take credit for what the log has grown by."""
+        applied = self._pacing.applied_bytes
+        if grown := applied - self._applied_bytes:
+            self._applied_bytes, self._quiet_at = applied, trio.current_time() + QUIET_SECONDS
+            self._credit = max(self._credit, min(self._credit + SPEED_MIN * grown, credit_max))

@@ -1,0 +1,171 @@
+"""Where the packets of a span lie, in the log and in the batch made of them. Pure.
+
+With a layout, the batch is made from the packets alone, and no entry has to be parsed.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Self
+
+import numpy as np
+import zstandard
+from google.protobuf.message import DecodeError
+
+from kingbus.crc import crc32
+from kingbus.pb.command_pb2 import Command, EventBatch
+from kingbus.pb.record_pb2 import SpanLayout
+from kingbus.raft.types import Entry
+from kingbus.relay.served_batch import Numbers, Receipts, ServedBatch
+from kingbus.state.command import LENGTH_BYTES
+
+LAYOUT_BYTES_MAX: Final = 16 << 20
+"""Far above the layout of a span of the smallest transactions, before compression."""
+
+_INDEX, _LENGTH, _PLACE, _TRANSACTIONS, _RECEIVED, _CAUGHT_UP = _COLUMNS = range(6)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Layout:
+    """`meta` describes the joined batch, and `crc` is the CRC32 of its packets.
+
+    `entries` has one line for each of `_COLUMNS`, with a number for each entry.
+    """
+
+    meta: EventBatch
+    entries: Numbers
+    crc: int
+
+    @classmethod
+    def of(cls, entries: Sequence[Entry], places: Sequence[int]) -> tuple[Self, bytes]:
+        """The layout and the packets of a run; see `runs`. `places` are those in the log."""
+        datas = [entry.data for entry in entries]
+        heads = np.frombuffer(b"".join([data[:LENGTH_BYTES] for data in datas]), "<u4")
+        parts = list(zip(datas, (heads + LENGTH_BYTES).tolist(), strict=True))
+        commands = map(Command.FromString, [data[LENGTH_BYTES:end] for data, end in parts])
+        metas = [command.event_batch for command in commands]
+        tails = [data[end:] for data, end in parts]
+        lengths = list(map(len, tails))
+        columns = (
+            [entry.index for entry in entries],
+            lengths,
+            places,
+            [meta.visible_transactions for meta in metas],
+            [meta.received_time for meta in metas],
+            [meta.caught_up_time for meta in metas],
+        )
+        packets = b"".join(tails)
+        meta = _joined(metas, lengths)
+        return cls(meta=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
+
+    def followed_by(self, other: Self, packets: bytes) -> "Layout":
+        """The layout of this run and the next one, whose packets these are."""
+        return Layout(
+            meta=_joined([self.meta, other.meta], [int(self.lengths.sum()), len(packets)]),
+            entries=np.concatenate((self.entries, other.entries), axis=1),
+            crc=crc32(packets, self.crc),
+        )
+
+    @property
+    def indexes(self) -> Numbers:
+        return self._column(_INDEX)
+
+    @property
+    def lengths(self) -> Numbers:
+        """The bytes of each entry's packets."""
+        return self._column(_LENGTH)
+
+    @property
+    def places(self) -> Numbers:
+        return self._column(_PLACE)
+
+    def _column(self, number: int) -> Numbers:
+        return np.asarray(self.entries[number])
+
+    def batch(self, packets: bytes) -> ServedBatch:
+        """The batch with these packets. Each transaction keeps its own entry's time of receipt."""
+        counts = self._column(_TRANSACTIONS)
+        receipts = Receipts(
+            received=self._column(_RECEIVED).repeat(counts),
+            caught_up=self._column(_CAUGHT_UP).repeat(counts),
+        )
+        return ServedBatch.joined(self.meta, packets, receipts)
+
+    def encode(self) -> bytes:
+        """The stored form. It has differences instead of numbers, which compress to a tenth."""
+        stored = SpanLayout(meta=self.meta, crc=self.crc)
+        stored.entries = _differences(self.entries, "<i8")
+        stored.meta.packet_offsets = _differences(_numbers(self.meta.packet_offsets), "<u4")
+        starts = _numbers(self.meta.transaction_packets)
+        stored.meta.transaction_packets = _differences(starts, "<u4")
+        compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
+        return compressor.compress(stored.SerializeToString())
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self | None:
+        """None if it is damaged."""
+        try:
+            if zstandard.frame_content_size(data) > LAYOUT_BYTES_MAX:
+                return None
+            stored = SpanLayout.FromString(zstandard.ZstdDecompressor().decompress(data))
+            entries = np.frombuffer(stored.entries, "<i8").reshape(len(_COLUMNS), -1)
+        except (zstandard.ZstdError, DecodeError, ValueError):
+            return None
+        meta = stored.meta
+        meta.packet_offsets = _sums(meta.packet_offsets)
+        meta.transaction_packets = _sums(meta.transaction_packets)
+        return cls(meta=meta, entries=entries.cumsum(axis=1), crc=stored.crc)
+
+
+def _joined(metas: Sequence[EventBatch], lengths: Sequence[int]) -> EventBatch:
+    """What readers use of a batch's description; `lengths` are the bytes of each one's packets."""
+    first, last = metas[0], metas[-1]
+    packets = [meta.visible_packets for meta in metas]
+    starts = _counted_on([meta.transaction_packets for meta in metas], packets)
+    whole = EventBatch(
+        start_position=first.start_position,
+        end_position=last.end_position,
+        visible_position=last.end_position,
+        packet_offsets=_counted_on([meta.packet_offsets for meta in metas], lengths),
+        transaction_packets=starts,
+        visible_packets=sum(packets),
+        visible_transactions=len(starts) // 4,
+        first_time=first.first_time,
+        last_time=last.last_time,
+        received_time=last.received_time,
+        caught_up_time=last.caught_up_time,
+    )
+    _add_runs(whole, metas)
+    return whole
+
+
+def _add_runs(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
+    """Add the GTIDs of all, in their order and in as few runs as possible."""
+    runs = [(run.uuid, run.tag, run.first, run.last) for meta in metas for run in meta.gtid_runs[:]]
+    uuid, tag, first, last = runs[0]
+    for next_uuid, next_tag, next_first, next_last in runs[1:]:
+        # Anonymous transactions are only counted.
+        if next_uuid == uuid and next_tag == tag and (next_first == last + 1 or not uuid):
+            last += next_last - next_first + 1
+        else:
+            whole.gtid_runs.add(uuid=uuid, tag=tag, first=first, last=last)
+            uuid, tag, first, last = next_uuid, next_tag, next_first, next_last
+    whole.gtid_runs.add(uuid=uuid, tag=tag, first=first, last=last)
+
+
+def _counted_on(parts: Sequence[bytes], sizes: Sequence[int]) -> bytes:
+    """Places that count from the start of their part, counted from the start of all parts."""
+    before = np.cumsum(sizes) - sizes
+    counts = np.fromiter(map(len, parts), np.int64, len(parts)) // 4
+    return bytes((_numbers(b"".join(parts)) + before.repeat(counts)).astype("<u4").data)
+
+
+def _numbers(encoded: bytes) -> Numbers:
+    return np.frombuffer(encoded, "<u4").astype(np.int64)
+
+
+def _differences(numbers: Numbers, form: str) -> bytes:
+    return np.diff(numbers, prepend=0).astype(form).tobytes()
+
+
+def _sums(differences: bytes) -> bytes:
+    return np.frombuffer(differences, "<u4").cumsum(dtype="<u4").tobytes()

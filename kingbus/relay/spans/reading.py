@@ -1,0 +1,133 @@
+"""Reads the rows and batches of spans, from the database and the log. Everything here blocks.
+
+A note is never trusted: if its packets do not have its checksum, the entries are read and verified
+one by one. That finds a segment that was rewritten, and names real damage.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final, Protocol
+
+import numpy as np
+
+from kingbus.crc import crc32
+from kingbus.pb.record_pb2 import BatchRow, Span
+from kingbus.raft.errors import CompactedError
+from kingbus.raft.types import Entry
+from kingbus.relay.contents import Contents
+from kingbus.relay.served_batch import Numbers, ServedBatch
+from kingbus.relay.served_rows import Row
+from kingbus.relay.spans.layout import Layout
+from kingbus.relay.spans.runs import SPAN_BYTES, Stored
+
+NOTES_AT_ONCE: Final = 128
+NEAR_ENTRIES: Final = 8
+"""Up to this many entries of other channels are read over, which costs less than another read."""
+
+
+class SpanRows(Protocol):
+    """The rows of entries, and the notes; see `StateStore`."""
+
+    def batch_rows(
+        self, channel: int, first_index: int, limit: int
+    ) -> list[tuple[int, BatchRow]]: ...
+    def spans(self, channel: int, first_index: int, limit: int) -> list[Span]: ...
+    def span_layout(self, channel: int, last_index: int) -> bytes | None: ...
+
+
+class SpanEntries(Protocol):
+    """The log's entries; see `LogStore`."""
+
+    def read_placed(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]: ...
+    def read_tails(self, indexes: Numbers, lengths: Numbers, places: Numbers) -> bytes | None: ...
+    def open_note(self, stored: bytes) -> bytes | None: ...
+
+
+class SpanReader:
+    """The spans of all channels. Any thread."""
+
+    def __init__(self, database: SpanRows, log: SpanEntries) -> None:
+        self._database = database
+        self._log = log
+
+    def rows(
+        self, channel: int, after_index: int, limit: int, *, join_after: int, visible_index: int
+    ) -> tuple[list[Stored], list[Row]]:
+        """The rows of the entries up to the next note, and the noted rows from there on.
+
+        Only notes of entries between `join_after` and `visible_index` are used.
+        """
+        first = max(after_index, join_after) + 1
+        notes = self._database.spans(channel, first, min(limit, NOTES_AT_ONCE))
+        notes = [note for note in notes if note.last_index < visible_index]
+        if not notes:
+            return self._database.batch_rows(channel, after_index + 1, limit), []
+        stored: list[Stored] = []
+        if before := max(notes[0].after - after_index, 0):
+            stored = self._database.batch_rows(channel, after_index + 1, min(limit, before))
+            if len(stored) == limit and stored[-1][0] < notes[0].after:
+                return stored, []
+            stored = [each for each in stored if each[0] <= notes[0].after]
+        noted = [self._row(notes[0])]
+        for note in notes[1:]:
+            if note.after != noted[-1].index:
+                break
+            noted.append(self._row(note))
+        return stored, noted
+
+    def _row(self, note: Span) -> Row:
+        return Row(
+            note.last_index,
+            note.row,
+            joined_from=note.first_index if note.first_index < note.last_index else 0,
+            is_whole=note.is_whole,
+            contents=partial(self._contents, note.contents),
+        )
+
+    def _contents(self, stored: bytes) -> Contents | None:
+        opened = self._log.open_note(stored) if stored else None
+        return None if opened is None else Contents.decode(opened)
+
+    def batch(self, channel: int, row: Row) -> ServedBatch:
+        """The batch of a joined row. Raises CompactedError and StorageErrors."""
+        indexes = row.entries
+        if not indexes:
+            stored = self._database.span_layout(channel, row.index)
+            layout = None if stored is None else Layout.decode(stored)
+            if layout is not None and layout.indexes[0] == row.joined_from:
+                packets = self._log.read_tails(layout.indexes, layout.lengths, layout.places)
+                if packets is not None and crc32(packets) == layout.crc:
+                    return layout.batch(packets)
+                indexes = layout.indexes.tolist()
+            else:
+                indexes = self._indexes(channel, row)
+        layout, packets = self.join(indexes)
+        if len(packets) != row.row.bytes:
+            raise CompactedError  # some of its rows are gone
+        return layout.batch(packets)
+
+    def _indexes(self, channel: int, row: Row) -> list[int]:
+        """The entries of a span, by their own rows."""
+        found: list[int] = []
+        first = row.joined_from
+        while first <= row.index and (rows := self._database.batch_rows(channel, first, 1024)):
+            found += [index for index, _ in rows if index <= row.index]
+            first = rows[-1][0] + 1
+        if not found:
+            raise CompactedError
+        return found
+
+    def join(self, indexes: Sequence[int]) -> tuple[Layout, bytes]:
+        """Read and verify the entries of a run. Raises CompactedError and StorageErrors."""
+        wanted = np.array(indexes, np.int64)
+        lasts = wanted[np.flatnonzero(np.diff(wanted, append=1 << 62) > NEAR_ENTRIES)]
+        entries: list[Entry] = []
+        places: list[int] = []
+        while len(entries) < len(wanted):
+            first = int(wanted[len(entries)])
+            last = int(lasts[lasts.searchsorted(first)])
+            read, read_places = self._log.read_placed(first, last + 1, SPAN_BYTES)
+            own = wanted[len(entries) : wanted.searchsorted(first + len(read))] - first
+            entries += map(read.__getitem__, own.tolist())
+            places += map(read_places.__getitem__, own.tolist())
+        return Layout.of(entries, places)

@@ -1,0 +1,110 @@
+"""Decides which rows can be joined, and makes the joined row. Pure.
+
+Only small entries of whole transactions are joined, so a span looks like the batch that a receiver
+makes when it catches up. Everything unusual keeps a row of its own: the start of a file, a gap, a
+transaction in several entries, an abandoned one, and events between transactions.
+"""
+
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.packet_layout import EVENT_AT
+from kingbus.pb.record_pb2 import BatchRow
+from kingbus.relay.served_rows import Row
+from kingbus.state.steady_batches import ONE_INTERVAL
+
+SPAN_BYTES: Final = 1 << 20
+"""A span ends once it has this many bytes, like a batch under load."""
+SMALL_BYTES: Final = 256 << 10
+"""A larger entry costs little beside its bytes, and may be sent without being read."""
+
+_NO_GTIDS: Final = GtidSet().encode()
+
+Stored = tuple[int, BatchRow]
+"""An entry's index and its row."""
+
+
+def is_small(row: BatchRow) -> bool:
+    """Whether the row can be in a span, provided that its last transaction ends in it."""
+    return (
+        row.bytes < SMALL_BYTES
+        and not (row.first_transaction or row.begins_in_transaction or row.gap_before)
+        # Not so if it was shortened, or has part of a large event.
+        and row.bytes == row.end_position - row.start_position + EVENT_AT * row.packets
+    )
+
+
+def continues(before: BatchRow, row: BatchRow) -> bool:
+    """Whether a small row belongs in the same span as the small row or span before it."""
+    return (
+        before.end_position == row.start_position
+        and before.file == row.file
+        # A dump skips a row by its GTID set, in which anonymous transactions do not show.
+        and (before.gtids == _NO_GTIDS) == (row.gtids == _NO_GTIDS)
+    )
+
+
+def runs_of(rows: Sequence[Stored]) -> Iterator[tuple[list[Stored], bool]]:
+    """All rows but the last, in runs that can be joined, and whether each run is of small rows.
+
+    The last row only shows whether the transaction before it has ended.
+    """
+    run: list[Stored] = []
+    size = 0
+    for stored, (_, following) in pairwise(rows):
+        row = stored[1]
+        joins = not following.begins_in_transaction and is_small(row)
+        if run and not (joins and size < SPAN_BYTES and continues(run[-1][1], row)):
+            yield run, True
+            run, size = [], 0
+        if joins:
+            run += (stored,)
+            size += row.bytes
+        else:
+            yield [stored], False
+    if run:
+        yield run, True
+
+
+def joined_rows(rows: Sequence[Stored], after: int) -> list[Row]:
+    """The rows, with those after the index `after` joined where they can be."""
+    alone = sum(index <= after for index, _ in rows[:-1])
+    found = [Row(*each) for each in rows[:alone]]
+    for run, _ in runs_of(rows[alone:]):
+        if len(run) == 1:
+            found.append(Row(*run[0]))
+        else:
+            indexes, parts = zip(*run, strict=True)
+            found.append(Row(indexes[-1], join(parts), joined_from=indexes[0], entries=indexes))
+    return found + [Row(*each) for each in rows[-1:]]
+
+
+def join(rows: Sequence[BatchRow]) -> BatchRow:
+    """One row for a run."""
+    start, end = rows[0].start_position, rows[-1].end_position
+    packets = sum([row.packets for row in rows])
+    return BatchRow(
+        file=rows[0].file,
+        start_position=start,
+        end_position=end,
+        packets=packets,
+        gtids=_union([row.gtids for row in rows]).encode(),
+        bytes=end - start + EVENT_AT * packets,
+    )
+
+
+def _union(encoded: Sequence[bytes]) -> GtidSet:
+    """Nearly all sets are one interval that continues the one before, and need no decoding."""
+    found = GtidSet()
+    if set(map(len, encoded)) == {ONE_INTERVAL.size}:
+        counts, uuids, intervals, starts, stops = zip(
+            *ONE_INTERVAL.iter_unpack(b"".join(encoded)), strict=True
+        )
+        if {*counts, *intervals} == {1} and len(set(uuids)) == 1 and starts[1:] == stops[:-1]:
+            found.add(uuids[0], "", starts[0], stops[-1] - 1)
+            return found
+    for each in encoded:
+        found.update(GtidSet.decode(each))
+    return found

@@ -1,0 +1,213 @@
+"""The way through log and archive for readers other than dumps: a file row by row, or many files
+in steps.
+
+Small entries come joined as spans, and every read gives way to commits. Must not know what is
+searched for.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.contents import Contents
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_rows import (
+    INDEX_BASE,
+    PurgedWhileReadingError,
+    Readable,
+    Row,
+    gtids_of,
+    shortened,
+)
+
+ROWS_AT_ONCE: Final = 256
+STEP_BYTES: Final = 1 << 20
+"""Read in one step: some milliseconds of work, after which a reader can be cancelled."""
+
+Needs = Callable[[GtidSet, Contents | None], bool]
+"""Whether a reader needs a row or a file, by its transactions and its contents, if known.
+
+It is called in a thread, in the order of the log, and perhaps more than once for the same row.
+"""
+
+
+class FileWalk:
+    """One file, from its first row or from the entry `first`, to its end or the position `end`.
+
+    `file` is a copy, because the row of an open file grows. All methods raise
+    PurgedWhileReadingError.
+    """
+
+    def __init__(
+        self, log: Readable, file: FileRow, *, first: int = 0, end: int | None = None
+    ) -> None:
+        self.file = FileRow()
+        self.file.CopyFrom(file)
+        self._log = log
+        self._pace = log.pacing.reader()
+        self._rows: deque[Row] = deque()
+        self._first = max(first, self.file.first_index)
+        self._end = end
+        self._last_index = 0  # of the rows that were read
+        self._is_over = False
+        self._read: tuple[tuple[int, int], ServedBatch] | None = None
+
+    @classmethod
+    async def at(
+        cls, log: Readable, file: FileRow, position: int, *, end: int | None = None
+    ) -> "FileWalk":
+        """A walk that begins at or before the event at this position."""
+        is_held = file.first_index < INDEX_BASE  # an archived file can only be read in order
+        row = await log.find_row(file, position) if is_held and position else None
+        return cls(log, file, first=0 if row is None else row.index, end=end)
+
+    async def next_row(self) -> Row | None:
+        """The next row; None after the last one, or at the visible end."""
+        rows = await self.rows()
+        return rows.popleft() if rows else None
+
+    async def rows(self) -> deque[Row]:
+        """The next rows, as many as are at hand. They come again until the caller removes them."""
+        while not (self._rows or self._is_over):
+            await self._read_rows()
+        return self._rows
+
+    async def _read_rows(self) -> None:
+        log, file = self._log, self.file
+        if not self._last_index:
+            self._last_index = self._first - 1
+            if file.first_index >= INDEX_BASE:  # this opens it, to be read in order
+                self._last_index = file.first_index - 1
+                await log.read_start(file)
+        rows = await log.read_rows(self._last_index, ROWS_AT_ONCE, join_after=self._last_index)
+        own = [row for row in rows if row.row.file == file.ordinal]
+        has_last = file.closed and bool(own) and own[-1].index >= file.last_index
+        self._is_over = not rows or len(own) < len(rows) or has_last
+        held = log.state.file(file.ordinal)
+        if held is None or (self._last_index + 1 < held.first_index < INDEX_BASE):
+            raise PurgedWhileReadingError(f"{file.served_name} was purged while it was read")
+        for row in own:
+            self._last_index = row.index
+            if self._end is not None and row.row.end_position >= self._end:
+                if row.row.start_position < self._end:
+                    self._rows.append(shortened(row, await self.batch(row), self._end))
+                self._is_over = True
+                return
+            if row.index >= self._first:
+                self._rows.append(row)
+
+    async def batch(self, row: Row) -> ServedBatch:
+        """The batch of a row."""
+        key = row.first, row.index
+        if self._read is None or self._read[0] != key:
+            await self._pace.give_way(row.row.bytes)
+            self._read = key, await self._log.read_batch(row)
+        return self._read[1]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Progress:
+    """The progress: `read` bytes of `size` were read or passed over."""
+
+    read: int
+    size: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Step:
+    """Rows of one file that follow each other, with their batches; perhaps none."""
+
+    file: FileRow
+    parts: Sequence[tuple[Row, ServedBatch]]
+
+
+class Steps:
+    """The parts of some files that a reader `needs`, up to `end`, an ordinal and a position.
+
+    The first file is read from the entry `first` or from `position` on. A transaction that begins
+    in a row that is needed comes whole. Nothing is passed over before the reader has seen all that
+    came earlier, so what it needs may depend on that.
+    """
+
+    def __init__(
+        self,
+        log: Readable,
+        files: Sequence[FileRow],
+        needs: Needs,
+        *,
+        end: tuple[int, int] | None = None,
+        first: int = 0,
+        position: int = 0,
+    ) -> None:
+        """Without `end` it is the present visible end."""
+        self._log = log
+        self._needs = needs
+        self._end = end or (log.state.visible.file, log.state.visible.position)
+        self._files = deque(file for file in files if file.ordinal <= self._end[0])
+        self._first, self._position = first, position
+        self._walk: FileWalk | None = None
+        self._is_taken = False  # the last row was needed
+        self._before = -position  # bytes of the files that are done
+        self.progress = Progress(read=0, size=sum(map(self._size, self._files)) - position)
+
+    def _size(self, file: FileRow) -> int:
+        return self._end[1] if file.ordinal == self._end[0] else file.end_position
+
+    async def next(self) -> Step | None:
+        """The next step; None after the last. Raises PurgedWhileReadingError and StoreError."""
+        if not self._files:
+            return None
+        file = self._files[0]
+        walk = self._walk = self._walk or await self._open(file)
+        if walk is None or not (rows := await walk.rows()):
+            self.leave_file()
+            return Step(file=file, parts=())
+        passed, taken = await self._log.in_thread(partial(self._choose, rows))
+        chosen = [rows.popleft() for _ in range(passed + taken)]
+        self._note(self._before + chosen[-1].row.end_position)
+        return Step(file=walk.file, parts=[(row, await walk.batch(row)) for row in chosen[passed:]])
+
+    def leave_file(self) -> None:
+        """Go on with the next file."""
+        self._before += self._size(self._files.popleft())
+        self._walk, self._first, self._position, self._is_taken = None, 0, 0, False
+        self._note(self._before)
+
+    async def _open(self, file: FileRow) -> FileWalk | None:
+        """None if the file is archived with notes, and they show that it is not needed."""
+        noted = self._log.summary_of(file)
+        if noted is not None and not await self._log.in_thread(lambda: self._needs(*noted())):
+            return None
+        end = self._end[1] if file.ordinal == self._end[0] else None
+        if self._position:
+            return await FileWalk.at(self._log, file, self._position, end=end)
+        return FileWalk(self._log, file, first=self._first, end=end)
+
+    def _choose(self, rows: Sequence[Row]) -> tuple[int, int]:
+        """How many rows are passed over, and how many after those are read."""
+        passed = taken = size = 0
+        for row in rows:
+            if size >= STEP_BYTES:
+                break
+            if self._is_needed(row):
+                taken, size, self._is_taken = taken + 1, size + row.row.bytes, True
+            elif taken:
+                break
+            else:
+                passed, self._is_taken = passed + 1, False
+        return passed, taken
+
+    def _is_needed(self, row: Row) -> bool:
+        if row.row.begins_in_transaction and self._is_taken:
+            return True
+        if row.row.end_position < self._position:
+            return False
+        return self._needs(gtids_of(row.row.gtids), row.contents() if row.is_whole else None)
+
+    def _note(self, read: int) -> None:
+        size = self.progress.size
+        self.progress = Progress(read=min(max(read, 0), size), size=size)

@@ -1,0 +1,61 @@
+"""A search of the archive fetches only the files that can match."""
+
+import json
+
+import pytest
+
+from kingbus.archive.archived_file import CATALOGUE, FILES
+from kingbus.recovery.statements import Table
+from kingbus.recovery.whole_log import whole_log
+from tests.support import changes
+from tests.support.archived_node import ArchivedNode
+from tests.support.recovery.searches import found, new_file, numbers
+from tests.support.relay.spans import hold_as_committed, note_all, noter_of
+from tests.support.relay_node import RelayNode
+
+
+async def archive_of(*, is_noted: bool, size: int = 0) -> ArchivedNode:
+    """Four files in the archive alone: the second deletes from shop.users, the third drops it."""
+    node = RelayNode()
+    for number in range(5):
+        file = new_file(number + 1, 20 * number)
+        for gtid in range(20 * number + 1, 20 * number + 21):
+            if gtid == 50:
+                changes.run(file, gtid, "DROP TABLE `Users`")
+            else:
+                what = ("delete", "shop.users", 1) if gtid == 30 else ("insert", "shop.orders", 1)
+                changes.change(file, gtid, [what])
+        node.hold(file, size=size) if size else hold_as_committed(node, file)
+    if is_noted:
+        await note_all(noter_of(node))
+    archived = ArchivedNode(node)
+    await archived.archive_all()
+    archived.purge(4)
+    return archived
+
+
+async def searched(node: ArchivedNode, **criteria) -> tuple[list[int], list[int]]:
+    """What is found, and the numbers of the files that were fetched for it."""
+    node.store.read.clear()
+    every = await found(await whole_log(node.node.relay, node.archiver), **criteria)
+    return numbers(every), sorted(int(key[-1]) for key in node.store.read if key.startswith(FILES))
+
+
+@pytest.mark.parametrize(("is_noted", "size"), [(True, 0), (False, 0), (True, 3)])
+async def test_only_files_that_can_match_are_fetched(is_noted: bool, size: int) -> None:
+    node, users = await archive_of(is_noted=is_noted, size=size), Table("shop", "users")
+    assert await searched(node, table=users) == ([30, 50], [2, 3])
+    assert await searched(node, text="drop table shop.users") == ([50], [3])
+    assert await searched(node, table=Table("shop", "items")) == ([], [])
+    assert (await searched(node, table=users, kind="delete"))[0] == [30]
+
+
+@pytest.mark.parametrize("notes", [None, "not base64!", "AAAA"])
+async def test_a_file_without_usable_notes_is_read(notes: str | None) -> None:
+    node = await archive_of(is_noted=True)
+    for key in node.store.names(CATALOGUE):
+        fields = json.loads(node.store.objects[key])
+        del fields["notes"]
+        node.store.objects[key] = json.dumps(fields | ({"notes": notes} if notes else {})).encode()
+    again = ArchivedNode(node.node, store=node.store)
+    assert await searched(again, table=Table("shop", "users")) == ([30, 50], [1, 2, 3, 4])

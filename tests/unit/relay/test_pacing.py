@@ -1,0 +1,56 @@
+"""Readers with a backlog give way to commits that wait, and still catch up."""
+
+import pytest
+import trio
+
+from kingbus.relay.pacing import QUIET_SECONDS, REST, SECONDS_A_BYTE, SPEED_MIN, Pacing
+
+PART = 1 << 20
+
+
+async def parts_read(pacing: Pacing, *, readers: int, growth: int, **options) -> list[int]:
+    """By each reader in a second, while the log grows by so many bytes every millisecond."""
+    counts = [0] * readers
+
+    async def read(number: int) -> None:
+        pace = pacing.reader(**options)
+        while True:
+            await pace.give_way(PART)
+            await trio.sleep(0.001)
+            counts[number] += 1
+
+    with trio.move_on_after(QUIET_SECONDS):
+        async with trio.open_nursery() as nursery:
+            for number in range(readers):
+                nursery.start_soon(read, number)
+            while True:
+                pacing.applied_bytes += growth
+                await trio.sleep(0.001)
+    return counts
+
+
+def semi_sync() -> Pacing:
+    pacing = Pacing()
+    pacing.are_commits_waiting = lambda: True
+    return pacing
+
+
+async def test_readers_share_a_part_of_the_time_while_commits_wait(autojump_clock) -> None:
+    counts = await parts_read(semi_sync(), readers=10, growth=400)
+    assert sum(counts) == pytest.approx(1 / (REST * PART * SECONDS_A_BYTE), rel=0.1)
+    assert max(counts) - min(counts) <= 2
+
+
+@pytest.mark.parametrize(("pacing", "growth"), [(Pacing, 400), (semi_sync, 0)])
+async def test_readers_run_freely_if_no_commit_waits(autojump_clock, pacing, growth: int) -> None:
+    assert min(await parts_read(pacing(), readers=10, growth=growth)) > 990
+
+
+async def test_the_background_gives_way_to_every_commit(autojump_clock) -> None:
+    (count,) = await parts_read(Pacing(), readers=1, growth=400, is_background=True)
+    assert count < 500
+
+
+async def test_every_reader_gains_on_the_log(autojump_clock) -> None:
+    counts = await parts_read(semi_sync(), readers=30, growth=100_000)
+    assert min(counts) * PART > 0.8 * SPEED_MIN * 100_000_000
