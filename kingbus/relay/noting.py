@@ -134,7 +134,8 @@ class SpanNoter:
             _pass_purged(progress)
             if visible - progress.index <= rows_min and _unnoted_bytes(progress) < STEP_BYTES:
                 return 0
-            crc = {file.ordinal: file.start.checksum_algorithm for file in _files_left(progress)}
+            files = _files_left(progress)[: STEP_ROWS + 1]
+            crc = {file.ordinal: file.start.checksum_algorithm for file in files}
             drafts = await channel.in_thread(partial(self._drafts, number, progress, visible, crc))
         except (CompactedError, UnavailableError):
             return 0  # purged or replaced meanwhile

@@ -24,6 +24,7 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Role
 from kingbus.raft.types import ConfState, Entry, EntryType, Message
+from kingbus.relay.noting import SpanNoter
 from kingbus.relay.relays import Relays
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.source.receiver import Receiver
@@ -319,6 +320,9 @@ class Member:
         relay = await runner(partial(Relays.load, database=database, log=store, runner=runner))
         self.id = identity.member_id
         self.relay, self.database = relay, _Rows(database)
+        self._noter = SpanNoter(
+            relay.channels, database=database, log=store, may_write=lambda: True
+        )
         self.snapshots = RelaySnapshots(relays=relay, database=database, runner=runner)
         store.wrote = self._note_written
         store.was_cut = partial(world.note, "cut", self.name)
@@ -379,11 +383,18 @@ class Member:
             self._began = trio.Event()
             nursery.start_soon(receiver.run)
             nursery.start_soon(self._watch_leadership)
+            nursery.start_soon(self._note_spans)
             removed = await self.node.run()
             self.is_removed = True
             self.world.note("removed", self.name, f"told by {removed.told_by:x}")
             await self._runner(partial(mark_removed, directory, told_by=removed.told_by))
             nursery.cancel_scope.cancel()
+
+    async def _note_spans(self) -> None:
+        """Far more often than a node does, so that readers meet notes in short logs."""
+        while True:
+            await trio.sleep(0.2)
+            await self._noter.step(rows_min=2)
 
     def accept(self, wire: Wire) -> None:
         """Somebody has dialled this member."""

@@ -214,6 +214,26 @@ def test_every_reader_of_mariadb_gets_the_same(groups, pick: int) -> None:
     trio.run(check)
 
 
+@pytest.mark.parametrize("is_abandoned", [False, True])
+async def test_a_transaction_that_begins_in_a_small_entry_stays_whole(is_abandoned: bool) -> None:
+    """The entry has a whole transaction before it, and follows others that can be joined."""
+    node = RelayNode()
+    feed = Committing(node)
+    feed.session()
+    feed.send_each()
+    for number in range(1, 21):
+        feed.write([("delete", "shop.users", 1) if number == 11 else ("insert", "shop.orders", 1)])
+        if number == 11:
+            feed.send(7)
+            if is_abandoned:
+                feed.session()
+        if number != 10:
+            feed.send_each()
+    await note_all(noter_of(node))
+    await assert_all_ways_agree(node, lambda: what_is_read(node, 10))
+    assert numbers(await found(node.relay, kind="delete")) == [11]
+
+
 # -- what notes save ------------------------------------------------------------------------------
 
 
