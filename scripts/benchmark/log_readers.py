@@ -23,7 +23,7 @@ _BLOCK_BYTES = 64 << 10
 _OWN_BYTES = 2048
 """At the start and the end of a dump are artificial events, which name the server."""
 _EOF = b"\x05\0\0", b"\xfe"
-_GTID, _TABLE_MAP = 33, 19
+_GTID, _TABLE_MAP, _XID = 33, 19, 16
 _MISSED = 5
 """Transactions that a replica lacks when it reconnects."""
 
@@ -136,23 +136,23 @@ def later_log(node: KingbusNode, shop: Shop, is_over: IsOver) -> Answer:
     answer = _lines(node, "/binlog/since", "data", is_over, tables=QUIET_TABLE, **place)
     found = transactions_of(b"".join(map(base64.b64decode, answer.parts)), QUIET_TABLE)
     assert found or not answer.is_whole, "the later log lacks the mistake"
-    parts = found if answer.is_whole else found[:-1]
-    return Answer(parts=parts, amount=answer.amount, is_whole=answer.is_whole)
+    return Answer(parts=found, amount=answer.amount, is_whole=answer.is_whole)
 
 
 def transactions_of(events: bytes, table: str) -> list[bytes]:
     """The transactions among these events that change the table."""
     names = b"".join(bytes([len(name)]) + name + b"\0" for name in table.encode().split(b"."))
-    starts, wanted, at = [], [], 0
+    found, is_wanted, start, at = [], False, 0, 0
     while at + 13 <= len(events):
         kind, size = struct.unpack_from("<4xB4xI", events, at)
         if kind == _GTID:
-            starts.append(at)
-        elif kind == _TABLE_MAP and names in events[at : at + size]:
-            wanted.append(len(starts) - 1)
+            start, is_wanted = at, False
+        elif kind == _TABLE_MAP:
+            is_wanted |= names in events[at : at + size]
+        elif kind == _XID and is_wanted:
+            found.append(events[start : at + size])
         at += size
-    starts.append(len(events))
-    return [events[starts[each] : starts[each + 1]] for each in dict.fromkeys(wanted)]
+    return found
 
 
 def planned_share(shop: Shop) -> float:

@@ -22,7 +22,8 @@ def test_an_answer_may_only_lack_its_end_if_it_was_stopped():
 def test_only_the_transactions_of_a_table_are_compared():
     own, other = event(19, b"\4shop\0\6prices\0"), event(19, b"\4shop\0\7prices2\0")
     first, second, third = (event(33) + maps + event(16) for maps in (own * 2, other, other + own))
-    assert transactions_of(first + second + third, "shop.prices") == [first, third]
+    rotate = event(4)
+    assert transactions_of(first + second + third + rotate, "shop.prices") == [first, third]
 
 
 def test_a_row_that_was_stopped_is_judged_by_its_one_turn_and_says_so():
