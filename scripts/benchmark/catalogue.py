@@ -156,6 +156,28 @@ LATENCY = tuple(
 )
 LATENCY += (Row(name=STEADY_SHARE, unit="%", is_compared=False),)
 
+SYNC_MILLISECONDS = (0.0, 0.6, 2.0, 5.0)
+"""0 is the disk as it is."""
+SLOW_SYNC_UNITS = {
+    "added p50": "ms",
+    "added p99": "ms",
+    "steady path": "%",
+    "leader CPU": "ms",
+    "follower CPU": "ms",
+}
+
+
+def slow_sync_name(figure: str, milliseconds: float) -> str:
+    """The row of a figure with syncs that take so long."""
+    return f"{figure}, sync {milliseconds:g} ms" if milliseconds else f"{figure}, this disk"
+
+
+SLOW_SYNC = tuple(
+    Row(name=slow_sync_name(figure, sync), unit=unit, is_compared=unit != "%")
+    for figure, unit in SLOW_SYNC_UNITS.items()
+    for sync in SYNC_MILLISECONDS
+)
+
 CLIENTS = {1: 3.5, 16: 1.5, 64: 1.2}
 """With how many times as long as a MySQL replica's their commits may take."""
 BY_REPLICA, BY_RELAY, MEMBER_DOWN = "a MySQL replica", "3 nodes", "2 of 3 nodes"
@@ -444,6 +466,7 @@ CASES = {
 PARTS: dict[str, tuple[Row, ...]] = {
     **{name: MIXED if name == "mixed" else THROUGHPUT for name in WORKLOADS},
     "latency": LATENCY,
+    "slow-sync": SLOW_SYNC,
     "semi-sync": COMMITS,
     "replicas": REPLICAS,
     "large-row": LARGE_ROW,

@@ -28,6 +28,7 @@ from scripts.benchmark import (
     readers_and_commits,
     replicas,
     resume,
+    slow_sync,
     startup,
     throughput,
 )
@@ -65,6 +66,9 @@ def measure(
     if part == "latency":
         count = max(100, round(2000 * scale))
         return latency.measure(products, turns, directory, transactions=count)
+    if part == "slow-sync":
+        count = max(100, round(slow_sync.TRANSACTIONS * scale))
+        return slow_sync.measure(products, turns, directory, transactions=count)
     if part == "semi-sync":
         return commits.measure(products, turns, directory)
     if part == "failover":
