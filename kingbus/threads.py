@@ -2,6 +2,7 @@
 
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from time import perf_counter
 from typing import TypeVar, TypeVarTuple
 
@@ -49,14 +50,27 @@ class WriterThread:
         self._begun.acquire()
         self._ended.acquire()
         self._has_ended = False
+        self._is_writing = False
+        self._listeners: list[tuple[trio.lowlevel.TrioToken, Callable[[], None]]] = []
         threading.Thread(target=self._work, name="log writer", daemon=True).start()
 
     def run(self, write: Callable[[_T, _U], None], first: _T, second: _U) -> bool:
-        self._job = write, first, second
+        self._job, self._is_writing = (write, first, second), True
         waits = self._slow_writes < SLOW_WRITES
         self._begun.release()
         self._has_ended = waits and self._ended.acquire(timeout=WAIT_SECONDS_MAX)
         return self._has_ended and self._error is None
+
+    def when_ended(self, callback: Callable[[], None]) -> None:
+        self._listeners.append((trio.lowlevel.current_trio_token(), callback))
+        if not self._is_writing:
+            self._tell()
+
+    def _tell(self) -> None:
+        """Both threads may find a listener of a write that has ended; only one can pop it."""
+        with suppress(IndexError, trio.RunFinishedError):
+            token, callback = self._listeners.pop()
+            token.run_sync_soon(callback)
 
     def finish(self) -> Exception | None:
         if not self._has_ended:
@@ -74,4 +88,7 @@ class WriterThread:
                 self._error = error
             self.seconds = perf_counter() - began
             self._slow_writes = self._slow_writes + 1 if self.seconds > WAIT_SECONDS_MAX else 0
+            self._is_writing = False
+            if self._listeners:  # before the release, after which it could be the next write's
+                self._tell()
             self._ended.release()

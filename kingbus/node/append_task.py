@@ -5,8 +5,9 @@ The same task cuts the log and installs snapshots (`compaction`), so that neithe
 write. On a full disk it waits for space and delivers nothing. Must not know the core, or who gets
 the responses.
 
-While the task has nothing to do, `write_steady` writes one entry without it; the task takes over if
-that write is late or fails (decisions/0044-the-steady-path.md).
+While the task has nothing to do, `write_steady` writes one entry without it. The task takes over if
+that write fails, or if it gets other work before a late one has ended
+(decisions/0044-the-steady-path.md).
 """
 
 import math
@@ -15,6 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 import trio
@@ -77,9 +79,13 @@ class AppendTask:
         self._queue: deque[Message] = deque()
         self._work = trio.Event()
         self._late: _LateWrite | None = None
+        self._is_waiting = False  # for work; a late write may be running
+        self._failure: Exception | None = None  # of what followed a late write
         self._idle_at = math.inf
         self._steady_seconds: list[float] = []  # of the steady path's writes since the last tick
         self._writing_since: float | None = None  # set by the thread that writes
+        self._write_began: float | None = None  # unlike that, by the event loop's clock
+        self._write_seconds = 0.0
 
     @property
     def writing_seconds(self) -> float:
@@ -87,9 +93,18 @@ class AppendTask:
         since = self._writing_since
         return 0.0 if since is None else time.perf_counter() - since
 
+    @property
+    def write_seconds(self) -> float:
+        """How long the latest write has taken, so far; without the event loop's own wait for it."""
+        began = self._write_began
+        return self._write_seconds if began is None else trio.current_time() - began
+
+    def _end_write(self) -> None:
+        self._write_seconds, self._write_began = self.write_seconds, None
+
     def put(self, message: Message) -> None:
         """Queue a message to be written."""
-        if self.is_idle and not (message.entries or message.responses or message.snapshot):
+        if self._is_waiting and not self._work.is_set() and self._adds_nothing(message):
             hard_state = HardState(message.term, message.vote, message.commit)
             if (hard_state.term, hard_state.vote) == (self._saved.term, self._saved.vote):
                 # Only a commit index, as at most ticks of the steady path: the next write has it.
@@ -98,6 +113,13 @@ class AppendTask:
                     return
         self._queue.append(message)
         self._wake()
+
+    def _adds_nothing(self, message: Message) -> bool:
+        """Apart from a hard state. During a late write, the core repeats that write's response."""
+        promised = () if self._late is None else self._late.responses
+        return not (message.entries or message.snapshot) and all(
+            response in promised for response in message.responses
+        )
 
     def _wake(self) -> None:
         self.is_idle = False
@@ -112,21 +134,46 @@ class AppendTask:
     ) -> bool:
         """Write one entry while the task `is_idle`; returns whether it is durable.
 
-        If not, the task finishes the write. Then it delivers the `responses`, unless `resume`
-        returns True: the steady path has gone on by itself.
+        If not, the `responses` are delivered once it is, unless `resume` then returns True: the
+        steady path has gone on by itself.
         """
         writer = self._writer
         assert self.is_idle and writer is not None
         self._latest = hard_state
         if not writer.run(self._log.write_steady, entry, hard_state):
             self._late = _LateWrite(entry, hard_state, responses(), resume)
-            self._writing_since = time.perf_counter()
-            self._wake()
+            self._writing_since, self.is_idle = time.perf_counter(), False
+            self._write_began = trio.current_time()
+            writer.when_ended(partial(self._end_late, self._late))
             return False
         self._log.publish_steady(entry, hard_state)
-        self._saved = hard_state
+        self._saved, self._write_seconds = hard_state, 0.0
         self._steady_seconds += (writer.seconds,)
         return True
+
+    def _end_late(self, late: _LateWrite) -> None:
+        """Go on as after a write that was in time, unless the task has to. Runs in no task."""
+        if late is not self._late or not self._is_waiting or self._work.is_set():
+            return
+        assert self._writer is not None
+        if self._writer.finish() is not None:
+            self._wake()
+            return
+        self._late, self._writing_since, self.is_idle = None, None, True
+        try:
+            self._publish(late)
+            if not late.resume():
+                self._deliver(late.responses)
+        except Exception as error:  # noqa: BLE001  # the task raises it
+            self._failure = error
+            self._wake()
+
+    def _publish(self, late: _LateWrite) -> None:
+        assert self._writer is not None
+        self._log.publish_steady(late.entry, late.hard_state)
+        self._saved = late.hard_state
+        self._end_write()
+        self._steady_seconds.append(self._writer.seconds)
 
     def tick(self) -> None:
         """Account for the writes of the steady path."""
@@ -152,6 +199,8 @@ class AppendTask:
         try:
             while True:
                 await self._wait_for_work()
+                if self._failure is not None:
+                    raise self._failure
                 self._work = trio.Event()
                 if self._late is not None:
                     await self._finish(self._late)
@@ -161,7 +210,7 @@ class AppendTask:
                 if self._compaction.is_to_be_cut:
                     await self._when_room(self._compaction.cut)
         finally:
-            self.is_idle = False
+            self.is_idle = self._is_waiting = False
             if self._late is not None and self._late.is_running:
                 with trio.CancelScope(shield=True):  # the log must not be closed during a write
                     await self._wait_for_writer(self._late)
@@ -171,11 +220,11 @@ class AppendTask:
         if self._queue:
             self._work.set()
         while True:
-            self.is_idle = not self._work.is_set()
+            self.is_idle, self._is_waiting = not self._work.is_set(), True
             with trio.move_on_at(self._idle_at):
                 await self._work.wait()
-            self.is_idle = False
-            if self._work.is_set():
+            self.is_idle = self._is_waiting = False
+            if self._work.is_set() or self._late is not None:
                 return
             if trio.current_time() >= self._idle_at:
                 self._idle_at = math.inf
@@ -212,13 +261,13 @@ class AppendTask:
         error = await self._runner(self._writer.finish)
         late.is_running, self._writing_since = False, None
         if error is None:
-            metrics.STORAGE_FSYNC_SECONDS.observe(self._writer.seconds)
-            self._log.publish_steady(late.entry, late.hard_state)
-            self._saved = late.hard_state
+            self._publish(late)
         return error
 
     async def _write(self, write: LogWrite) -> None:
+        self._write_began = trio.current_time()
         seconds = await self._when_room(lambda: self._runner(self._timed_write, write))
+        self._end_write()
         metrics.STORAGE_FSYNC_SECONDS.observe(seconds)
         self._log.publish(write)
         if write.hard_state is not None:

@@ -195,6 +195,10 @@ class Writer(Protocol):
         """Whether the write has succeeded by now. If not, `finish` has to follow."""
         ...
 
+    def when_ended(self, callback: Callable[[], None]) -> None:
+        """After a `run` without success: call this from the event loop once the write has ended."""
+        ...
+
     def finish(self) -> Exception | None:
         """Block until the write has ended; returns its error."""
         ...

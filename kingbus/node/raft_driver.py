@@ -162,6 +162,7 @@ class RaftDriver:
             self._raw.bootstrap([(m.id, m.to_context().SerializeToString()) for m in bootstrap])
 
         self._work = trio.Event()
+        self._is_resting = False
         self._counts = PathCounts("general")
         self._inbox = Inbox()
         self._responses: deque[Message] = deque()
@@ -243,6 +244,7 @@ class RaftDriver:
                 room=room,
                 applied=self._note_applied,
                 wake=self._wake,
+                reopen=self._reopen,
                 fail=self._fail,
             )
         self._go_by_cluster()
@@ -300,26 +302,50 @@ class RaftDriver:
     async def _loop(self) -> None:
         self._next_tick = trio.current_time() + self.settings.heartbeat_seconds
         while True:
-            # Messages before ticks: after a stall the inbox may contain the heartbeat of a leader
-            # that the tick would declare lost.
-            self._take_inputs()
-            self._tick()
-            self._succeed()
-            self._work = trio.Event()
-            self._round()
+            self._turn()
             await self._rest()
+
+    def _turn(self) -> None:
+        # Messages before ticks: after a stall the inbox may contain the heartbeat of a leader
+        # that the tick would declare lost.
+        self._take_inputs()
+        self._tick()
+        self._succeed()
+        self._work = trio.Event()
+        self._round()
 
     async def _rest(self) -> None:
         """Wait for work or the next tick. The steady path is open meanwhile."""
         steady = self._steady
         try:
-            if steady is not None and self._failure is None and self._removed is None:
-                steady.is_open = not self._work.is_set()
+            self._open()
+            self._is_resting = True
             with trio.move_on_at(min(self._next_tick, self._succession.next_turn)):
                 await self._work.wait()
         finally:
+            self._is_resting = False
             if steady is not None:
                 steady.is_open = False
+
+    def _open(self) -> None:
+        steady = self._steady
+        if steady is not None and self._failure is None and self._removed is None:
+            steady.is_open = not self._work.is_set()
+            if steady.held and steady.is_open:
+                steady.release()
+
+    def _reopen(self) -> bool:
+        """Do the turn of a loop that was woken and has not run yet; whether that was all."""
+        assert self._steady is not None
+        if not self._is_resting or self._failure is not None or self._removed is not None:
+            return False
+        self._is_resting = False  # until the loop has had its own turn
+        try:
+            self._turn()
+            self._open()
+        except Exception as error:  # noqa: BLE001  # it ends the node, not the caller
+            self._fail(error)
+        return self._steady.is_open
 
     def _round(self) -> None:
         """Do what the core asks for."""
@@ -336,7 +362,7 @@ class RaftDriver:
         while self._responses:
             self._step(self._responses.popleft())
         now = trio.current_time()
-        for message in self._inbox.take():
+        for message in self._take_messages():
             self.peers.heard(message.from_, now)
             if message.type is MessageType.HEARTBEAT and message.commit > raw.last_index:
                 # A heartbeat's commit index is at most what the leader knows to be durable here.
@@ -365,6 +391,14 @@ class RaftDriver:
             if not ok:
                 _log.info("a snapshot was not received", member=f"{member_id:x}")
             raw.report_snapshot(member_id, ok)
+
+    def _take_messages(self) -> deque[Message]:
+        """The inbox, after the held appends of the steady path unless it can still take them."""
+        messages, steady = self._inbox.take(), self._steady
+        if steady is not None and steady.held and (messages or steady.is_refused):
+            messages.extendleft(reversed(steady.held))
+            steady.held, steady.is_refused = [], False
+        return messages
 
     def _step(self, message: Message) -> None:
         try:
@@ -710,6 +744,11 @@ class RaftDriver:
     def writing_seconds(self) -> float:
         """For how long the log has been waiting for the disk; 0 if it is not."""
         return self._append.writing_seconds
+
+    @property
+    def write_seconds(self) -> float:
+        """How long the latest write has taken, so far; without the event loop's own wait for it."""
+        return self._append.write_seconds
 
     async def wait_applied(self, index: int) -> None:
         """Wait until this index is applied here."""

@@ -129,6 +129,14 @@ class SteadyCore:
             log.committed = message.commit if message.commit < last else last  # noqa: FURB136
         return True
 
+    def is_writing(self) -> bool:
+        """Whether this is a follower with entries that are not durable yet."""
+        return bool(self._unstable.entries) and self._raft.role is _FOLLOWER
+
+    def is_from_leader(self, message: Message) -> bool:
+        """Whether the message is of the present term and leader."""
+        return message.term == self._raft.term and message.from_ == self._raft.leader_id
+
     def answer(self) -> Message | None:
         """The acknowledgement of an empty append; None while the last entry is being written."""
         raft, unstable = self._raft, self._unstable

@@ -4,7 +4,8 @@ A batch costs every member about the same, whether it has one transaction or a h
 transaction that comes alone is proposed at once, and others are delayed in two cases:
 
 * Batches are in flight. What arrives meanwhile shares the next one, as in a group commit. The wait
-  is limited, so that distant members still get several batches in one round trip.
+  is limited, so that distant members still get several batches in one round trip. The time of the
+  leader's write does not count: another batch would only queue behind it, and delay the next one.
 * The source is streaming, and the receiver has merely read faster than it sends.
 """
 
@@ -14,6 +15,8 @@ from typing import Final
 
 SPACING_SECONDS: Final = 0.01
 """Between two small batches, for each one that is in flight."""
+WRITE_SECONDS_MAX: Final = 0.1
+"""A longer write is a stall, during which the other members can commit without the leader."""
 IN_FLIGHT_MAX: Final = 8
 """With this many in flight, only full batches are proposed."""
 
@@ -53,12 +56,22 @@ class Gathering:
         if self._oldest_at is not None:
             self._oldest_at = now
 
-    def due(self, now: float, in_flight: int) -> float:
-        """When the next small batch may follow those in flight, unless they are applied before."""
-        since = self._proposed_at if in_flight < IN_FLIGHT_MAX else now
-        return since + SPACING_SECONDS * min(in_flight, IN_FLIGHT_MAX)
+    def due(self, now: float, in_flight: int, write_seconds: float) -> float:
+        """When the next small batch may follow those in flight, unless they are applied before.
 
-    def pause(self, now: float, *, in_flight: int, is_awaited: bool) -> Pause | None:
+        `write_seconds`: how long the leader's latest write has taken, so far.
+        """
+        if in_flight >= IN_FLIGHT_MAX:
+            return now + SPACING_SECONDS * IN_FLIGHT_MAX
+        if not in_flight:
+            return self._proposed_at
+        return (
+            self._proposed_at + min(write_seconds, WRITE_SECONDS_MAX) + SPACING_SECONDS * in_flight
+        )
+
+    def pause(
+        self, now: float, *, in_flight: int, is_awaited: bool, write_seconds: float
+    ) -> Pause | None:
         """What to do when there is nothing more to read; None: make a batch now.
 
         `is_awaited`: the source waits for an acknowledgement, so its stream has ended.
@@ -67,7 +80,7 @@ class Gathering:
         self._received = 0
         if self._oldest_at is None:
             return None
-        due = self.due(now, in_flight)
+        due = self.due(now, in_flight, write_seconds)
         if is_streaming and now < max(due, self._oldest_at + STREAM_SECONDS_MAX):
             return Pause(STREAM_PAUSE_SECONDS, is_for_stream=True)
         if now < due:

@@ -21,6 +21,7 @@ class SoloNode:
     """The receiver's `Node` and, through `relay`, its `ChannelLog`."""
 
     member_id = 1
+    write_seconds = 0.0
 
     def __init__(self) -> None:
         self.held = RelayNode()

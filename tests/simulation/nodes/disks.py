@@ -69,15 +69,32 @@ class VirtualRunner:
         return result
 
     seconds = 0.0
+    _runs = 0
     _error: Exception | None = None
 
     def run(self, write: Callable[..., None], *arguments: Any) -> bool:
         """Implements `Writer`: a write is in time, is late, or has not even begun by then."""
         self._write: Callable[[], None] | None = partial(write, *arguments)
+        self._runs += 1
         kind = self._rng.choice(["in time", "in time", "in time", "late", "not begun"])
         if kind == "not begun" or self._seconds() > WAIT_SECONDS_MAX * 4:
             return False
         return self.finish() is None and kind == "in time"
+
+    def when_ended(self, callback: Callable[[], None]) -> None:
+        """The write ends after a while, unless the process ends or `finish` is called before."""
+
+        async def end(scope: trio.CancelScope, run: int) -> None:
+            with scope:
+                await trio.sleep(self._seconds() * self._rng.expovariate(1))
+                if self._runs == run:
+                    self.finish()
+                callback()
+            del self._shields[scope]
+
+        scope = trio.CancelScope()
+        self._shields[scope] = None
+        trio.lowlevel.spawn_system_task(end, scope, self._runs)
 
     def finish(self) -> Exception | None:
         if self._write is not None:

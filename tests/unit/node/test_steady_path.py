@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from kingbus.node.steady import STEADY_BYTES_MAX, UNHURRIED
+from kingbus.node.steady import HELD_MAX, STEADY_BYTES_MAX, UNHURRIED
 from kingbus.raft.types import Entry, Message, MessageType
 from kingbus.storage.errors import FatalStorageError, NoRoomError
 from kingbus.threads import SLOW_WRITES, WriterThread
@@ -27,10 +27,19 @@ class Writer:
     seconds = 0.0
     stalls = False
     error = None
+    is_held = False
+    """Whether a late write lasts until `end`."""
+    runs = 0
 
     def run(self, write, *arguments):
+        self.runs += 1
         self.rest = lambda: write(*arguments)
         return not self.stalls and self.finish() is None
+
+    def when_ended(self, callback):
+        self.end = callback
+        if not self.is_held:
+            trio.lowlevel.current_trio_token().run_sync_soon(callback)
 
     def finish(self):
         if self.error is None and self.rest is not None:
@@ -118,14 +127,14 @@ async def test_a_write_that_stalls_is_acknowledged_once_it_has_ended(nursery, mo
     """Heartbeats are answered meanwhile, and nothing is written twice."""
     writer = Writer()
     bench = await follower(nursery, writer)
-    writes, writer.stalls = bench.log.writes, True
-    bench.runner.close()
+    writes, writer.stalls, writer.is_held = bench.log.writes, True, True
     bench.append(FIRST)
     bench.append(SECOND)
     bench.hear(MessageType.HEARTBEAT)
     await wait_all_tasks_blocked()
     meanwhile = bench.transport.kinds()
-    bench.runner.opened.set()
+    writer.stalls = False
+    writer.end()
     await wait_all_tasks_blocked()
 
     assert meanwhile == [MessageType.HEARTBEAT_RESP]
@@ -228,15 +237,122 @@ async def test_a_leader_whose_write_is_late_needs_two_other_disks(nursery, mock_
     """And it applies only what it has written."""
     writer = Writer()
     bench = await leader(nursery, writer)
-    writer.stalls = True
-    bench.runner.close()
+    writer.stalls = writer.is_held = True
     proposal = bench.node.propose_steady(b"x", lambda _: None)
     for member, committed in ((2, 1), (3, 2)):
         answer(bench, member, 2)
         await wait_all_tasks_blocked()
         assert (bench.node.status().committed, proposal.is_settled) == (committed, False)
-    bench.runner.opened.set()
+    writer.end()
     await proposal.applied()
+
+
+async def slow(make, nursery):
+    """A node whose writes are all late."""
+    writer = Writer()
+    bench = await make(nursery, writer)
+    writer.stalls = writer.is_held = True
+    return bench, writer
+
+
+async def test_a_follower_whose_writes_are_late_stays_on_the_steady_path(nursery, mock_clock):
+    """Also if the next entry, its commit index and a tick come first. No task has to run."""
+    bench, writer = await slow(follower, nursery)
+    bench.append(FIRST)
+    for index in range(3, 8):
+        bench.append(Entry(1, index, data=b"y"), commit=index - 1)
+        bench.hear(MessageType.APP, index=index, log_term=1, commit=index)
+        mock_clock.jump(0.1)
+        await wait_all_tasks_blocked()
+        assert acknowledged(bench) == list(range(2, index - 1))
+        writer.end()
+        assert (acknowledged(bench)[-1], bench.node.applied) == (index - 1, index - 1)
+        assert writer.runs == index - 1
+
+
+async def test_a_leader_whose_writes_are_late_stays_on_the_steady_path(nursery, mock_clock):
+    """Also if the others commit meanwhile. It knows how long its write takes."""
+    bench, writer = await slow(leader, nursery)
+    for index in range(2, 6):
+        proposal = bench.node.propose_steady(b"x", lambda _: None)
+        answer(bench, 2, index)
+        answer(bench, 3, index)
+        mock_clock.jump(0.1)
+        await wait_all_tasks_blocked()
+        assert (bench.node.write_seconds, proposal.is_settled) == (pytest.approx(0.1), False)
+        writer.end()
+        assert proposal.is_settled
+        mock_clock.jump(0.01)
+        assert bench.node.write_seconds == pytest.approx(0.1)
+
+
+async def test_who_has_waited_for_the_general_path_gets_the_steady_one(nursery, mock_clock):
+    """It may run before the loop, which was woken by the same entry."""
+    bench = await leader(nursery, Writer())
+    proposal = bench.node.propose_now(b"x")
+    await wait_all_tasks_blocked()
+    answer(bench, 2, 2)
+    await proposal.applied()
+    bench.node._wake()  # whichever of the two has run first
+    assert bench.node.propose_steady(b"y", lambda _: None)
+
+
+async def test_a_follower_returns_to_the_steady_path_without_a_pause(nursery, mock_clock):
+    """An entry that arrives during a write of the general path does not follow it there."""
+    writer = Writer()
+    bench = await follower(nursery, writer)
+    bench.runner.close()
+    bench.append(Entry(1, 2, data=bytes(STEADY_BYTES_MAX + 1)))
+    await wait_all_tasks_blocked()
+    bench.append(SECOND)
+    bench.runner.opened.set()
+    await wait_all_tasks_blocked()
+    assert (acknowledged(bench), writer.runs) == ([2, 3], 1)
+
+
+async def test_entries_behind_a_late_write_share_the_next_one(nursery, mock_clock):
+    bench, _ = await slow(follower, nursery)
+    writes = bench.log.writes
+    bench.runner.close()
+    for index in range(2, 12):
+        bench.append(Entry(1, index, data=b"x"))
+    await wait_all_tasks_blocked()
+    assert acknowledged(bench) == []
+    bench.runner.opened.set()
+    await wait_all_tasks_blocked()
+    assert (bench.log.writes - writes, acknowledged(bench)[-1]) == (2, 11)
+
+
+async def test_few_messages_are_held_for_a_disk_that_stalls(nursery, mock_clock):
+    bench, _ = await slow(follower, nursery)
+    bench.runner.close()
+    bench.append(FIRST)
+    bench.append(SECOND)
+    for _ in range(HELD_MAX):
+        bench.hear(MessageType.APP, index=3, log_term=1, commit=3)
+    await wait_all_tasks_blocked()
+    bench.runner.opened.set()
+    assert (bench.node.status().committed, acknowledged(bench)) == (3, [])
+
+
+async def test_a_held_append_that_does_not_fit_is_refused(nursery, mock_clock):
+    """By the loop, as any other."""
+    bench, writer = await slow(follower, nursery)
+    bench.append(FIRST)
+    bench.append(Entry(1, 9, data=b"z"))
+    writer.end()
+    await wait_all_tasks_blocked()
+    assert [(each.index, each.reject) for each in bench.transport.sent] == [(2, False), (8, True)]
+
+
+async def test_an_error_after_a_late_write_ends_the_node(mock_clock):
+    """Although it is raised outside of the node's tasks."""
+    with pytest.RaisesGroup(ZeroDivisionError):
+        async with trio.open_nursery() as nursery:
+            bench, writer = await slow(follower, nursery)
+            bench.append(FIRST, commit=2)
+            bench.machine.apply_steady = lambda _: 1 / 0
+            writer.end()
 
 
 _SMALL = st.integers(-1, 1)
@@ -315,3 +431,18 @@ def test_the_event_loop_does_not_wait_for_a_disk_that_stalls():
         assert writer.finish() is None
     assert not writer.run(lambda _entry, _state: 1 / 0, None, None)
     assert isinstance(writer.finish(), ZeroDivisionError)
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_the_event_loop_hears_of_the_end_of_a_late_write(has_ended):
+    """Also if it has ended just before the loop asks."""
+    writer, disk, heard = WriterThread(), threading.Event(), trio.Event()
+    assert not writer.run(lambda event, seconds: event.wait(seconds), disk, 10)
+    if has_ended:
+        disk.set()
+        writer.finish()
+    writer.when_ended(heard.set)
+    disk.set()
+    with trio.fail_after(10):
+        await heard.wait()
+    assert writer.finish() is None

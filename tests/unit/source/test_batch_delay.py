@@ -7,15 +7,18 @@ from kingbus.source.batch_delay import (
     SPACING_SECONDS,
     STREAM_BYTES,
     STREAM_SECONDS_MAX,
+    WRITE_SECONDS_MAX,
     Gathering,
 )
 
 TRANSACTION = 400
 
 
-def pause_after(gathering, count, now, *, in_flight=0, is_awaited=False):
+def pause_after(gathering, count, now, *, in_flight=0, is_awaited=False, write_seconds=0.0):
     gathering.received(count, now)
-    return gathering.pause(now, in_flight=in_flight, is_awaited=is_awaited)
+    return gathering.pause(
+        now, in_flight=in_flight, is_awaited=is_awaited, write_seconds=write_seconds
+    )
 
 
 def test_a_transaction_that_comes_alone_does_not_wait():
@@ -36,6 +39,23 @@ def test_batching_delay_is_bounded(in_flight):
         pause = pause_after(gathering, TRANSACTION, now, in_flight=in_flight)
         assert (pause.seconds, pause.is_for_stream) == (pytest.approx(due - now), False)
     assert pause_after(gathering, 0, due, in_flight=in_flight) is None
+
+
+def test_no_batch_is_queued_behind_a_slow_write():
+    """The spacing begins at its end, and nothing is left of it once the batch is applied."""
+    gathering = Gathering()
+    gathering.proposed(0.0)
+    for now, write_seconds in ((0.005, 0.005), (0.025, 0.025), (0.035, 0.03)):
+        pause = pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=write_seconds)
+        assert now + pause.seconds == pytest.approx(write_seconds + SPACING_SECONDS)
+    assert pause_after(gathering, 0, 0.036, write_seconds=0.05) is None
+
+
+def test_a_leader_whose_disk_stalls_still_feeds_the_others():
+    gathering = Gathering()
+    gathering.proposed(0.0)
+    now = WRITE_SECONDS_MAX + SPACING_SECONDS
+    assert pause_after(gathering, TRANSACTION, now, in_flight=1, write_seconds=now) is None
 
 
 def test_no_small_batch_is_added_to_too_many_in_flight():
