@@ -7,10 +7,12 @@ import pytest
 from kingbus.security.secrets import ClusterSecret
 from tests.support import servers, workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
+from tests.support.committed_log import halt, store_as_committed
 from tests.support.installations import Installation
 from tests.support.raw_reader import RawReader
 from tests.support.scenes.replicas import assert_equal, attach
 from tests.support.servers import MySQLServer
+from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
@@ -108,3 +110,32 @@ def test_plain_compressed_and_sealed_members_serve_the_same(
             data = path.read_bytes() if path.is_file() else b""
             assert secret.key not in data, path
             assert secret.key.hex().encode() not in data, path
+
+
+def test_a_log_of_small_entries_is_packed(
+    world: World, modern: Installation, tmp_path: Path
+) -> None:
+    """In the background and with the present settings; the node then sends what the source does."""
+    key_file = tmp_path / "cluster.key"
+    ClusterSecret.generate().store(key_file)
+    source = world.server(modern, "source", server_id=1)
+    workload.make_tables(source)
+    cluster = world.cluster(count=1, segment_size="1MB", cluster_key_file=str(key_file))
+    cluster.start_listeners()
+    cluster.start_receiver(source)
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    halt(cluster)
+    (node,) = cluster.nodes
+    workload.small_transactions(source, 1800)
+    store_as_committed(cluster, source)
+    assert b"item 99" in segments(node)
+
+    node.configure(at_rest={"compress": "zstd", "encrypt": "cluster-key"})
+    cluster.start()
+    wait_for(
+        lambda: (told := node.status()["at_rest"])["sealed_segments"] == told["segments"] > 2,
+        what="all segments to be packed",
+    )
+    assert b"item 99" not in segments(node)
+    assert sum(path.stat().st_size for path in node.data_dir.glob("log/0*")) < 1.3 * 2**20
+    assert_dumps_equal(cluster, source)

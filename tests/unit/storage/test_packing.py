@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from kingbus.crc import crc32
 from kingbus.raft.types import ConfState, Entry, EntryType, Snapshot, limit_size
 from kingbus.state.command import head_bytes
+from kingbus.state.retention import Usage
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.errors import CorruptRecordError, SealedLogError, StorageError
 from kingbus.storage.note_seal import open_note
@@ -282,6 +283,21 @@ def test_it_gives_way_to_the_log(logs):
     disk.errors["pwritev"] = errno.ENOSPC
     assert pack(store, job=job) == [False, False]
     assert pack(store, job=job) == [True, True]
+
+
+def test_a_full_reserve_is_packed_and_never_exceeded(logs):
+    """Purges keep it as full as they may, and yet every segment finds room for its copy."""
+    sizes = {"segment_bytes": 8 << 10, "reserve_bytes": 40 << 10}
+    store = logs.open(**sizes)
+    job = packing(store)
+    for index in range(1, 200):
+        append(store, command(index, tail=bytes(200)), hard_state=commit(index))
+        starts, held = store.segment_sizes()
+        usage = Usage(starts=starts, sizes=held, index_bytes=0, **sizes)
+        store.truncate_before(usage.first_needed())
+        assert all(pack(store, job=job)[:-1])
+        assert logs.disk.capacity - logs.disk.free_bytes(logs.directory) <= store.reserve_bytes
+    assert store.first_index() > 80
 
 
 def test_damage_is_not_packed(logs):
