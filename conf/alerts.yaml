@@ -174,6 +174,18 @@ groups:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "disk-stalls" }}a write to a member''s log has
         been going on for 5 s or more{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
+  - alert: KingbusLogDamaged
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"log-damaged"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 30s
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "log-damaged" }}a member has read a part of its
+        log that is not what it wrote{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusDiskSlow
     expr: |-
       (

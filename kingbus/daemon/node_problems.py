@@ -41,6 +41,8 @@ class NodeProblems:
         yield from self.opened.options.config.problems(is_protected=is_protected)
         yield from self.authentication.problems()
         yield from self.opened.store.problems
+        if damage := self.opened.store.damage:
+            yield Problem(code="log-damaged", text=damage)
         for source in self.security:
             yield from source.problems()
         if self.webhook is not None:

@@ -215,6 +215,17 @@ _MACHINES: Final = {
         "another member may stop the cluster",
         is_broken=True,
     ),
+    "log-damaged": Kind(
+        "degraded",
+        Alert("KingbusLogDamaged", "30s"),
+        "a member has read a part of its log that is not what it wrote",
+        "check that machine's disk, then repair or replace the member",
+        "check that machine's disk, stop the member, and run there: `kingbus storage repair "
+        "--data-dir DIR --from ADMIN_URL`, with the URL of another member. If that is refused, "
+        "replace the member",
+        "the member cannot serve that part, and the cluster has one copy less of it",
+        is_broken=True,
+    ),
     "disk-slow": Kind(
         "warning",
         Alert("KingbusDiskSlow", "10m"),

@@ -33,7 +33,7 @@ from kingbus.storage.at_rest import COMPRESSED, FORMS, SAVED_PART_MIN, SEALED, B
 from kingbus.storage.record import BODY_BYTES_MAX
 from kingbus.storage.tails import Numbers, joined
 
-__all__ = ["Block", "BlockPlace", "HeadBytes", "count_of", "open_block", "pack_block"]
+__all__ = ["Block", "BlockPlace", "HeadBytes", "count_of", "open_block", "pack_block", "tails_at"]
 
 HeadBytes = Callable[[bytes], int]
 """Returns how many bytes at the start of a normal entry's data are its head."""
@@ -44,6 +44,7 @@ _COUNT = struct.Struct("<I")
 _SIZES = struct.Struct("<III")
 _BOUND = struct.Struct("<5sBBIQQ")
 _LENGTH: Final = np.dtype("<u4")
+FIXED_BYTES: Final = _COUNT.size + _SIZES.size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,6 +116,12 @@ def count_of(body: Bytes) -> int:
     if not 0 < count <= BODY_BYTES_MAX // (2 * _LENGTH.itemsize):
         raise ValueError(f"it cannot have {count} entries")
     return count
+
+
+def tails_at(body: Bytes) -> int:
+    """Where the tails begin in a body that is not sealed, by its first FIXED_BYTES."""
+    of_lengths, of_heads, _ = _SIZES.unpack_from(body, _COUNT.size)
+    return int(FIXED_BYTES + of_lengths + of_heads)
 
 
 def open_block(body: Bytes, flags: int, cipher: AESGCM | None, place: BlockPlace) -> "Block":

@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus.crc import crc32
 from kingbus.storage.at_rest import Keyring
-from kingbus.storage.block import Block, BlockPlace, count_of, open_block
+from kingbus.storage.block import FIXED_BYTES, Block, BlockPlace, count_of, open_block, tails_at
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem
 from kingbus.storage.record import (
@@ -24,7 +24,7 @@ from kingbus.storage.record import (
 )
 from kingbus.storage.segment import Location, SegmentHeader
 
-__all__ = ["BlockReader", "read_block"]
+__all__ = ["BlockReader", "read_block", "read_plain_tails"]
 
 BLOCKS_MAX: Final = 8
 KEPT_BYTES_MAX: Final = 512 << 10
@@ -55,6 +55,18 @@ def read_block(
         raise CorruptRecordError(path, run.offset, f"{what} has {count} entries")
     place = BlockPlace(first=first, count=count, term=term, entry_type=ENTRY_TYPES[entry_type])
     return place, body, flags, crc
+
+
+def read_plain_tails(files: FileSystem, fd: int, run: Location, size: int, *, last: bool) -> bytes:
+    """The first or the `last` bytes of the tails of a block that is neither sealed nor compressed.
+
+    Nothing is verified, so these may be other bytes, or fewer.
+    """
+    head = files.pread(fd, HEADER_BYTES + FIXED_BYTES, run.offset)
+    if len(head) < HEADER_BYTES + FIXED_BYTES:
+        return b""
+    start = max(HEADER.unpack_from(head)[3] - size, 0) if last else tails_at(head[HEADER_BYTES:])
+    return files.pread(fd, size, run.offset + HEADER_BYTES + start)
 
 
 class BlockReader:

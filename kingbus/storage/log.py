@@ -501,8 +501,9 @@ class LogStore(StoredEntries):
         return AtRest(level=int(header.transforms and key is None), key=key)
 
     def seal_note(self, data: bytes) -> bytes:
-        """Seal derived data for the database if new entries are sealed. Any thread."""
-        return seal_note(data, self.keys, self._at_rest.key_id)
+        """Seal derived data for the database if any entries are sealed. Any thread."""
+        key_id = self._at_rest.key_id or next((key.key_id for key in self.keys), "")
+        return seal_note(data, self.keys, key_id)
 
     def open_note(self, stored: bytes) -> bytes | None:
         """The data that `seal_note` was given; None if it cannot be opened. Any thread."""

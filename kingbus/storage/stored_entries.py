@@ -18,7 +18,7 @@ from threading import Lock
 from kingbus.raft.storage import CompactedError, UnavailableError
 from kingbus.raft.types import Entry
 from kingbus.storage.at_rest import Bytes, Keyring
-from kingbus.storage.block_reader import BlockReader
+from kingbus.storage.block_reader import BlockReader, read_plain_tails
 from kingbus.storage.cache import EntryCache
 from kingbus.storage.checked import CheckedEntries
 from kingbus.storage.errors import CorruptRecordError, StorageError
@@ -60,6 +60,10 @@ class StoredEntries:
         self._checked = CheckedEntries()
         self._blocks = BlockReader(files)
         self._naming = Lock()  # held while a segment's file is replaced or removed
+        self._damage: tuple[Segment | None, str] = (
+            None,
+            "",
+        )  # the last segment in which a read has failed, and why
         self.saved_bytes: Mapping[int, int] = {}
         """By how much packing has shrunk segments, by their first indexes."""
 
@@ -100,6 +104,12 @@ class StoredEntries:
             sizes = [segment.file_bytes for segment in self._segments[:-1]]
             return tuple(self._starts), (*sizes, self._active_bytes)
 
+    @property
+    def damage(self) -> str:
+        """The last damage that a read has met; empty if there was none, or it has been purged."""
+        segment, text = self._damage
+        return text if segment in self._segments else ""
+
     def closed_segments(self) -> list[tuple[Segment, int]]:
         """All segments but the last, oldest first, each with the first index after it."""
         with self._lock:
@@ -139,35 +149,55 @@ class StoredEntries:
         return reader.entries, reader.ends
 
     def read_tails(self, indexes: Numbers, lengths: Numbers, places: Numbers) -> bytes | None:
-        """The last `lengths` bytes of the entries with these rising indexes, joined. Any thread.
+        """The tails of the entries with these rising indexes, joined. Any thread.
 
-        They are not verified, and are other bytes if a segment was rewritten since `read_placed`
-        gave the places. A packed segment needs no places. None if the entries have to be `read`.
-        Blocks, and raises like `read`.
+        They are not verified. They are other bytes if `lengths` are not those of whole tails, or if
+        a segment was rewritten since `read_placed` gave the places. A packed segment needs no
+        places. None if the entries have to be `read`. Blocks, and raises like `read`.
         """
         parts: list[Bytes] = []
         first = 0
         while first < len(indexes):
             segment, stop_index = self._segment_at(int(indexes[first]))
+            own = slice(first, int(indexes.searchsorted(stop_index)))
             with self._lock:
                 header, former = segment.header, segment.former
-            if header.packed:
-                run = self._run_at(segment, int(indexes[first]))[2]
-                stop = int(indexes.searchsorted(min(run.stop, stop_index)))
-                with self._descriptor(segment, former) as fd:
-                    block = self._blocks.read(fd, segment.path, header, run, self.keys)
-                tails = block.tails(indexes[first:stop], lengths[first:stop])
-                if tails is None:
-                    return None
-                parts.append(tails)
-            else:
-                stop = int(indexes.searchsorted(stop_index))
-                if not (places[first:stop] >= lengths[first:stop]).all():
-                    return None
-                with self._descriptor(segment, former) as fd:
-                    parts += cut_tails(self._files, fd, places[first:stop], lengths[first:stop])
-            first = stop
+            with self._descriptor(segment, former) as fd:
+                if header.packed:
+                    found = self._packed_tails(segment, fd, indexes[own], lengths[own])
+                elif (places[own] >= lengths[own]).all():
+                    found = list(cut_tails(self._files, fd, places[own], lengths[own]))
+                else:
+                    found = None
+            if found is None:
+                return None
+            parts, first = parts + found, own.stop
         return b"".join(parts)
+
+    def _packed_tails(
+        self, segment: Segment, fd: int, indexes: Numbers, lengths: Numbers
+    ) -> list[Bytes] | None:
+        header, blocks = segment.header, self._index_of(segment)
+        parts: list[Bytes] = []
+        first, ends = 0, lengths.cumsum()
+        while first < len(indexes):
+            index = indexes.item(first)
+            run = blocks.locate(index)
+            stop = int(indexes.searchsorted(run.stop))
+            last = indexes.item(stop - 1)
+            is_first, is_last = index == run.first, last == run.stop - 1
+            if not header.transforms and (is_first or is_last) and last - index == stop - 1 - first:
+                # They lie together at one end of the block, which need not be opened.
+                size = ends.item(stop - 1) - ends.item(first) + lengths.item(first)
+                parts.append(read_plain_tails(self._files, fd, run, size, last=is_last))
+            else:
+                block = self._blocks.read(fd, segment.path, header, run, self.keys)
+                if (tails := block.tails(indexes[first:stop], lengths[first:stop])) is None:
+                    return None
+                # A view keeps its whole block in memory.
+                parts.append(tails if 4 * len(tails) > block.data_bytes else bytes(tails))
+            first = stop
+        return parts
 
     def _read(self, lo: int, hi: int, max_bytes: int) -> EntryReader:
         self._check_range(lo, hi)
@@ -303,8 +333,12 @@ class StoredEntries:
         try:
             with self._pool.use(segment.path) as fd:
                 yield former.instead_of(fd)
+        except CorruptRecordError as error:
+            self._damage = segment, str(error)
+            raise
         except FileNotFoundError:
             if segment in self._segments:
+                self._damage = segment, f"{segment.path} is gone"
                 raise CorruptRecordError(segment.path, 0, "the file is gone") from None
             raise CompactedError from None
         except OSError as error:

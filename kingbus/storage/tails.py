@@ -16,13 +16,18 @@ Numbers = npt.NDArray[np.int64]
 
 GAP_BYTES_MAX: Final = 32 << 10
 """Reading over this many bytes of other records costs about as much as another read."""
+READ_BYTES: Final = 512 << 10
+"""Read at once, so that it is still in the processor's cache when it is cut."""
 
 
 def cut_tails(files: FileSystem, fd: int, ends: Numbers, lengths: Numbers) -> Iterator[bytes]:
     """The `lengths` bytes before each of the offsets `ends`, joined for each read. Blocks."""
     starts = ends - lengths
     gaps = starts[1:] - ends[:-1]
-    breaks = (np.flatnonzero((gaps < 0) | (gaps > GAP_BYTES_MAX)) + 1).tolist()
+    is_apart = (
+        (gaps < 0) | (gaps > GAP_BYTES_MAX) | (np.diff((starts - starts[0]) // READ_BYTES) > 0)
+    )
+    breaks = (np.flatnonzero(is_apart) + 1).tolist()
     for first, stop in zip([0, *breaks], [*breaks, len(ends)], strict=True):
         base = int(starts[first])
         block = files.pread(fd, int(ends[stop - 1]) - base, base)
@@ -31,6 +36,5 @@ def cut_tails(files: FileSystem, fd: int, ends: Numbers, lengths: Numbers) -> It
 
 def joined(data: bytes | memoryview, starts: Numbers, ends: Numbers) -> bytes:
     """These parts of the data, one after the other."""
-    # Five times as fast as a mask in numpy, and no bytecode runs for a part.
-    places = map(slice, starts.tolist(), ends.tolist())
-    return b"".join(map(data.__getitem__, places))
+    pairs = zip(starts.tolist(), ends.tolist(), strict=True)
+    return b"".join([data[start:end] for start, end in pairs])  # faster than a mask in numpy

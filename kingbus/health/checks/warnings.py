@@ -11,6 +11,7 @@ from kingbus.health.report import Report
 _HEADLINES: Final = {
     "disk-full": "the disk is full on {}",
     "disk-stalls": "the disk stalls on {}",
+    "log-damaged": "the log is damaged on {}",
     "reserve-full": "source error: reserve full",
     "replicas-login": "replicas cannot log in to {}",
 }

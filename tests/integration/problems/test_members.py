@@ -36,6 +36,29 @@ def test_a_doubtful_setting_and_a_node_that_is_stopped(world: World) -> None:
     operator.is_ok()
 
 
+@pytest.mark.thorough
+@drills("log-damaged")
+def test_a_byte_of_a_members_log_changes(world: World, modern: Installation) -> None:
+    source, cluster = world.relayed(modern)
+    source.execute("CREATE TABLE shop.changed_on_disk (id INT)")
+    small_transactions(source, 20)
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    leader, damaged = cluster.leader(), cluster.followers()[0]
+    with min((damaged.data_dir / "log").glob("0*.segment")).open("r+b") as segment:
+        segment.seek(segment.read(8 << 20).index(b"changed_on_disk"))
+        segment.write(b"C")
+    assert leader.command("cluster", "scrub").returncode == 1
+    operator = Operator(leader)
+    seen = operator.sees("log-damaged")
+    operator.was_told(seen, "then repair or replace the member")
+    damaged.stop()
+    repair = seen.choice("kingbus storage repair").replace("ADMIN_URL", leader.admin_url)
+    operator.follows(repair.replace("DIR", str(damaged.data_dir)))
+    damaged.start()
+    operator.is_ok()
+    assert leader.command("cluster", "scrub").returncode == 0
+
+
 def _add_voter(operator: Operator, cluster: KingbusCluster, name: str) -> KingbusNode:
     seen, via = operator.sees("no-redundancy"), operator.node.admin_url
     operator.was_told(seen, "add members until three vote")

@@ -142,7 +142,7 @@ def test_tails_are_read_from_segments_of_both_forms(logs, form):
     for some in (ENTRIES[:30], ENTRIES[2:30:3], ENTRIES[4:5]):
         found, expected = tails_of(store, some, [0] * len(some))
         assert found == expected
-    assert store.read_tails(np.array([1]), np.array([len(TEXT) + 1]), np.array([0])) is None
+    assert store.read_tails(np.array([1, 3]), np.full(2, len(TEXT) + 1), np.zeros(2, int)) is None
 
 
 def test_what_was_sealed_stays_sealed(logs):
