@@ -259,9 +259,9 @@ class ExtendedLog:
         rows = await self._live.read_rows(row.first_index - 1, limit)
         return rows if rows and rows[0].row.file == row.ordinal else []
 
-    async def find_row(self, file: FileRow, position: int) -> Row | None:
+    async def find_row(self, file: FileRow, position: int, *, joined: bool = False) -> Row | None:
         if self._is_held(file.ordinal):
-            return await self._live.find_row(file, position)
+            return await self._live.find_row(file, position, joined=joined)
         archived = self._catalogue.file(file.ordinal)
         if archived is None:
             return None

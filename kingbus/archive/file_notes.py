@@ -15,9 +15,7 @@ from kingbus.relay.contents import Contents, contents_of
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.relay.walk import FileWalk
 
-FILE_BYTES_MAX: Final = 128 << 10
-"""The most that is kept of a file's names, and of its statements."""
-_OPENED_BYTES_MAX: Final = 16 * FILE_BYTES_MAX
+_OPENED_BYTES_MAX: Final = 1 << 20
 
 
 def notes_text(contents: Contents) -> str:
@@ -46,7 +44,7 @@ async def contents_of_file(log: Readable, file: FileRow) -> Contents:
         rows.clear()
         for row in unnoted:
             own = await log.in_thread(partial(of_batch, await walk.batch(row), row.row.packets))
-            whole = whole.union(own, FILE_BYTES_MAX)
+            whole = whole.union(own)
     return whole
 
 
@@ -57,5 +55,5 @@ def _with_noted(whole: Contents, rows: list[Row]) -> tuple[Contents, list[Row]]:
         if (own := row.contents()) is None:
             unnoted.append(row)
         else:
-            whole = whole.union(own, FILE_BYTES_MAX)
+            whole = whole.union(own)
     return whole, unnoted

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 
 from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import DamagedError
-from kingbus.archive.file_notes import FILE_BYTES_MAX
 from kingbus.archive.file_stream import FilePackets, stream_of_file
 from kingbus.archive.import_files import ANOTHER_COPY, FoundFile, Head, ImportRefusedError
 from kingbus.binlog.errors import MalformedEventError, SourceError
@@ -120,7 +119,7 @@ def _count(scan: Scan, batch: IngestedBatch) -> None:
         row.start.CopyFrom(meta.file_start)
     served = ServedBatch.of(b"", meta, memoryview(batch.packets))
     contents = contents_of(served, served.count, has_checksums=bool(row.start.checksum_algorithm))
-    scan.contents = scan.contents.union(contents, FILE_BYTES_MAX)
+    scan.contents = scan.contents.union(contents)
     if meta.gtid_runs:
         first, last = meta.gtid_runs[0], meta.gtid_runs[-1]
         scan.has_anonymous |= not all(run.uuid for run in meta.gtid_runs)

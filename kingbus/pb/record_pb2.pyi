@@ -199,6 +199,8 @@ class Contents(_message.Message):
     HAS_MORE_STATEMENTS_FIELD_NUMBER: _builtins.int
     HAS_ANNOTATIONS_FIELD_NUMBER: _builtins.int
     HAS_COMPRESSED_FIELD_NUMBER: _builtins.int
+    statements: _builtins.bytes
+    """a Bloom filter, little-endian"""
     has_more_tables: _builtins.bool
     """too many, so none is listed"""
     has_more_statements: _builtins.bool
@@ -206,13 +208,11 @@ class Contents(_message.Message):
     has_compressed: _builtins.bool
     @_builtins.property
     def tables(self) -> _containers.RepeatedCompositeFieldContainer[Global___Contents.Table]: ...
-    @_builtins.property
-    def statements(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
         self,
         *,
         tables: _abc.Iterable[Global___Contents.Table] | None = ...,
-        statements: _abc.Iterable[_builtins.bytes] | None = ...,
+        statements: _builtins.bytes = ...,
         has_more_tables: _builtins.bool = ...,
         has_more_statements: _builtins.bool = ...,
         has_annotations: _builtins.bool = ...,

@@ -56,7 +56,7 @@ async def survey_filter(
 
 
 def _has_statements(_gtids: GtidSet, contents: Contents | None) -> bool:
-    return contents is None or contents.has_compressed or contents.statements != frozenset()
+    return contents is None or contents.has_compressed or contents.statements != 0
 
 
 class _Reader:

@@ -21,6 +21,8 @@ from kingbus.relay.contents import (
     ROWS,
     Contents,
     Types,
+    folded,
+    mapped_tables,
     statements_in,
     table_ids,
     type_table,
@@ -101,7 +103,12 @@ class Relevant:
             return rows
         data = np.frombuffer(batch.packets, np.uint8)
         maps = np.flatnonzero(types == EventType.TABLE_MAP)
-        maps = maps[_with_names(data, batch.offsets[maps] + EVENT_AT + BODY_AT, table)]
+        if str(table).isascii():
+            maps = maps[_with_names(data, batch.offsets[maps] + EVENT_AT + BODY_AT, table)]
+        else:  # the case of other letters is not in one bit
+            named = mapped_tables(batch, maps).items()
+            own = [number for number, names in named if any(_is(table, *it) for it in names)]
+            maps = maps[np.isin(table_ids(batch, maps), own)]
         if not kind:
             return maps
         self._ids.update(table_ids(batch, maps).tolist())
@@ -158,17 +165,15 @@ _NONE: Final = np.zeros(0, dtype=np.int64)
 
 def may_match(criteria: Criteria, contents: Contents | None) -> bool:
     """False only if `Relevant.packets` finds nothing in a part of the log with these contents."""
-    if contents is None or contents.has_compressed or contents.statements is None:
+    if contents is None or contents.has_compressed:
         return True
     if criteria.text:
-        words = _words(criteria.text)
-        return contents.has_annotations or any(
-            all(word in statement for word in words) for statement in contents.statements
+        return contents.has_annotations or all(
+            map(contents.may_say, _words(criteria.text) or [b""])
         )
     if criteria.table is None and not criteria.kind:
         return True
-    names = _names(criteria.table) or [b""]
-    has_name = any(name in statement for statement in contents.statements for name in names)
+    has_name = any(map(contents.may_say, _names(criteria.table) or [b""]))
     return has_name or _may_have_rows(criteria, contents)
 
 
@@ -179,12 +184,14 @@ def _may_have_rows(criteria: Criteria, contents: Contents) -> bool:
     events = [each for each in contents.tables if not kind or _ROWS[kind][each[2]]]
     if table is None:
         return bool(events)
-    own_schema, own_name = table.schema.encode().lower(), table.name.encode().lower()
-    return any(
-        (schema == own_schema and (name == own_name or table.name == ALL_TABLES))
-        or (kind and not name)  # mapped in the batch before
-        for schema, name, _ in events
-    )
+    # An event without names is of a table that was mapped in the batch before.
+    return any(_is(table, schema, name) or (kind and not name) for schema, name, _ in events)
+
+
+def _is(table: Table, schema: bytes, name: bytes) -> bool:
+    """Whether these `folded` names are the table's."""
+    is_named = table.name == ALL_TABLES or name == folded(table.name.encode())
+    return is_named and schema == folded(table.schema.encode())
 
 
 def _names(table: Table | None) -> list[bytes]:

@@ -4,7 +4,8 @@ Also finds the events that this is made of, for all packets of a batch at once. 
 is searched for.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, Self
 
 import numpy as np
@@ -26,12 +27,15 @@ from kingbus.binlog.table_map import BODY_AT
 from kingbus.pb import record_pb2
 from kingbus.relay.served_batch import Numbers, ServedBatch
 
-SPAN_BYTES_MAX: Final = 16 << 10
-"""The most that is kept of a span's names, and of its statements."""
+NAMES_BYTES_MAX: Final = 32 << 10
+"""The most that is kept of the names of tables."""
+TEXT_BYTES_MAX: Final = 64 << 10
+"""A batch with more text in its statements would set most bits of their filter."""
+_FILTER_BITS: Final = 14
 
 Types = npt.NDArray[np.uint8]
 TableEvent = tuple[bytes, bytes, int]
-"""Schema and table in lower case, and the type of an event about it."""
+"""Schema and table, `folded`, and the type of an event about it."""
 
 
 def type_table(*types: int) -> npt.NDArray[np.bool_]:
@@ -57,21 +61,31 @@ class Contents:
     """None stands for "too many to list".
 
     `tables` has a TABLE_MAP for each table, and its row events. Empty names stand for a table
-    whose TABLE_MAP is in an earlier batch. `statements` are those that may change something, in
-    lower case, each after its current schema.
+    whose TABLE_MAP is in an earlier batch. `statements` is a Bloom filter with a bit for every two
+    and three neighbouring bytes of the statements that may change something, and of their current
+    schemas, in lower case. The texts are not kept: they may have rows and passwords.
     """
 
     tables: frozenset[TableEvent] | None = frozenset()
-    statements: frozenset[bytes] | None = frozenset()
+    statements: int | None = 0
     has_annotations: bool = False
     """Row events come with the text of their statement."""
     has_compressed: bool = False
 
-    def union(self, other: "Contents", bytes_max: int = SPAN_BYTES_MAX) -> "Contents":
+    def may_say(self, word: bytes) -> bool:
+        """Whether a statement may contain this text, which is in lower case."""
+        if self.statements is None:
+            return True
+        bits = _filter_of_word(word)
+        return self.statements != 0 and self.statements & bits == bits
+
+    def union(self, other: "Contents") -> "Contents":
         """The contents of both parts together."""
         tables = statements = None
         if self.tables is not None and other.tables is not None:
-            tables = self.tables | other.tables
+            tables = (
+                self.tables if other.tables <= self.tables else _few(self.tables | other.tables)
+            )
         if self.statements is not None and other.statements is not None:
             statements = self.statements | other.statements
         return Contents(
@@ -79,22 +93,13 @@ class Contents:
             statements=statements,
             has_annotations=self.has_annotations or other.has_annotations,
             has_compressed=self.has_compressed or other.has_compressed,
-        ).within(bytes_max)
-
-    def within(self, bytes_max: int) -> Self:
-        """Without the lists that take more than this."""
-        found = self
-        names = {(schema, name) for schema, name, _ in self.tables or ()}
-        if sum(len(schema) + len(name) for schema, name in names) > bytes_max:
-            found = replace(found, tables=None)
-        if sum(map(len, self.statements or ())) > bytes_max:
-            found = replace(found, statements=None)
-        return found
+        )
 
     def encode(self) -> bytes:
         """Equal contents have equal bytes."""
+        bits = self.statements or 0
         stored = record_pb2.Contents(
-            statements=sorted(self.statements or ()),
+            statements=bits.to_bytes((bits.bit_length() + 7) // 8, "little"),
             has_more_tables=self.tables is None,
             has_more_statements=self.statements is None,
             has_annotations=self.has_annotations,
@@ -115,9 +120,10 @@ class Contents:
         except DecodeError:
             return None
         tables = ((each.schema, each.name, type_) for each in stored.tables for type_ in each.types)
+        bits = int.from_bytes(stored.statements, "little")
         return cls(
             tables=None if stored.has_more_tables else frozenset(tables),
-            statements=None if stored.has_more_statements else frozenset(stored.statements),
+            statements=None if stored.has_more_statements else bits,
             has_annotations=stored.has_annotations,
             has_compressed=stored.has_compressed,
         )
@@ -128,14 +134,34 @@ def contents_of(batch: ServedBatch, count: int, *, has_checksums: bool) -> Conte
     types = types_of(batch, count)
     _, schemas, _, ends = statements_in(batch, types, crc_bytes=CRC_BYTES * has_checksums)
     statements = None
-    if int((ends - schemas).sum()) <= SPAN_BYTES_MAX:
-        statements = frozenset(map(bytes.lower, _parts(batch, schemas, ends)))
+    if int((ends - schemas).sum()) <= TEXT_BYTES_MAX:
+        statements = _filter_of(b"\0".join(sorted(_parts(batch, schemas, ends))).lower())
     return Contents(
-        tables=_tables(batch, types),
+        tables=_few(_tables(batch, types)),
         statements=statements,
         has_annotations=bool(ANNOTATIONS[types].any()),
         has_compressed=bool(COMPRESSED[types].any()),
-    ).within(SPAN_BYTES_MAX)
+    )
+
+
+def _few(tables: frozenset[TableEvent]) -> frozenset[TableEvent] | None:
+    names = {(schema, name) for schema, name, _ in tables}
+    return tables if sum(len(schema + name) for schema, name in names) <= NAMES_BYTES_MAX else None
+
+
+def _filter_of(text: bytes) -> int:
+    """The bits are stored, so this hash must never change."""
+    if len(text) < 2:
+        return 0
+    letters = np.frombuffer(text, np.uint8).astype(np.uint32)
+    pairs = letters[:-1] << 8 | letters[1:]
+    grams = np.concatenate((pairs, (pairs[:-1] + (1 << 16)) << 8 | letters[2:]))
+    bits = np.zeros(1 << _FILTER_BITS, np.bool_)
+    bits[grams * np.uint32(0x9E3779B1) >> (32 - _FILTER_BITS)] = True
+    return int.from_bytes(np.packbits(bits, bitorder="little").tobytes(), "little")
+
+
+_filter_of_word: Final = lru_cache(maxsize=256)(_filter_of)
 
 
 def types_of(batch: ServedBatch, count: int) -> Types:
@@ -168,8 +194,13 @@ def table_ids(batch: ServedBatch, packets: Numbers) -> Numbers:
     return batch.numbers_at(batch.offsets[packets] + EVENT_AT + HEADER_BYTES, TABLE_ID_BYTES)
 
 
-def _tables(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
-    maps = np.flatnonzero(types == EventType.TABLE_MAP)
+def folded(name: bytes) -> bytes:
+    """The name of a schema or table without regard to case, in any alphabet."""
+    return name.decode(errors="replace").casefold().encode()
+
+
+def mapped_tables(batch: ServedBatch, maps: Numbers) -> dict[int, set[tuple[bytes, bytes]]]:
+    """The `folded` schemas and tables of these TABLE_MAP events, by their numbers."""
     events = batch.offsets[maps] + EVENT_AT
     names = events + BODY_AT + 2 + batch.numbers_at(events + BODY_AT, 1)
     ends = names + 1 + batch.numbers_at(names, 1)
@@ -178,7 +209,12 @@ def _tables(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
         body = head[BODY_AT - HEADER_BYTES :] or b"\0"
         schema, name = body[1 : 1 + body[0]], body[3 + body[0] :]
         number = int.from_bytes(head[:TABLE_ID_BYTES], "little")
-        named.setdefault(number, set()).add((schema.lower(), name.lower()))
+        named.setdefault(number, set()).add((folded(schema), folded(name)))
+    return named
+
+
+def _tables(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
+    named = mapped_tables(batch, np.flatnonzero(types == EventType.TABLE_MAP))
     found = {(*table, int(EventType.TABLE_MAP)) for each in named.values() for table in each}
     rows = np.flatnonzero(ROWS[types])
     numbers = table_ids(batch, rows)

@@ -177,13 +177,13 @@ class EndedLog:
         rows = await self._log.read_rows(after_index, limit, join_after=join_after)
         return await self._until_end(rows)
 
-    async def find_row(self, file: FileRow, position: int) -> Row | None:
+    async def find_row(self, file: FileRow, position: int, *, joined: bool = False) -> Row | None:
         row = self._log.state.file(file.ordinal)
         if row is None:
             return None
         if (file.ordinal, position) >= (self._end.ordinal, self._end.position):
             position = self._end.position - 1  # a row that begins at the end is excluded
-        found = await self._log.find_row(row, position)
+        found = await self._log.find_row(row, position, joined=joined)
         return None if found is None else (await self._until_end([found]))[0]
 
     async def read_batch(self, row: Row) -> ServedBatch:

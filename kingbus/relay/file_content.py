@@ -13,7 +13,7 @@ from kingbus.binlog.header import FILE_MAGIC, FIRST_POSITION
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_batch import PACKET_HEADER, event_bytes
+from kingbus.relay.served_batch import PACKET_HEADER, event_ends, events_of
 from kingbus.relay.served_rows import PurgedWhileReadingError, Row
 from kingbus.relay.walk import FileWalk
 
@@ -85,7 +85,7 @@ class _Reading:
     def __init__(self, log: ChannelLog, file: FileRow) -> None:
         self._log = log
         self._file = file
-        self._parts: list[bytes] = []
+        self._parts: list[memoryview] = []
 
     async def read(self, start: int, stop: int) -> bytes:
         row = await self._find(position_at(self._file, start))
@@ -103,7 +103,7 @@ class _Reading:
 
     async def _find(self, position: int) -> Row:
         """The row in which the event with the byte at `position` begins."""
-        row = await self._log.find_row(self._file, position)
+        row = await self._log.find_row(self._file, position, joined=True)
         if row is not None and row.row.begins_in_event:
             row = await self._log.find_row(self._file, row.row.start_position)
         if row is None or row.row.file != self._file.ordinal:
@@ -126,6 +126,12 @@ class _Reading:
             if end <= start:
                 return end
         batch = await walk.batch(row)
-        data = await self._log.in_thread(partial(event_bytes, batch, row.row.packets))
-        self._parts.append(data[max(start - at, 0) : max(stop - at, 0)])
-        return at + len(data)
+        # Only the packets with the bytes that are wanted: a span may reach far beyond them.
+        ends = at + event_ends(batch, row.row.packets)
+        first, last = ends.searchsorted((start + 1, stop)).tolist()
+        packets = slice(first, min(last + 1, row.row.packets))
+        if packets.start < packets.stop:
+            data = await self._log.in_thread(partial(events_of, batch, packets))
+            at = int(ends[first - 1]) if first else at
+            self._parts.append(data[max(start - at, 0) : stop - at])
+        return int(ends[-1])

@@ -23,8 +23,8 @@ from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import ServedState
 from kingbus.relay.spans.layout import Layout
 from kingbus.relay.spans.reading import SpanEntries, SpanReader, SpanRows
-from kingbus.relay.spans.runs import SPAN_BYTES, Stored, continues, join, runs_of
-from kingbus.storage.errors import StorageError
+from kingbus.relay.spans.runs import Stored, continues, has_room, join, runs_of
+from kingbus.storage.errors import CorruptRecordError, FatalStorageError, StorageError
 
 POLL_SECONDS: Final = 1.0
 STEP_ROWS: Final = 256
@@ -41,7 +41,6 @@ _log = get_logger("replication")
 class NoteRows(SpanRows, Protocol):
     """The database; see `StateStore`."""
 
-    def last_span(self, channel: int) -> Span | None: ...
     def write_spans(
         self, channel: int, spans: Sequence[tuple[Span, bytes]], *, replaces: int
     ) -> None: ...
@@ -139,6 +138,8 @@ class SpanNoter:
             drafts = await channel.in_thread(partial(self._drafts, number, progress, visible, crc))
         except (CompactedError, UnavailableError):
             return 0  # purged or replaced meanwhile
+        except FatalStorageError:
+            raise
         except StorageError as error:
             self._report(error)
             return 0
@@ -182,7 +183,7 @@ class SpanNoter:
                     drafts[-1:] = self._with_run(drafts[-1:], after, run, has_checksums)
                 else:
                     drafts.append(self._alone(after, run[0], rows_after[run[0][0]], has_checksums))
-            except StorageError as error:
+            except CorruptRecordError as error:
                 # Readers of these entries find the damage themselves, and all others can pass.
                 self._report(error)
                 row = join([each for _, each in run]) if is_small else run[0][1]
@@ -214,7 +215,9 @@ class SpanNoter:
         for before in newest:
             if before.layout is None or before.contents is None:
                 break
-            if before.row.bytes < SPAN_BYTES and continues(before.row, rows[0]):
+            if has_room(before.row.bytes, before.first, indexes[-1]) and continues(
+                before.row, rows[0]
+            ):
                 newest, after, first = [], before.after, before.first
                 rows, layout = (before.row, *rows), before.layout.followed_by(layout, packets)
                 contents = before.contents.union(contents)

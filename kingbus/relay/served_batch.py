@@ -6,7 +6,7 @@ share one object, which never changes.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -44,6 +44,7 @@ class ServedBatch:
         self.size = len(data) + int.from_bytes(data[:LENGTH_BYTES], "little")
         """Bytes in memory after parsing. The first batch of a file may have a large meta."""
         self._parts: tuple[EventBatch, memoryview] | None = None
+        self.make_receipts: Callable[[], Receipts] | None = None
 
     @classmethod
     def of(cls, data: bytes | memoryview, meta: EventBatch, packets: memoryview) -> "ServedBatch":
@@ -52,11 +53,13 @@ class ServedBatch:
         return batch
 
     @classmethod
-    def joined(cls, meta: EventBatch, packets: bytes, receipts: Receipts) -> "ServedBatch":
+    def joined(
+        cls, meta: EventBatch, packets: bytes, receipts: Callable[[], Receipts]
+    ) -> "ServedBatch":
         """The batch of several entries."""
         batch = cls.of(b"", meta, memoryview(packets))
         batch.size = len(packets) + len(meta.packet_offsets)
-        batch.receipts = receipts
+        batch.make_receipts = receipts
         return batch
 
     def _decoded(self) -> tuple[EventBatch, memoryview]:
@@ -190,6 +193,8 @@ class ServedBatch:
 
     @cached_property
     def receipts(self) -> Receipts:
+        if self.make_receipts is not None:
+            return self.make_receipts()
         count, meta = len(self.transaction_packets), self.meta
         return Receipts(np.full(count, meta.received_time), np.full(count, meta.caught_up_time))
 
@@ -278,17 +283,27 @@ def event_bytes(
     batch: ServedBatch, packets: int, *, only: npt.NDArray[np.bool_] | None = None
 ) -> bytes:
     """The first packets without packet headers, as they are in the file; with `only`, some."""
-    offsets = batch.offsets[:packets]
-    end = int(batch.offsets[packets])
-    raw = np.frombuffer(batch.packets[:end], np.uint8)
-    if only is None:
-        keep = np.ones(end, dtype=np.bool_)
-    else:
-        keep = only.repeat(np.diff(batch.offsets[: packets + 1]))
+    return bytes(events_of(batch, slice(0, packets), only=only))
+
+
+def events_of(
+    batch: ServedBatch, packets: slice, *, only: npt.NDArray[np.bool_] | None = None
+) -> memoryview:
+    """These packets without packet headers; `only` says for each whether it is wanted."""
+    offsets = batch.offsets[packets.start : packets.stop + 1]
+    raw = np.frombuffer(batch.packets, np.uint8)[offsets[0] : offsets[-1]]
+    keep = np.ones(len(raw), np.bool_) if only is None else only.repeat(np.diff(offsets))
+    starts = offsets[:-1] - offsets[0]
     for at in range(PACKET_HEADER):
-        keep[offsets + at] = False
-    keep[offsets[batch.begins_event[:packets]] + PACKET_HEADER] = False
-    return raw[keep].tobytes()
+        keep[starts + at] = False
+    keep[starts[batch.begins_event[packets]] + PACKET_HEADER] = False
+    return raw[keep].data
+
+
+def event_ends(batch: ServedBatch, packets: int) -> Numbers:
+    """How many bytes of events there are up to the end of each of the first packets."""
+    sizes = np.diff(batch.offsets[: packets + 1]) - PACKET_HEADER - batch.begins_event[:packets]
+    return np.asarray(sizes.cumsum(), np.int64)
 
 
 def marked(

@@ -23,6 +23,7 @@ from kingbus.relay.served_rows import (
     gtids_of,
     shortened,
 )
+from kingbus.state.contents import copy_of
 
 ROWS_AT_ONCE: Final = 256
 STEP_BYTES: Final = 1 << 20
@@ -45,8 +46,7 @@ class FileWalk:
     def __init__(
         self, log: Readable, file: FileRow, *, first: int = 0, end: int | None = None
     ) -> None:
-        self.file = FileRow()
-        self.file.CopyFrom(file)
+        self.file = copy_of(file)
         self._log = log
         self._pace = log.pacing.reader()
         self._rows: deque[Row] = deque()
@@ -62,8 +62,8 @@ class FileWalk:
     ) -> "FileWalk":
         """A walk that begins at or before the event at this position."""
         is_held = file.first_index < INDEX_BASE  # an archived file can only be read in order
-        row = await log.find_row(file, position) if is_held and position else None
-        return cls(log, file, first=0 if row is None else row.index, end=end)
+        row = await log.find_row(file, position, joined=True) if is_held and position else None
+        return cls(log, file, first=0 if row is None else row.first, end=end)
 
     async def next_row(self) -> Row | None:
         """The next row; None after the last one, or at the visible end."""
@@ -148,6 +148,8 @@ class Steps:
         self._needs = needs
         self._end = end or (log.state.visible.file, log.state.visible.position)
         self._files = deque(file for file in files if file.ordinal <= self._end[0])
+        if self._files:  # the open file may be cut before its turn, which its walk must notice
+            self._files.append(copy_of(self._files.pop()))
         self._first, self._position = first, position
         self._walk: FileWalk | None = None
         self._is_taken = False  # the last row was needed
@@ -183,6 +185,8 @@ class Steps:
         if noted is not None and not await self._log.in_thread(lambda: self._needs(*noted())):
             return None
         end = self._end[1] if file.ordinal == self._end[0] else None
+        if 0 < self._position < file.cut_position:
+            raise PurgedWhileReadingError(f"{file.served_name} is purged up to {file.cut_position}")
         if self._position:
             return await FileWalk.at(self._log, file, self._position, end=end)
         return FileWalk(self._log, file, first=self._first, end=end)

@@ -105,7 +105,7 @@ async def read_binlog_events(
 
 async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") -> bool:
     """Collect the rows; False if the position is neither an event's start nor the end."""
-    first = await log.find_row(row, position)
+    first = await log.find_row(row, position, joined=True)
     if first is None:
         begins = max(row.start_position, row.cut_position)
         if position > begins:
@@ -119,7 +119,7 @@ async def _fill_from(log: Readable, row: FileRow, position: int, page: "_Page") 
     while (found := await rows.next_row()) is not None:
         if page.take(await rows.batch(found), found.row.packets, position):
             return True
-        if not page.found:
+        if not page.found and found.index >= first.index:
             # No event starts there, or the position is the end of the file.
             return position >= row.end_position
     return True

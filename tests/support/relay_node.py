@@ -126,9 +126,9 @@ class MemoryDatabase:
         notes = self._of(channel).notes
         return [notes[index] for index in sorted(notes) if index >= first_index][:limit]
 
-    def last_span(self, channel: int) -> Span | None:
+    def last_span(self, channel: int, index: int = 1 << 63) -> Span | None:
         notes = self._of(channel).notes
-        return notes[max(notes)] if notes else None
+        return notes.get(max((first for first in notes if first <= index), default=0))
 
     def span_layout(self, channel: int, last_index: int) -> bytes | None:
         return self._of(channel).layouts.get(last_index)

@@ -121,16 +121,26 @@ class HttpConnection:
         return event
 
     async def _send(self, event: h11.Event) -> None:
-        data = self._http.send(event) or b""
-        for start in range(0, len(data), PIECE_BYTES):
+        data = memoryview(self._http.send(event) or b"")
+        while data:
             self._slot.mark_idle()
             try:
                 with trio.fail_after(SEND_SECONDS_MAX):
-                    await self._stream.send_all(data[start : start + PIECE_BYTES])
+                    data = data[await self._send_some(data) :]
             except (trio.BrokenResourceError, trio.TooSlowError):
                 raise _GoneError from None
             finally:
                 self._slot.mark_active()
+
+    async def _send_some(self, data: memoryview) -> int:
+        """Send a part; returns its size. A socket takes what fits, which saves calls."""
+        if len(data) > PIECE_BYTES and isinstance(self._stream, trio.SocketStream):
+            try:
+                return await self._stream.socket.send(data)
+            except OSError as error:
+                raise trio.BrokenResourceError from error
+        await self._stream.send_all(data[:PIECE_BYTES])
+        return min(len(data), PIECE_BYTES)
 
     # One request ---------------------------------------------------------------------------------
 

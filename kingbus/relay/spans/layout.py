@@ -83,12 +83,14 @@ class Layout:
 
     def batch(self, packets: bytes) -> ServedBatch:
         """The batch with these packets. Each transaction keeps its own entry's time of receipt."""
+        return ServedBatch.joined(self.meta, packets, self._receipts)
+
+    def _receipts(self) -> Receipts:
         counts = self._column(_TRANSACTIONS)
-        receipts = Receipts(
+        return Receipts(
             received=self._column(_RECEIVED).repeat(counts),
             caught_up=self._column(_CAUGHT_UP).repeat(counts),
         )
-        return ServedBatch.joined(self.meta, packets, receipts)
 
     def encode(self) -> bytes:
         """The stored form. It has differences instead of numbers, which compress to a tenth."""

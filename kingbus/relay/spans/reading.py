@@ -32,6 +32,7 @@ class SpanRows(Protocol):
         self, channel: int, first_index: int, limit: int
     ) -> list[tuple[int, BatchRow]]: ...
     def spans(self, channel: int, first_index: int, limit: int) -> list[Span]: ...
+    def last_span(self, channel: int, index: int = ...) -> Span | None: ...
     def span_layout(self, channel: int, last_index: int) -> bytes | None: ...
 
 
@@ -74,6 +75,11 @@ class SpanReader:
                 break
             noted.append(self._row(note))
         return stored, noted
+
+    def around(self, channel: int, index: int, *, visible_index: int) -> Row | None:
+        """The noted row with this entry, if there is one that ends before `visible_index`."""
+        note = self._database.last_span(channel, index)
+        return self._row(note) if note and index <= note.last_index < visible_index else None
 
     def _row(self, note: Span) -> Row:
         return Row(

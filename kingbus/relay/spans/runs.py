@@ -17,6 +17,8 @@ from kingbus.state.steady_batches import ONE_INTERVAL
 
 SPAN_BYTES: Final = 1 << 20
 """A span ends once it has this many bytes, like a batch under load."""
+SPAN_ENTRIES: Final = 8192
+"""It also ends within this many entries of any channel, because those between are read over."""
 SMALL_BYTES: Final = 256 << 10
 """A larger entry costs little beside its bytes, and may be sent without being read."""
 
@@ -34,6 +36,11 @@ def is_small(row: BatchRow) -> bool:
         # Not so if it was shortened, or has part of a large event.
         and row.bytes == row.end_position - row.start_position + EVENT_AT * row.packets
     )
+
+
+def has_room(size: int, first: int, last: int) -> bool:
+    """Whether a span of this size, from entry `first` on, can go on up to entry `last`."""
+    return size < SPAN_BYTES and last - first < SPAN_ENTRIES
 
 
 def continues(before: BatchRow, row: BatchRow) -> bool:
@@ -56,7 +63,9 @@ def runs_of(rows: Sequence[Stored]) -> Iterator[tuple[list[Stored], bool]]:
     for stored, (_, following) in pairwise(rows):
         row = stored[1]
         joins = not following.begins_in_transaction and is_small(row)
-        if run and not (joins and size < SPAN_BYTES and continues(run[-1][1], row)):
+        if run and not (
+            joins and has_room(size, run[0][0], stored[0]) and continues(run[-1][1], row)
+        ):
             yield run, True
             run, size = [], 0
         if joins:

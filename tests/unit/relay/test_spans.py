@@ -14,14 +14,19 @@ from kingbus.binlog.ingest import IngestStream
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
+from kingbus.recovery.dependents import find_dependents
 from kingbus.recovery.ends import find_end
+from kingbus.recovery.statements import Table
 from kingbus.relay import noting
 from kingbus.relay.gtid_position import position_before
+from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.relay.spans import runs
+from kingbus.relay.walk import Steps
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.command import encode
-from kingbus.storage.at_rest import AtRest, RestKey
+from kingbus.storage.at_rest import AtRest, Keyring, RestKey
 from kingbus.storage.errors import CorruptRecordError
+from kingbus.storage.log import LogStore
 from kingbus.storage.state_store import StateStore
 from tests.support import changes, events
 from tests.support.channel_node import add_channel, cut, remove_channel
@@ -50,7 +55,6 @@ def short_spans():
     """A span of about ten transactions, noted in steps of four."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(runs, "SPAN_BYTES", 2500)
-        patch.setattr(noting, "SPAN_BYTES", 2500)
         patch.setattr(noting, "STEP_ROWS", 4)
         yield
 
@@ -284,6 +288,22 @@ async def test_a_search_reads_only_spans_that_may_match(criteria, expected) -> N
     assert node.log.reads <= len(expected) + 2  # the newest entries have no note
 
 
+async def test_names_match_in_any_case_of_any_alphabet() -> None:
+    """With `lower_case_table_names`, statements have a name as typed, and rows in lower case."""
+    node, file = RelayNode(), shop(30)
+    changes.run(file, 31, "ALTER TABLE Заказы DROP COLUMN a")
+    for number in range(32, 60):
+        changes.change(file, number, [("insert", "shop.заказы" if number == 50 else "shop.t", 1)])
+    hold_as_committed(node, file)
+    await note_all(noter_of(node))
+    forget_batches(node)
+    assert numbers(await found(node.relay, table=Table("shop", "ЗАКАЗЫ"))) == [31, 50]
+    assert numbers(await found(node.relay, table=Table("shop", "Заказы"), kind="insert")) == [50]
+    end = await find_end(node.relay, after=gtids("a:59"))
+    later = await find_dependents(node.relay, gtids("a:31"), end, listed_max=9)
+    assert later.dependent == gtids("a:50")
+
+
 # -- notes are derived data -----------------------------------------------------------------------
 
 
@@ -355,6 +375,49 @@ async def test_the_notes_of_a_sealed_log_show_no_names(tmp_path: Path, level: in
 
 def all_bytes(directory: Path) -> bytes:
     return b"".join(each.read_bytes() for each in directory.rglob("*") if each.is_file())
+
+
+async def test_notes_stay_sealed_while_the_log_has_sealed_entries(tmp_path: Path) -> None:
+    key = RestKey.of(ClusterSecret.of(bytes(32)))
+    node = DiskNode(tmp_path, at_rest=AtRest(key=key))
+    hold_as_committed(node, shop())
+    node.close()
+    store = LogStore.open(
+        node.directory, segment_bytes=1 << 20, reserve_bytes=1 << 30, keys=Keyring([key])
+    )
+    try:
+        assert b"orders" not in store.seal_note(b"orders")
+    finally:
+        store.abandon()
+
+
+async def test_notes_keep_no_text_of_a_statement() -> None:
+    node, file = RelayNode(), shop(20)
+    changes.run(file, 21, "CREATE USER app IDENTIFIED BY 's3cret'")
+    changes.run(file, 22, "DROP TABLE t")
+    hold_as_committed(node, file)
+    await note_all(noter_of(node))
+    assert not any(b"s3cret" in note.contents for note in node.database.notes.values())
+    forget_batches(node)
+    assert numbers(await found(node.relay, text="BY 'S3CRET'")) == [21]
+
+
+async def test_a_cut_before_a_reader_comes_to_the_file_is_an_error() -> None:
+    node, second = RelayNode(), new_file(2, 100)
+    changes.change(second, 101, [("delete", "shop.users", 1)])
+    hold_as_committed(node, shop(), second)
+    steps = Steps(node.relay, node.relay.state.files, lambda *_: True)
+    while (await steps.next()).parts:
+        pass
+    cut(node)
+    with pytest.raises(PurgedWhileReadingError):
+        await steps.next()
+
+
+async def test_a_span_of_a_quiet_channel_ends_within_a_stretch_of_the_log(monkeypatch) -> None:
+    monkeypatch.setattr(runs, "SPAN_ENTRIES", 5)
+    node = await noted(RelayNode())
+    assert max(it.last_index - it.first_index for it in node.database.notes.values()) < 5
 
 
 async def test_nothing_is_noted_on_a_full_disk() -> None:
