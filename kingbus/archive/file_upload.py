@@ -42,6 +42,7 @@ class FileUpload:
         self._sum = hashlib.sha256()
         self._chunks: list[int] = []
         self._crcs: list[int] = []
+        self._unsent: list[bytes | memoryview] = []
 
     async def run(
         self, after: GtidSet, compression: str, may_go_on: Callable[[], bool]
@@ -54,17 +55,15 @@ class FileUpload:
             if there is not None
             else await self._runner(self._store.upload, key)
         )
-        part = bytearray()
         for at in range(0, self._size, CHUNK_BYTES):
             if not may_go_on():
                 return None
             data = await self._read(min(CHUNK_BYTES, self._size - at))
-            part += await self._runner(self._pack, data, compression)
-            while len(part) >= PART_BYTES:
-                await self._put(target, bytes(part[:PART_BYTES]))
-                del part[:PART_BYTES]
-        if part:
-            await self._put(target, bytes(part))
+            await self._runner(self._pack, data, compression)
+            while sum(map(len, self._unsent)) >= PART_BYTES:
+                await self._put(target)
+        if self._unsent:
+            await self._put(target)
         await self._runner(target.finish)
         await self._check(key)
         return ArchivedFile(
@@ -78,16 +77,23 @@ class FileUpload:
             crcs=tuple(self._crcs),
         )
 
-    def _pack(self, data: bytes, compression: str) -> bytes:
+    def _pack(self, data: bytes, compression: str) -> None:
         self._sum.update(data)
         packed = pack(data, compression)
         self._chunks.append(len(packed))
         self._crcs.append(crc32(data))
-        return packed
+        self._unsent.append(packed)
 
-    async def _put(self, target: Upload, data: bytes) -> None:
-        if await self._runner(target.put, data):
-            metrics.ARCHIVE_BYTES.inc(len(data))
+    async def _put(self, target: Upload) -> None:
+        metrics.ARCHIVE_BYTES.inc(await self._runner(self._put_part, target))
+
+    def _put_part(self, target: Upload) -> int:
+        """Upload the next part, copying it only once; returns the bytes that had to be sent."""
+        *whole, last = self._unsent
+        view, room = memoryview(last), PART_BYTES - sum(map(len, whole))
+        part = b"".join((*whole, view[:room]))
+        self._unsent = [view[room:]] if len(view) > room else []
+        return len(part) if target.put(part) else 0
 
     async def _check(self, key: str) -> None:
         size, expected = await self._runner(self._store.size, key), sum(self._chunks)

@@ -7,13 +7,12 @@ Must not know who reads.
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import partial
 
 from kingbus.binlog.header import FILE_MAGIC, FIRST_POSITION
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.relay.served_batch import PACKET_HEADER, event_ends, events_of
+from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch, event_ends, events_of
 from kingbus.relay.served_rows import PurgedWhileReadingError, Row
 from kingbus.relay.walk import FileWalk
 
@@ -85,7 +84,9 @@ class _Reading:
     def __init__(self, log: ChannelLog, file: FileRow) -> None:
         self._log = log
         self._file = file
-        self._parts: list[memoryview] = []
+        self._parts: list[
+            tuple[ServedBatch, slice, slice]
+        ] = []  # packets, and bytes of their events
 
     async def read(self, start: int, stop: int) -> bytes:
         row = await self._find(position_at(self._file, start))
@@ -96,7 +97,10 @@ class _Reading:
             if (each := await walk.next_row()) is None:
                 raise self._purged()
             at = await self._take(walk, each, at, start, stop)
-        return b"".join(self._parts)
+        return await self._log.in_thread(self._joined)
+
+    def _joined(self) -> bytes:
+        return b"".join([events_of(batch, packets)[part] for batch, packets, part in self._parts])
 
     def _purged(self) -> PurgedWhileReadingError:
         return PurgedWhileReadingError(f"{self._file.served_name} has been purged")
@@ -131,7 +135,6 @@ class _Reading:
         first, last = ends.searchsorted((start + 1, stop)).tolist()
         packets = slice(first, min(last + 1, row.row.packets))
         if packets.start < packets.stop:
-            data = await self._log.in_thread(partial(events_of, batch, packets))
             at = int(ends[first - 1]) if first else at
-            self._parts.append(data[max(start - at, 0) : stop - at])
+            self._parts.append((batch, packets, slice(max(start - at, 0), stop - at)))
         return int(ends[-1])

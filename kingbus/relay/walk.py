@@ -25,7 +25,8 @@ from kingbus.relay.served_rows import (
 )
 from kingbus.state.contents import copy_of
 
-ROWS_AT_ONCE: Final = 256
+ROWS_AT_FIRST, ROWS_AT_ONCE = 8, 256
+"""Many walks are short: an export makes one for every few megabytes."""
 STEP_BYTES: Final = 1 << 20
 """Read in one step: some milliseconds of work, after which a reader can be cancelled."""
 
@@ -53,6 +54,7 @@ class FileWalk:
         self._first = max(first, self.file.first_index)
         self._end = end
         self._last_index = 0  # of the rows that were read
+        self._limit = ROWS_AT_FIRST
         self._is_over = False
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
 
@@ -83,7 +85,8 @@ class FileWalk:
             if file.first_index >= INDEX_BASE:  # this opens it, to be read in order
                 self._last_index = file.first_index - 1
                 await log.read_start(file)
-        rows = await log.read_rows(self._last_index, ROWS_AT_ONCE, join_after=self._last_index)
+        rows = await log.read_rows(self._last_index, self._limit, join_after=self._last_index)
+        self._limit = ROWS_AT_ONCE
         own = [row for row in rows if row.row.file == file.ordinal]
         has_last = file.closed and bool(own) and own[-1].index >= file.last_index
         self._is_over = not rows or len(own) < len(rows) or has_last

@@ -26,9 +26,9 @@ from kingbus.replicas.made_events import Made
 from kingbus.replicas.next_packets import NextPackets
 from kingbus.replicas.streams import FileNotSendableError, InThread
 
-SLICE_BYTES: Final = 512 << 10
-"""Bytes copied and sent at once. Large enough to make a send's fixed cost negligible, and small
-enough that a thousand stalled replicas hold only half a gigabyte."""
+SLICE_BYTES: Final = 576 << 10
+"""Bytes copied and sent at once. Large enough that a span takes two sends, and small enough that a
+thousand stalled replicas hold little more than half a gigabyte."""
 UNASKED: Final = bytes((MARK, 0))
 """The semi-sync header of an event that needs no acknowledgement."""
 

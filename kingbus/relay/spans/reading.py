@@ -76,10 +76,10 @@ class SpanReader:
             noted.append(self._row(note))
         return stored, noted
 
-    def around(self, channel: int, index: int, *, visible_index: int) -> Row | None:
-        """The noted row with this entry, if there is one that ends before `visible_index`."""
-        note = self._database.last_span(channel, index)
-        return self._row(note) if note and index <= note.last_index < visible_index else None
+    def around(self, channel: int, index: int, *, before: int) -> Row | None:
+        """The noted row that reaches over this index, if it ends before the index `before`."""
+        note = self._database.last_span(channel, index) if index < before else None
+        return self._row(note) if note and index <= note.last_index < before else None
 
     def _row(self, note: Span) -> Row:
         return Row(

@@ -1113,8 +1113,8 @@ async def test_a_large_batch_goes_out_in_slices() -> None:
     replica = await node.dump(by_position())
 
     assert b"".join(replica.stored) == file.bytes()
-    assert 512 << 10 < max(replica.sizes) <= 601 << 10, "one packet alone is not cut"
-    assert sorted(replica.sizes)[-2] <= 512 << 10
+    assert 576 << 10 < max(replica.sizes) <= 601 << 10, "one packet alone is not cut"
+    assert sorted(replica.sizes)[-2] <= 576 << 10
 
 
 async def test_a_large_packet_is_not_cut_by_cancellation() -> None:

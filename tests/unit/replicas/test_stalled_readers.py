@@ -24,7 +24,7 @@ from tests.support.relay_node import RelayNode, by_gtid
 
 READERS = 50
 EACH_MAX = 2 << 20
-"""A slice of 512 KiB in a form or three, and what tasks take; a fifth of what is to be sent."""
+"""A slice of 576 KiB in a form or three, and what tasks take; a fifth of what is to be sent."""
 
 
 class Stalling:
