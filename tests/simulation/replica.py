@@ -134,7 +134,7 @@ class Replica:
         state = dump.host.relay.state
         last = min(begin.file.last_index, state.visible.index)
         row = dump.host.relay.default._search(
-            begin.file.ordinal, begin.file.first_index, last, begin.position
+            begin.file.ordinal, begin.file.first_index, last, begin.position, spans_before=0
         )
         assert row is not None, "a file has a row for each of its visible positions"
         row = clipped(row, state.visible)

@@ -645,6 +645,8 @@ async def test_a_new_leader_gets_to_know_who_is_up_before_it_refuses():
             return node
 
         await (await next_leader("b")).membership.promote(learner.id)
+        # Until it has applied its promotion, it does not stand for election.
+        await eventually(lambda: not cluster.members["x"].node.cluster.require(learner.id).learner)
         await (await next_leader("x")).membership.remove(cluster.ids["a"])
         cluster.reserve("y")
         node = await next_leader("c")
