@@ -23,7 +23,7 @@ BASE = (
 LAYERS = (  # lowest first
     BASE,
     "raft mysql binlog membership",
-    "net security rows",
+    "net security rows statements",
     "state storage filtering",
     "config health",
     "transport",
@@ -32,7 +32,7 @@ LAYERS = (  # lowest first
     "accounts retention",
     "sql",
     "source",
-    "replicas",
+    "replicas servers",
     "archive",
     "recovery",
     "admin undo",
@@ -41,7 +41,7 @@ LAYERS = (  # lowest first
     "cli",
     "__main__",
 )
-PURE = frozenset({"raft", "mysql", "binlog", "membership", "state", "filtering"})
+PURE = frozenset({"raft", "mysql", "binlog", "membership", "state", "statements", "filtering"})
 IMPURE_MODULES = frozenset(
     {
         "trio",
@@ -72,7 +72,7 @@ SOLE_IMPORTERS = {
         "kingbus/cli/recover/target.py",
         "kingbus/cli/recover/undo/session.py",
         "kingbus/cli/doctor/replica_servers.py",
-        "kingbus/cli/common/servers.py",
+        "kingbus/servers/client.py",
         "kingbus/cli/server/probe.py",
         "kingbus/source/connection.py",
         "kingbus/source/driver.py",

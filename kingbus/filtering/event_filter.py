@@ -15,10 +15,10 @@ from kingbus.binlog.table_map import BODY_AT, TRUNCATED, table_names
 from kingbus.filtering import kinds
 from kingbus.filtering.kinds import ROWS_FLAGS_AT, STATEMENT_END
 from kingbus.filtering.outbox import NeedsGtidsError, Outbox, UnfilterableError, WrongTablesError
-from kingbus.filtering.query_events import Frame, Query, bare_query, completed_xid, frame_of
 from kingbus.filtering.savepoints import NAMES_MAX, Savepoints
 from kingbus.filtering.statements import Action, Verdict, judge
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.statements.query_events import Frame, Query, bare_query, completed_xid, frame_of
 
 HELD_BYTES_MAX: Final = 16 << 20
 """Of the table maps or variables of one statement."""

@@ -20,8 +20,8 @@ from kingbus.filtering import kinds
 from kingbus.filtering.event_filter import COMMIT, SUPPRESS_USE, is_wanted
 from kingbus.filtering.kinds import ROWS_FLAGS_AT, STATEMENT_END
 from kingbus.filtering.outbox import Packets, UnfilterableError
-from kingbus.filtering.query_events import Frame, Query, frame_of
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.statements.query_events import Frame, Query, frame_of
 
 EVENT_AT: Final = PACKET_HEADER + 1
 _KINDS: Final = np.frombuffer(kinds.OF_TYPE, np.uint8)

@@ -13,7 +13,8 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.binlog import charsets
-from kingbus.filtering.statement_reader import (
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.statements.reader import (
     ANSI_QUOTES,
     NO_BACKSLASH_ESCAPES,
     UTF8,
@@ -23,8 +24,7 @@ from kingbus.filtering.statement_reader import (
     StatementReader,
     unreadable,
 )
-from kingbus.filtering.table_definitions import read_definition, text_without
-from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.statements.table_definitions import read_definition, text_without
 from kingbus.texts import plain
 
 

@@ -20,9 +20,9 @@ from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX
 from kingbus.filtering import kinds
 from kingbus.filtering.event_filter import EventFilter
 from kingbus.filtering.outbox import CHUNK_BYTES, Outbox, Overrun, Packets, UnfilterableError
-from kingbus.filtering.query_events import Query, completed_xid
 from kingbus.filtering.row_runs import EVENT_AT, RowRuns
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.statements.query_events import Query, completed_xid
 
 RUN_EVENTS_MIN: Final = 40
 """Fewer events are filtered faster one by one."""

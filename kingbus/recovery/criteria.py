@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

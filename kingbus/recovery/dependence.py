@@ -27,7 +27,7 @@ from kingbus.recovery.descriptions import (
     rows_query_of,
 )
 from kingbus.recovery.row_counts import ROW_EVENTS, Form, Images, TableRows
-from kingbus.recovery.statements import (
+from kingbus.statements.statement import (
     ALL_TABLES,
     DDL,
     DELETE,

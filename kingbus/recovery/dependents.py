@@ -24,12 +24,12 @@ from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.dependence import Dependence, Finding, Tracer
 from kingbus.recovery.prefilter import Relevant, may_match
 from kingbus.recovery.scanner import TURN, events_in
-from kingbus.recovery.statements import ALL_TABLES, Table
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.relay.walk import Needs, Steps
+from kingbus.statements.statement import ALL_TABLES, Table
 
 TABLES_MAX: Final = 20
 """With more tables, reading every transaction is cheaper than looking for each table."""

@@ -19,9 +19,9 @@ from kingbus.binlog.payload import EVENT_BYTES_MAX, PayloadReader
 from kingbus.binlog.payload import is_whole as is_whole_inside
 from kingbus.binlog.table_map import uncompressed
 from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.phrases import phrase_of
 from kingbus.recovery.row_counts import ROW_EVENTS, UNPACKED_BYTES_MAX, TableRows
-from kingbus.recovery.statements import DDL, Table, read_statement
+from kingbus.statements.phrases import phrase_of
+from kingbus.statements.statement import DDL, Table, read_statement
 
 TABLES_MAX: Final = 4096
 """The maximum number of cached table descriptions."""

@@ -7,7 +7,7 @@ import re
 from collections import Counter
 from typing import Final
 
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 
 LINE_BYTES_MAX: Final = 64 << 20
 """The rows of a table with a longer line are not counted."""

@@ -13,8 +13,6 @@ from typing import Final
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.filtering.programs import program_of
-from kingbus.filtering.query_events import Query
 from kingbus.filtering.statements import Action, Verdict, judge
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
@@ -24,11 +22,13 @@ from kingbus.recovery.descriptions import query_of
 from kingbus.recovery.plan_statements import LEFT_OUT_MAX
 from kingbus.recovery.prefilter import Relevant
 from kingbus.recovery.scanner import events_in
-from kingbus.recovery.statements import ALL_TABLES, read_statement
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
+from kingbus.statements.programs import program_of
+from kingbus.statements.query_events import Query
+from kingbus.statements.statement import ALL_TABLES, read_statement
 
 REFUSED_MAX: Final = LEFT_OUT_MAX + 1
 """So many cannot be left out, so the recovery is impossible whatever follows."""

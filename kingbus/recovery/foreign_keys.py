@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 
 KEYS: Final = (
     "SELECT constraint_schema, table_name, constraint_name, referenced_table_schema,"

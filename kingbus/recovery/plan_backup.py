@@ -30,7 +30,7 @@ from kingbus.recovery.dump_contents import (
     is_dump,
     lacking_end,
 )
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 from kingbus.texts import plain
 
 NAMES: Final = (

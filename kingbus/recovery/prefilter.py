@@ -12,9 +12,7 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.packet_layout import EVENT_AT
 from kingbus.binlog.table_map import BODY_AT
 from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.phrases import phrase_of
 from kingbus.recovery.row_counts import ROW_EVENTS
-from kingbus.recovery.statements import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table
 from kingbus.relay.contents import (
     ANNOTATIONS,
     COMPRESSED,
@@ -29,6 +27,8 @@ from kingbus.relay.contents import (
     types_of,
 )
 from kingbus.relay.served_batch import Numbers, ServedBatch
+from kingbus.statements.phrases import phrase_of
+from kingbus.statements.statement import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table
 
 _WORDS_MAX: Final = 3
 """Words of a phrase that are looked for; each takes a pass over the batch."""

@@ -19,11 +19,11 @@ from kingbus.recovery.criteria import Criteria, Found
 from kingbus.recovery.ends import EndError
 from kingbus.recovery.search import Search, find_beside
 from kingbus.recovery.search_limits import not_logged
-from kingbus.recovery.statements import KINDS, Table
 from kingbus.recovery.times import TimeError, parse_time
 from kingbus.recovery.xa_outcomes import PREPARED, ROLLED_BACK, with_outcomes
 from kingbus.relay.served_rows import Readable, ServedState
 from kingbus.state.gaps import before_files, missing_before
+from kingbus.statements.statement import KINDS, Table
 from kingbus.texts import plain
 
 OPTIONS: Final = ("table", "kind", "gtid", "statement", "time", "from", "to")

@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.statements import DDL
+from kingbus.statements.statement import DDL
 
 SILENT_SECONDS_MAX: Final = 5
 """A connected source sends events or heartbeats more often than this."""

@@ -14,11 +14,11 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.prefilter import Relevant, may_match
-from kingbus.recovery.statements import Table
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch, event_bytes
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.relay.walk import Progress, Steps
+from kingbus.statements.statement import Table
 
 
 class Part(NamedTuple):

@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 
-from kingbus.recovery.statements import Table
 from kingbus.rows.definitions import Definition
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.rows.table_maps import decode_table_map
+from kingbus.statements.statement import Table
 
 
 class Decoders:

@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.recovery.descriptions import STATEMENT_CHARS_MAX
 from kingbus.recovery.foreign_keys import ForeignKey
-from kingbus.recovery.statements import DELETE, UPDATE, Table
+from kingbus.statements.statement import DELETE, UPDATE, Table
 from kingbus.undo.shapes import Shape, in_sql
 
 RUN_TRIGGERS: Final = "--run-triggers"

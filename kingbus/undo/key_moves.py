@@ -8,9 +8,9 @@ from itertools import compress, zip_longest
 from typing import NamedTuple
 
 from kingbus.recovery.foreign_keys import ForeignKey
-from kingbus.recovery.statements import DELETE
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import NULL
+from kingbus.statements.statement import DELETE
 from kingbus.undo.changes import Image, filled
 from kingbus.undo.decoders import Decoders
 from kingbus.undo.key_weights import Key

@@ -12,7 +12,7 @@ from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.recovery.descriptions import HEAD_CHARS, QUERIES, query_of
 from kingbus.recovery.foreign_keys import ForeignKey
 from kingbus.recovery.row_counts import ROW_EVENTS
-from kingbus.recovery.statements import DDL, INSERT, Table, read_statement
+from kingbus.statements.statement import DDL, INSERT, Table, read_statement
 from kingbus.undo.event_cutter import EventCutter
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.spools import Run

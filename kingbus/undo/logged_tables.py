@@ -4,10 +4,10 @@ import heapq
 from collections.abc import Callable, Iterator
 from itertools import zip_longest
 
-from kingbus.recovery.statements import DELETE, INSERT, Table
 from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import NULL
+from kingbus.statements.statement import DELETE, INSERT, Table
 from kingbus.undo.changes import (
     Change,
     Fate,

@@ -11,7 +11,7 @@ from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.binlog.table_map import BODY_AT
 from kingbus.recovery.descriptions import HEAD_CHARS, QUERIES, query_of
 from kingbus.recovery.row_counts import ROW_EVENTS
-from kingbus.recovery.statements import DDL, Table, read_statement
+from kingbus.statements.statement import DDL, Table, read_statement
 from kingbus.texts import plain
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.event_cutter import EventCutter

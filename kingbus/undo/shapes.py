@@ -7,8 +7,8 @@ from itertools import groupby
 from typing import Any, Final
 
 from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
-from kingbus.recovery.statements import Table
 from kingbus.rows.definitions import Definition, definitions
+from kingbus.statements.statement import Table
 from kingbus.undo.errors import RefusedError
 
 Ask = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]

@@ -6,7 +6,7 @@ from typing import IO, Final, NamedTuple
 
 from kingbus.binlog.events import table_id
 from kingbus.binlog.table_map import BODY_AT, table_names
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 
 _HEAD: Final = Struct("III")
 """The turn, the number of the table map, and the size of the event."""

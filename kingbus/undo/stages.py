@@ -16,7 +16,7 @@ from enum import IntEnum
 from typing import Final
 
 from kingbus.recovery.foreign_keys import ForeignKey
-from kingbus.recovery.statements import DELETE, INSERT, UPDATE
+from kingbus.statements.statement import DELETE, INSERT, UPDATE
 from kingbus.undo.changes import Change, Fate, compared
 from kingbus.undo.logged_tables import LoggedTable
 from kingbus.undo.shapes import in_sql, quoted

@@ -13,11 +13,11 @@ import pymysql
 import pymysql.cursors
 
 from kingbus.api_types import ReplicaData
-from kingbus.cli.common.servers import BY_WORKER, connected, renamed
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.recovery.plan_statements import Dialect
 from kingbus.security.secrets import Secret
+from kingbus.servers.client import BY_WORKER, connected, renamed
 from kingbus.source.clear_login import PasswordWithheldError
 from kingbus.source.driver import Parts
 from kingbus.source.driver_errors import with_mapped_errors

@@ -11,7 +11,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.recover.checks import knows_its_set, own_writes
 from kingbus.cli.recover.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import lacking, text_of
-from kingbus.recovery.statements import INSERT, UPDATE, Table
+from kingbus.statements.statement import INSERT, UPDATE, Table
 from kingbus.texts import plain
 
 NAMED_MAX: Final = 3

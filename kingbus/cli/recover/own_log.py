@@ -16,9 +16,9 @@ from kingbus.mysql.constants import DumpFlag
 from kingbus.recovery.descriptions import QUERIES, query_of
 from kingbus.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.recovery.row_counts import TableRows
-from kingbus.recovery.statements import read_statement
 from kingbus.source.commands import by_set
 from kingbus.source.driver import Parts
+from kingbus.statements.statement import read_statement
 
 _BEGINS: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))
 _OF_FILES: Final = HEARTBEAT_TYPES | {

@@ -17,7 +17,7 @@ from kingbus.recovery.plan import text_of
 from kingbus.recovery.plan_backup import BackupState
 from kingbus.recovery.plan_statements import LEFT_OUT_MAX, each_gtid
 from kingbus.recovery.question import transactions
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 from kingbus.texts import plain
 
 BEHIND_SECONDS: Final = 5

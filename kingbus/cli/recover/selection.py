@@ -16,7 +16,7 @@ from kingbus.inputs.table_patterns import TablePatterns, pattern_for
 from kingbus.recovery.foreign_keys import HIDDEN, ForeignKey
 from kingbus.recovery.plan import lacking, one_transaction
 from kingbus.recovery.plan_statements import LEFT_OUT_MAX
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 from kingbus.texts import plain, shell_word
 
 _WHOLE: Final = "restore a backup of all tables, and recover it without --only"

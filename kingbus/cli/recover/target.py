@@ -14,7 +14,6 @@ import pymysql.cursors
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
-from kingbus.cli.common.servers import BY_WORKER, connected, renamed
 from kingbus.cli.recover.own_log import leave_tables_alone, was_applied
 from kingbus.cli.recover.target_status import (
     Replication,
@@ -27,9 +26,10 @@ from kingbus.inputs.reasons import driver_message
 from kingbus.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.recovery.plan_statements import Dialect, quoted
-from kingbus.recovery.statements import DELETE, UPDATE, Table
 from kingbus.security.secrets import Secret
+from kingbus.servers.client import BY_WORKER, connected, renamed
 from kingbus.source.driver import Parts
+from kingbus.statements.statement import DELETE, UPDATE, Table
 
 CONNECT_SECONDS_MAX: Final = 10.0
 ANSWER_SECONDS_MAX: Final = 600.0

@@ -14,13 +14,13 @@ from kingbus.recovery.filter_survey import survey_filter
 from kingbus.recovery.plan_start import contained_at
 from kingbus.recovery.ranges import read_ranges
 from kingbus.recovery.search import find_beside
-from kingbus.recovery.statements import Table
 from kingbus.recovery.table_log import read_table_log
 from kingbus.recovery.xa_outcomes import with_outcomes
 from kingbus.relay.file_content import read_chunk
 from kingbus.relay.noting import SpanNoter
 from kingbus.relay.spans import runs
 from kingbus.sql.binlog_events import read_binlog_events
+from kingbus.statements.statement import Table
 from tests.support.recovery.searches import found
 from tests.support.relay_logs import BinlogFile, packets_of
 from tests.support.relay_node import RelayNode, Replica

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from kingbus.archive.archived_file import CATALOGUE, FILES
-from kingbus.recovery.statements import Table
 from kingbus.recovery.whole_log import whole_log
+from kingbus.statements.statement import Table
 from tests.support import changes
 from tests.support.archived_node import ArchivedNode
 from tests.support.recovery.searches import found, new_file, numbers

@@ -15,11 +15,11 @@ from kingbus.binlog.checksum import is_intact
 from kingbus.binlog.event_types import EventType as Type
 from kingbus.binlog.header import EventHeader
 from kingbus.filtering.outbox import Packets, UnfilterableError
-from kingbus.filtering.query_events import Query
 from kingbus.filtering.savepoints import Savepoints
 from kingbus.filtering.stream import FilteredStream
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.replicas.transaction_bounds import unfilterable
+from kingbus.statements.query_events import Query
 
 FULL = 0xFFFFFF
 TABLES = [(b"shop", b"a"), (b"crm", b"people"), (b"crm", b"secret"), (b"secret", b"a")]

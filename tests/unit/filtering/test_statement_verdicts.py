@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.filtering.statement_reader import ANSI_QUOTES, NO_BACKSLASH_ESCAPES, UTF8
 from kingbus.filtering.statements import Action, Verdict, judge
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.statements.reader import ANSI_QUOTES, NO_BACKSLASH_ESCAPES, UTF8
 
 PATTERNS = TablePatterns.parse("shop.*,crm.a,crm.b,crm.é")
 

@@ -13,7 +13,7 @@ import zstandard
 from kingbus.binlog.gtid import GtidSet
 from kingbus.recovery import plan_backup
 from kingbus.recovery.plan_backup import BackupError, BackupState, read_backup, said_in
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 
 A = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 B = "591a7517-fe17-11eb-8760-baab1b5962e1"

@@ -11,9 +11,9 @@ from kingbus.recovery import moments, scanner
 from kingbus.recovery.criteria import Criteria, Found
 from kingbus.recovery.ends import EndError
 from kingbus.recovery.search import Search, find_beside
-from kingbus.recovery.statements import Table
 from kingbus.recovery.whole_log import whole_log
 from kingbus.relay import walk
+from kingbus.statements.statement import Table
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.changes import START, Change, change, load, run
 from tests.support.recovery.searches import found, new_file, numbers

@@ -6,8 +6,8 @@ import trio
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from kingbus.recovery.statements import Table
 from kingbus.recovery.table_log import Part, read_table_log
+from kingbus.statements.statement import Table
 from tests.support.changes import change
 from tests.support.recovery.searches import found, new_file, numbers
 from tests.support.relay_logs import packets_of

@@ -16,7 +16,6 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
 from kingbus.recovery.dependents import find_dependents
 from kingbus.recovery.ends import find_end
-from kingbus.recovery.statements import Table
 from kingbus.relay import noting
 from kingbus.relay.gtid_position import position_before
 from kingbus.relay.served_rows import PurgedWhileReadingError
@@ -24,6 +23,7 @@ from kingbus.relay.spans import runs
 from kingbus.relay.walk import Steps
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.command import encode
+from kingbus.statements.statement import Table
 from kingbus.storage.at_rest import AtRest, Keyring, RestKey
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.log import LogStore

@@ -8,7 +8,7 @@ from kingbus.binlog.checksum import with_crc
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 from kingbus.undo.mistakes import Mistake
 
 

@@ -1,6 +1,6 @@
 """What is taken for harmless must be harmless."""
 
-from kingbus.recovery.statements import Table
+from kingbus.statements.statement import Table
 from kingbus.undo.hazards import may_alter
 from kingbus.undo.shapes import is_granted, may_write
 

@@ -15,8 +15,8 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import pattern_for
 from kingbus.recovery.plan_statements import each_gtid
 from kingbus.recovery.question import transactions
-from kingbus.recovery.statements import DDL, Table
 from kingbus.recovery.xa_outcomes import COMMITTED
+from kingbus.statements.statement import DDL, Table
 from kingbus.texts import plain
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.hazards import may_alter

@@ -15,10 +15,10 @@ from kingbus.cli.recover.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, Ser
 from kingbus.cli.recover.undo.table_work import TableWork
 from kingbus.errors import KingbusError
 from kingbus.recovery.question import transactions
-from kingbus.recovery.statements import DELETE, Table
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import LAX_MODE
+from kingbus.statements.statement import DELETE, Table
 from kingbus.texts import plain
 from kingbus.undo import hazards
 from kingbus.undo.decoders import Decoders

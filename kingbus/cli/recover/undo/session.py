@@ -11,12 +11,12 @@ from typing import Any, Final, cast
 import pymysql
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.common.servers import connected, renamed
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.reasons import driver_message
 from kingbus.rows.sessions import LAX_MODE, SESSION, STRICT_MODE, needs_lax_mode
 from kingbus.security.secrets import Secret
+from kingbus.servers.client import connected, renamed
 
 DUPLICATE: Final = frozenset((1022, 1062, 1586))
 NO_PARENT: Final = frozenset((1216, 1452))

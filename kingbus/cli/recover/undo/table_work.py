@@ -5,7 +5,7 @@ from typing import Final
 
 from kingbus.cli.recover.undo.reports import TableReport
 from kingbus.cli.recover.undo.session import DUPLICATE, ServerError, Session
-from kingbus.recovery.statements import DELETE, INSERT, UPDATE
+from kingbus.statements.statement import DELETE, INSERT, UPDATE
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.hazards import moved_keys
 from kingbus.undo.logged_tables import LoggedTable

@@ -13,7 +13,6 @@ import pymysql.cursors
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
-from kingbus.cli.common.servers import BY_WORKER, connected, renamed
 from kingbus.cli.source.promotion import statements
 from kingbus.cli.source.promotion.observations import (
     Link,
@@ -28,6 +27,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.inputs.reasons import driver_message
 from kingbus.recovery.plan_statements import Dialect, quoted
 from kingbus.security.secrets import Secret
+from kingbus.servers.client import BY_WORKER, connected, renamed
 from kingbus.source.driver import Parts
 
 Row = dict[str, Any]

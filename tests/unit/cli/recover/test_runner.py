@@ -15,8 +15,8 @@ from kingbus.inputs.addresses import Address
 from kingbus.recovery.plan import one_transaction
 from kingbus.recovery.plan_backup import BackupState
 from kingbus.recovery.plan_statements import Dialect
-from kingbus.recovery.statements import Table
 from kingbus.security.secrets import Secret
+from kingbus.statements.statement import Table
 from tests.support.admin.held_log import SOURCE, hold
 from tests.support.admin.running_api import RunningApi
 from tests.support.cli.restored_servers import OWN, RESTORED

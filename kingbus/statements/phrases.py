@@ -9,7 +9,7 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from kingbus.recovery.statements import Table, read_statement
+from kingbus.statements.statement import Table, read_statement
 
 COMPARED_CHARS_MAX: Final = 256 << 10
 """Beyond this part of a statement, only the literal text is found."""

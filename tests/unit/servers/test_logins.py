@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 import trio
 
-from kingbus.cli.common.servers import connected
 from kingbus.security.secrets import Secret
+from kingbus.servers.client import connected
 from kingbus.source.server_info import SourceRefusedError
 from tests.support.password_asker import PasswordAsker
 

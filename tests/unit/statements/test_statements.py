@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.recovery.statements import Table, read_statement
+from kingbus.statements.statement import Table, read_statement
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Final
 
 from kingbus.binlog import charsets
-from kingbus.filtering.statement_reader import (
+from kingbus.statements.reader import (
     UTF8,
     Dialect,
     Name,

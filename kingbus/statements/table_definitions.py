@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.filtering.statement_reader import Name, StatementReader
+from kingbus.statements.reader import Name, StatementReader
 
 _SEQUENCE_FUNCTIONS: Final = frozenset({"NEXTVAL", "LASTVAL", "SETVAL"})
 

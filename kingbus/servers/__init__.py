@@ -1,0 +1,6 @@
+"""MySQL and MariaDB servers that a command logs in to with the operator's account.
+
+| module | contains |
+|---|---|
+| `client` | the login, and a blocking client |
+"""
