@@ -11,13 +11,13 @@ from kingbus.statements.statement import Table
 class Criteria:
     """Conditions that a transaction must all meet; each default allows everything.
 
-    `kind` is one of `statements.KINDS`. With `table` and `kind`, that table was changed in that
+    `kind` is one of `statement.KINDS`. With `tables` and `kind`, one of them was changed in that
     way. `text` is as for `phrases`. Times are in microseconds, both inclusive. `position` is
-    where the transaction begins in its file. `min_rows` counts the rows of `table` and `kind`; an
-    unknown number meets it.
+    where the transaction begins in its file. `min_rows` counts the rows of `tables` and `kind`;
+    an unknown number meets it.
     """
 
-    table: Table | None = None
+    tables: tuple[Table, ...] = ()
     kind: str = ""
     text: str = ""
     gtids: GtidSet | None = None
@@ -25,6 +25,10 @@ class Criteria:
     until: int | None = None
     position: int | None = None
     min_rows: int = 0
+
+    def allows(self, table: Table, kind: str) -> bool:
+        """Whether this change of this table meets `tables` and `kind`."""
+        return self.kind in {"", kind} and (not self.tables or any(map(table.meets, self.tables)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

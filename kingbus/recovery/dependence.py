@@ -8,7 +8,6 @@ compared, every change of the table counts.
 Must not know where events come from, or what follows from a dependence.
 """
 
-import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -18,23 +17,20 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.recovery.descriptions import (
-    HEAD_CHARS,
-    QUERIES,
-    TEXTS,
-    Tables,
-    query_of,
-    rows_query_of,
-)
+from kingbus.recovery.descriptions import TEXTS, Tables, rows_query_of
 from kingbus.recovery.row_counts import ROW_EVENTS, Form, Images, TableRows
 from kingbus.statements.statement import (
     ALL_TABLES,
     DDL,
     DELETE,
     INSERT,
+    QUERIES,
     UPDATE,
+    Effect,
+    Statement,
     Table,
-    read_statement,
+    read_among,
+    statement_of,
 )
 
 ROWS_MAX: Final = 1_000_000
@@ -44,14 +40,6 @@ table counts."""
 STATEMENT: Final = "statement"
 """A kind in `Tracer.left_out_changes`, for tables of statements that may change others too."""
 ANY: Final = Table(ALL_TABLES, ALL_TABLES)
-
-_HARMLESS: Final = re.compile(
-    r"(?is)\s*(?:/\*.*?\*/\s*)*+(?:(?:analyze|optimize)\s+(?:\w+\s+)?tables?"
-    r"|flush|grant|revoke|set\s+password|\w+\s+(?:user|role))\b"
-)
-"""These leave the definitions and rows of tables alone."""
-_TRUNCATE: Final = re.compile(r"(?is)\s*(?:/\*.*?\*/\s*)*+truncate\b")
-_READS: Final = re.compile(r"(?i)\b(?:from|join|like)[\s(]+(?:`?[\w$]+`?\.)?`?([\w$]+)")
 
 
 class Dependence(IntEnum):
@@ -131,7 +119,7 @@ class Tracer:
             elif type_ in ROW_EVENTS and (table := self._maps.get(table_id(event))) is not None:
                 self._rows(table, event, is_whole=is_whole)
             elif type_ in QUERIES:
-                self._statement(*query_of(event))
+                self._statement(statement_of(event))
             elif type_ in TEXTS:
                 self._read = self._read_by(rows_query_of(event))
         except MalformedEventError:
@@ -251,21 +239,23 @@ class Tracer:
 
     # -- statements ---------------------------------------------------------------------------
 
-    def _statement(self, text: str, schema: str) -> None:
-        found = read_statement(text[:HEAD_CHARS], schema)
+    def _statement(self, found: Statement) -> None:
         self._read = []
-        if not found.kind or _HARMLESS.match(text[:HEAD_CHARS]):
+        if found.effect in {Effect.NONE, Effect.ADMINISTERS}:
             return
+        if found.is_unreadable:
+            self.take_unreadable()
         if self._left_out:
             for name in found.tables if found.kind != DDL else ():
                 self.left_out_changes[STATEMENT, name] = None
             if not found.tables:
                 self.left_out_changes[STATEMENT, ANY] = None
             for name in found.tables:
-                self._leave_out_statement(name, found.kind, text)
+                self._leave_out_statement(name, found)
             return
         written = [trace for name in found.tables for trace in self._traces_of(name)]
-        read = [each for each in self._read_by(text) if not any(each is own for own in written)]
+        read = self._read_by(found.text, found.sql_mode)
+        read = [each for each in read if not any(each is own for own in written)]
         for name in found.tables:
             for trace in self._traces_of(name):
                 self._note(_judge_statement(trace, found.kind), found.kind, name, trace)
@@ -283,19 +273,21 @@ class Tracer:
                     other.is_blurred = True
                     other.is_reshaped |= trace.is_reshaped
 
-    def _leave_out_statement(self, name: Table, kind: str, text: str) -> None:
+    def _leave_out_statement(self, name: Table, statement: Statement) -> None:
+        kind = statement.kind
         self.left_out_changes[kind, name] = None
         trace = self._trace_of(name)
-        if kind == DDL and _TRUNCATE.match(text):
+        if statement.effect is Effect.EMPTIES:
             trace.is_emptied = True
         elif kind == DDL:
             trace.is_reshaped = True
         elif kind != DELETE:
             trace.is_blurred = True
 
-    def _read_by(self, text: str) -> list[_Trace]:
+    def _read_by(self, text: str, sql_mode: int = 0) -> list[_Trace]:
         """The traces of tables that a statement seems to read, in whatever schema."""
-        names = {name.casefold() for name in _READS.findall(text[:HEAD_CHARS])}
+        names = {table.name.casefold() for table in self._traces if table.name != ALL_TABLES}
+        names = read_among(names, text, sql_mode=sql_mode)
         return [trace for each, trace in self._traces.items() if each.name.casefold() in names]
 
 

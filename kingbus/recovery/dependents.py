@@ -125,7 +125,7 @@ class _Reader:
         if len(tables) > TABLES_MAX or any(each.schema == ALL_TABLES for each in tables):
             return None
         named = (Criteria(text=each.name) for each in tables if each.name != ALL_TABLES)
-        return [*(Criteria(table=each) for each in tables), *named]
+        return [*(Criteria(tables=(each,)) for each in tables), *named]
 
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         self._crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0

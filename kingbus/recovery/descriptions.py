@@ -4,57 +4,34 @@ from collections import OrderedDict
 from struct import Struct
 from typing import Final
 
-from kingbus.binlog import charsets
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
-    LOAD_BYTES,
-    QUERY_POST_HEADER,
-    QueryHead,
-    query_text,
     table_id,
 )
 from kingbus.binlog.header import HEADER_BYTES
-from kingbus.binlog.payload import EVENT_BYTES_MAX, PayloadReader
+from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.payload import is_whole as is_whole_inside
-from kingbus.binlog.table_map import uncompressed
 from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.row_counts import ROW_EVENTS, UNPACKED_BYTES_MAX, TableRows
+from kingbus.recovery.row_counts import ROW_EVENTS, TableRows
 from kingbus.statements.phrases import phrase_of
-from kingbus.statements.statement import DDL, Table, read_statement
+from kingbus.statements.statement import DDL, QUERIES, Table, statement_of
 
 TABLES_MAX: Final = 4096
 """The maximum number of cached table descriptions."""
 STATEMENT_CHARS_MAX: Final = 1000
 """The characters kept of a statement's text."""
 UNCOUNTED_BYTES_MAX: Final = 4 << 20
-HEAD_CHARS: Final = 1 << 20
-"""Bytes of a statement that are read to find its tables."""
 _SERVER_ID_AT: Final = 5
 # Plain integers, because looking up enumeration members is slow.
 _TABLE_MAP: Final = int(EventType.TABLE_MAP)
 _PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
 _XA_PREPARE: Final = int(EventType.XA_PREPARE)
-QUERIES: Final = frozenset(
-    {EventType.QUERY, EventType.EXECUTE_LOAD_QUERY, EventType.QUERY_COMPRESSED}
-)
 TEXTS: Final = frozenset({EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS})
 _WEIGHTS: Final = {int(each): 256 for each in EventType if "ROWS_COMPRESSED" in each.name}
 """Events are decompressed together to be counted, and each may grow a thousandfold."""
 _XID: Final = Struct("<?iII")
 """Whether it commits in one phase, the format, and the lengths of the id's two parts."""
-
-
-def query_of(event: bytes) -> tuple[str, str]:
-    """The statement in one of `QUERIES`, and its current schema. Raises MalformedEventError."""
-    type_ = event[4]
-    if type_ == EventType.EXECUTE_LOAD_QUERY:
-        event = event[:QUERY_POST_HEADER] + event[QUERY_POST_HEADER + LOAD_BYTES :]
-    head = QueryHead.decode(event, crc_bytes=0)
-    statement = query_text(event, crc_bytes=0)
-    if type_ == EventType.QUERY_COMPRESSED:
-        statement = uncompressed(statement, 0, bytes_max=UNPACKED_BYTES_MAX, head=EVENT_BYTES_MAX)
-    return charsets.text_of(statement, head.collation), head.schema.decode(errors="replace")
 
 
 def rows_query_of(event: bytes) -> str:
@@ -108,7 +85,7 @@ class Description:
         """Of an XA transaction that is only prepared here."""
         self.is_counted = counts
         self._says_text = not criteria.text
-        self._is_unreadable = False
+        self._is_unreadable = self._has_unknown_tables = False
         self._criteria = criteria
         self._phrase = phrase_of(criteria.text)
         self._annotation = ""  # the statement whose tables follow, unless it matched
@@ -121,25 +98,20 @@ class Description:
     @property
     def matches(self) -> bool:
         """Whether it meets the conditions that depend on events, or cannot be read to tell."""
-        table, kind = self._criteria.table, self._criteria.kind
+        tables, kind = self._criteria.tables, self._criteria.kind
         if self._is_unreadable:
             return True
         if self._criteria.min_rows and self._has_too_few_rows():
             return False
-        if table is None:
+        if not tables or self._has_unknown_tables:
             return self._says_text and (not kind or kind in self.kinds)
-        return self._says_text and any(
-            table.meets(each) and kind in {"", done} for each, done in self.changes
-        )
+        return self._says_text and any(self._criteria.allows(*change) for change in self.changes)
 
     def _has_too_few_rows(self) -> bool:
         if self.rows() is None:
             return False
-        table, kind = self._criteria.table, self._criteria.kind
         return self._criteria.min_rows > sum(
-            rows
-            for (each, done), rows in self.changes.items()
-            if (table is None or table.meets(each)) and kind in {"", done}
+            rows for change, rows in self.changes.items() if self._criteria.allows(*change)
         )
 
     def rows(self) -> int | None:
@@ -232,12 +204,12 @@ class Description:
         self.kinds[kind] = self.kinds.get(kind, 0) + rows
 
     def _read_query(self, event: bytes) -> None:
-        text, schema = query_of(event)
-        found = read_statement(text[:HEAD_CHARS], schema)
+        found = statement_of(event)
         if not found.kind:
             return
         self.thread_id = int.from_bytes(event[HEADER_BYTES : HEADER_BYTES + 4], "little")
-        self._say(text, schema)
+        self._say(found.text, found.schema)
+        self._has_unknown_tables |= found.is_unreadable
         self.kinds.setdefault(found.kind, 0)
         for table in found.tables:
             self._changed(table, found.kind, 0)

@@ -18,7 +18,6 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.dependents import read_from
-from kingbus.recovery.descriptions import query_of
 from kingbus.recovery.plan_statements import LEFT_OUT_MAX
 from kingbus.recovery.prefilter import Relevant
 from kingbus.recovery.scanner import events_in
@@ -28,7 +27,7 @@ from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.statements.programs import program_of
 from kingbus.statements.query_events import Query
-from kingbus.statements.statement import ALL_TABLES, read_statement
+from kingbus.statements.statement import ALL_TABLES, statement_of
 
 REFUSED_MAX: Final = LEFT_OUT_MAX + 1
 """So many cannot be left out, so the recovery is impossible whatever follows."""
@@ -84,11 +83,10 @@ class _Reader:
             self._last = batch.transaction_before(row.row.packets) or self._last
 
     def _statement(self, gtid: str, event: bytes, server_version: str) -> None:
-        decoded, database = query_of(event)
-        statement = read_statement(decoded, database)
+        statement = statement_of(event)
         if not statement.kind:
             return
-        query, patterns = Query.decode(event), self._patterns
+        query, patterns, database = Query.decode(event), self._patterns, statement.schema
         text, mode, charset = query.text(), query.sql_mode, query.charset
         verdict = judge(
             text,
@@ -109,7 +107,7 @@ class _Reader:
         elif own:
             if verdict.loses_keys:
                 self._note(f"a foreign key of {'.'.join(own[0])}", gtid)
-            if not decoded.startswith("DROP"):  # which is logged for a missing table too
+            if statement.verb != "DROP":  # which is logged for a missing table too
                 self.found.unseen.intersection_update(patterns.unmatched(own))
 
     def _note(self, what: str, gtid: str) -> None:

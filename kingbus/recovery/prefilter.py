@@ -3,6 +3,7 @@
 No match is missed; candidates are read afterwards to verify them.
 """
 
+from functools import reduce
 from typing import Final
 
 import numpy as np
@@ -68,7 +69,7 @@ class Relevant:
     def packets(self, batch: ServedBatch, count: int) -> Numbers | None:
         """Packets with such events among the first `count` ones; None if all may match."""
         criteria = self._criteria
-        if criteria.table is None and not criteria.kind and not criteria.text:
+        if not criteria.tables and not criteria.kind and not criteria.text:
             return None
         types = types_of(batch, count)
         parts = [np.flatnonzero(COMPRESSED[types])]
@@ -95,20 +96,14 @@ class Relevant:
     # -- changed rows -----------------------------------------------------------------------
 
     def _with_rows(self, batch: ServedBatch, types: Types) -> Numbers:
-        table, kind = self._criteria.table, self._criteria.kind
+        tables, kind = self._criteria.tables, self._criteria.kind
         if kind == DDL:
             return _NONE
         rows = np.flatnonzero(_ROWS[kind][types]) if kind else _NONE
-        if table is None:
+        if not tables:
             return rows
-        data = np.frombuffer(batch.packets, np.uint8)
-        maps = np.flatnonzero(types == EventType.TABLE_MAP)
-        if str(table).isascii():
-            maps = maps[_with_names(data, batch.offsets[maps] + EVENT_AT + BODY_AT, table)]
-        else:  # the case of other letters is not in one bit
-            named = mapped_tables(batch, maps).items()
-            own = [number for number, names in named if any(_is(table, *it) for it in names)]
-            maps = maps[np.isin(table_ids(batch, maps), own)]
+        every = np.flatnonzero(types == EventType.TABLE_MAP)
+        maps = reduce(np.union1d, (_maps_of(table, batch, every) for table in tables))
         if not kind:
             return maps
         self._ids.update(table_ids(batch, maps).tolist())
@@ -129,7 +124,7 @@ class Relevant:
             others = [word for word, does in _KIND_OF_WORD.items() if does != self._criteria.kind]
             matters = ~np.isin(words, others)
             queries, texts, ends = queries[matters], texts[matters], ends[matters]
-        names = _names(self._criteria.table)
+        names = _names(self._criteria.tables)
         if not names:
             return queries
         view = batch.packets
@@ -163,6 +158,17 @@ class Relevant:
 _NONE: Final = np.zeros(0, dtype=np.int64)
 
 
+def _maps_of(table: Table, batch: ServedBatch, maps: Numbers) -> Numbers:
+    """Those of these TABLE_MAP events that describe the table."""
+    if str(table).isascii():
+        data = np.frombuffer(batch.packets, np.uint8)
+        return maps[_with_names(data, batch.offsets[maps] + EVENT_AT + BODY_AT, table)]
+    # The case of other letters is not in one bit.
+    named = mapped_tables(batch, maps).items()
+    own = [number for number, names in named if any(_is(table, *it) for it in names)]
+    return maps[np.isin(table_ids(batch, maps), own)]
+
+
 def may_match(criteria: Criteria, contents: Contents | None) -> bool:
     """False only if `Relevant.packets` finds nothing in a part of the log with these contents."""
     if contents is None or contents.has_compressed:
@@ -171,21 +177,25 @@ def may_match(criteria: Criteria, contents: Contents | None) -> bool:
         return contents.has_annotations or all(
             map(contents.may_say, _words(criteria.text) or [b""])
         )
-    if criteria.table is None and not criteria.kind:
+    if not criteria.tables and not criteria.kind:
         return True
-    has_name = any(map(contents.may_say, _names(criteria.table) or [b""]))
+    has_name = any(map(contents.may_say, _names(criteria.tables) or [b""]))
     return has_name or _may_have_rows(criteria, contents)
 
 
 def _may_have_rows(criteria: Criteria, contents: Contents) -> bool:
-    table, kind = criteria.table, criteria.kind
+    tables, kind = criteria.tables, criteria.kind
     if kind == DDL or contents.tables is None:
         return kind != DDL
     events = [each for each in contents.tables if not kind or _ROWS[kind][each[2]]]
-    if table is None:
+    if not tables:
         return bool(events)
     # An event without names is of a table that was mapped in the batch before.
-    return any(_is(table, schema, name) or (kind and not name) for schema, name, _ in events)
+    return any(
+        _is(table, schema, name) or (kind and not name)
+        for schema, name, _ in events
+        for table in tables
+    )
 
 
 def _is(table: Table, schema: bytes, name: bytes) -> bool:
@@ -194,13 +204,14 @@ def _is(table: Table, schema: bytes, name: bytes) -> bool:
     return is_named and schema == folded(table.schema.encode())
 
 
-def _names(table: Table | None) -> list[bytes]:
-    """Texts, one of which is in every statement about the table; none if that is uncertain."""
-    if table is None or table.name == ALL_TABLES:
+def _names(tables: tuple[Table, ...]) -> list[bytes]:
+    """Texts, one of which is in every statement about the tables; none if that is uncertain."""
+    if not tables or any(table.name == ALL_TABLES for table in tables):
         return []
     # Other character sets and quotation marks are encoded differently.
-    plain = all(each.isascii() and each not in '`"' for each in str(table))
-    return [table.name.lower().encode(), b"database", b"schema"] if plain else []
+    if not all(letter.isascii() and letter not in '`"' for letter in "".join(map(str, tables))):
+        return []
+    return [*(table.name.lower().encode() for table in tables), b"database", b"schema"]
 
 
 def _words(text: str) -> list[bytes]:

@@ -14,6 +14,7 @@ import trio
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid
 from kingbus.binlog.mariadb_gtid import key_of, parse_gtid
 from kingbus.errors import KingbusError
+from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.recovery.commit_times import MICROSECONDS
 from kingbus.recovery.criteria import Criteria, Found
 from kingbus.recovery.ends import EndError
@@ -23,7 +24,7 @@ from kingbus.recovery.times import TimeError, parse_time
 from kingbus.recovery.xa_outcomes import PREPARED, ROLLED_BACK, with_outcomes
 from kingbus.relay.served_rows import Readable, ServedState
 from kingbus.state.gaps import before_files, missing_before
-from kingbus.statements.statement import KINDS, Table
+from kingbus.statements.statement import ALL_TABLES, KINDS, Table
 from kingbus.texts import plain
 
 OPTIONS: Final = ("table", "kind", "gtid", "statement", "time", "from", "to")
@@ -60,7 +61,7 @@ class Question:
         self.limit = limit
         self.moment = _microseconds(given, "time")
         self.criteria = Criteria(
-            table=_table(given.get("table", "")),
+            tables=_tables(given.get("table", "")),
             kind=_kind(given.get("kind", "")),
             text=given.get("statement", ""),
             gtids=gtids,
@@ -93,15 +94,21 @@ def transactions(text: str) -> GtidSet:
     return found
 
 
-def _table(text: str) -> Table | None:
+def _tables(text: str) -> tuple[Table, ...]:
+    """Read a list as `--tables` takes it, or one name that has unusual characters unquoted."""
     if not text:
-        return None
-    schema, _, name = text.replace("`", "").partition(".")
-    if not (schema and name):
-        raise QuestionError(
-            f"table: {text!r} has no schema", hint="Write SCHEMA.TABLE, or SCHEMA.* for all."
-        )
-    return Table(schema, name)
+        return ()
+    try:
+        names = TablePatterns.parse(text).names
+    except ValueError as error:
+        schema, _, name = text.partition(".")
+        if "`" in text or "," in text or "%" in text or "*" in text:
+            raise QuestionError(f"table {error}") from error
+        if not (schema and name):
+            hint = "Write SCHEMA.TABLE, or SCHEMA.* for all."
+            raise QuestionError(f"table: {text!r} has no schema", hint=hint) from error
+        names = [(schema, name)]
+    return tuple(Table(db, table or ALL_TABLES) for db, table in names)
 
 
 def _kind(text: str) -> str:
@@ -182,7 +189,7 @@ class _Results:
 
     async def flush(self) -> None:
         criteria, held, self._held = self._criteria, self._held, []
-        wants_changes = any((criteria.table, criteria.kind, criteria.text, criteria.min_rows))
+        wants_changes = any((criteria.tables, criteria.kind, criteria.text, criteria.min_rows))
         listed = []
         for each in await with_outcomes(self._log, held):
             name = each.gtid or f"{each.file}:{each.position}"

@@ -20,7 +20,7 @@ def not_logged(criteria: Criteria) -> str:
             "(binlog_rows_query_log_events, binlog_annotate_row_events), so try --table and --kind "
             "without --statement"
         )
-    if (criteria.table is not None or criteria.kind) and criteria.kind != DDL:
+    if (criteria.tables or criteria.kind) and criteria.kind != DDL:
         reasons.append(
             "rows changed by a foreign key's cascade may not be logged, so try the parent table"
         )
@@ -30,7 +30,7 @@ def not_logged(criteria: Criteria) -> str:
         )
     if criteria.kind and criteria.kind != DDL:
         reasons.append("TRUNCATE and DROP are of the kind ddl")
-    if criteria.table is not None or criteria.kind or criteria.text:
+    if criteria.tables or criteria.kind or criteria.text:
         reasons.append("nothing is logged with sql_log_bin=0")
     return "; ".join(reasons)
 

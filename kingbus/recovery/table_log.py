@@ -37,7 +37,7 @@ async def read_table_log(
     take: Callable[[Part], Awaitable[None]],
 ) -> None:
     """Up to the present end; without `tables`, all transactions. Raises what reading raises."""
-    wanted = [Criteria(table=each) for each in tables]
+    wanted = [Criteria(tables=(each,)) for each in tables]
 
     def needs(_gtids: GtidSet, contents: Contents | None) -> bool:
         return not wanted or any(may_match(each, contents) for each in wanted)

@@ -18,13 +18,13 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.criteria import Criteria, Found
-from kingbus.recovery.descriptions import QUERIES, query_of
 from kingbus.recovery.prefilter import Relevant, may_match
 from kingbus.recovery.scanner import events_in
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row
 from kingbus.relay.walk import Steps
+from kingbus.statements.statement import QUERIES, statement_of
 
 PREPARED: Final = "prepared"
 COMMITTED: Final = "committed"
@@ -89,7 +89,7 @@ def _ends(file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> list[_End]
         for packet in packets[np.isin(batch.event_types[packets], list(QUERIES))].tolist():
             event, _, _ = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
             try:
-                found = _END.match(query_of(event)[0])
+                found = _END.match(statement_of(event).text)
             except MalformedEventError:
                 continue
             if found:

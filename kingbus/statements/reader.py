@@ -1,7 +1,6 @@
 """Reads a logged statement as the source did: in its character set and with its `sql_mode`.
 
-The other readers of SQL work on decoded text, and may guess. This one keeps the positions of bytes,
-so that parts can be cut out, and gives up wherever it is unsure.
+It keeps the positions of bytes, so that parts can be cut out, and gives up wherever it is unsure.
 """
 
 import functools
@@ -156,6 +155,12 @@ class StatementReader:
     def has_more(self) -> bool:
         return self._token(self.index) is not None
 
+    @property
+    def has_name(self) -> bool:
+        """Whether the next token can be an identifier."""
+        token = self._token(self.index)
+        return token is not None and token.kind in {"word", "name", "quoted"}
+
     def key(self, ahead: int = 0) -> str:
         """The key of the next token, or of one that far from it."""
         token = self._token(self.index + ahead)
@@ -195,9 +200,9 @@ class StatementReader:
         return self.take_all("IF", "EXISTS") or self.take_all("IF", "NOT", "EXISTS")
 
     def identifier(self) -> str:
-        token = self._token(self.index)
-        if token is None or token.kind not in {"word", "name", "quoted"}:
+        if not self.has_name:
             raise unreadable()
+        token = self._tokens[self.index]
         self.index += 1
         text = self._decoded(token)
         return text[1:-1].replace(text[0] * 2, text[0]) if token.kind == "quoted" else text

@@ -1,38 +1,17 @@
 """What would keep an undo from being exact: triggers, cascading keys, and the later log."""
 
-import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.recovery.descriptions import STATEMENT_CHARS_MAX
 from kingbus.recovery.foreign_keys import ForeignKey
-from kingbus.statements.statement import DELETE, UPDATE, Table
+from kingbus.statements.statement import ALL_TABLES, DELETE, UPDATE, Statement, Table
 from kingbus.undo.shapes import Shape, in_sql
 
 RUN_TRIGGERS: Final = "--run-triggers"
 ACCEPT_CASCADES: Final = "--accept-cascades"
 ASSUME_UNALTERED: Final = "--assume-unaltered"
 VALUES_ONLY: Final = "--values-only"
-
-_COMMENT: Final = re.compile(r"/\*M?!\d*|/\*.*?\*/|\*/", re.DOTALL)
-_HARMLESS: Final = re.compile(
-    r"\s*(ANALYZE|OPTIMIZE|DROP\s+(TRIGGER|INDEX|VIEW|TEMPORARY)|ALTER\s+(DATABASE|SCHEMA)"
-    r"|CREATE(?!\s+OR\s+REPLACE\s+(TABLE|DATABASE|SCHEMA)))\b",
-    re.IGNORECASE,
-)
-_NAME: Final = r"(?:\w++|`[^`]*+`)++"
-_LIST: Final = r"\((?:[^()'\"#]++|'[^'\\]*+'|\((?:[^()'\"#]++|'[^'\\]*+')*+\))*+\)"
-_OF_INDEXES: Final = re.compile(
-    rf"""\s* ALTER \s+ TABLE \s+ {_NAME} (?:\.{_NAME})? (?: \s* (?:
-        ADD \s+ (?:(?:UNIQUE|FULLTEXT|SPATIAL)\s+)? (?:INDEX|KEY|UNIQUE|PARTITION)\b
-            \s* (?:{_NAME})? \s* {_LIST}
-        | DROP \s+ (?:INDEX|KEY) \s+ {_NAME}
-        | (?:ALGORITHM|LOCK) \s*=\s* \w+
-    ) \s* (?:,|\Z) )++""",
-    re.IGNORECASE | re.VERBOSE,
-)
-"""An ALTER TABLE that only adds or drops indexes, or adds partitions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,12 +33,6 @@ def of_unread(unread: Mapping[Table, str]) -> Iterator[Hazard]:
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
         yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")
-
-
-def may_alter(statement: str) -> bool:
-    """Whether DDL that names a table may have changed its columns or rows."""
-    text, is_whole = _COMMENT.sub(" ", statement), len(statement) < STATEMENT_CHARS_MAX
-    return not (_HARMLESS.match(text) or (is_whole and _OF_INDEXES.fullmatch(text)))
 
 
 def of_triggers(shape: Shape, kinds: Collection[str]) -> Iterator[Hazard]:
@@ -102,9 +75,10 @@ def of_cascades(
         yield _unlogged(f"{key} may have changed rows of {key.child} that are not in the log")
 
 
-def of_later_ddl(gtid: str, statement: str) -> Iterator[Hazard]:
-    """For DDL in the schema of deleted rows: nothing shows any more what a dropped key did."""
-    if re.search(r"\bDROP\s+(FOREIGN|CONSTRAINT)\b", statement, re.IGNORECASE):
+def of_later_ddl(gtid: str, statement: Statement, schemas: Collection[str]) -> Iterator[Hazard]:
+    """Nothing shows any more what a dropped key did. Rows were deleted in these `schemas`."""
+    is_near = any(statement.may_name(Table(schema, ALL_TABLES)) for schema in schemas)
+    if is_near and statement.may_drop_constraint:
         yield _unlogged(
             f"{gtid} has dropped a constraint, which may have changed rows that are not in the log"
         )

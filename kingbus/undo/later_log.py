@@ -9,10 +9,9 @@ from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.recovery.descriptions import HEAD_CHARS, QUERIES, query_of
 from kingbus.recovery.foreign_keys import ForeignKey
 from kingbus.recovery.row_counts import ROW_EVENTS
-from kingbus.statements.statement import DDL, INSERT, Table, read_statement
+from kingbus.statements.statement import DDL, INSERT, QUERIES, Statement, Table, statement_of
 from kingbus.undo.event_cutter import EventCutter
 from kingbus.undo.mistakes import Mistake
 from kingbus.undo.spools import Run
@@ -80,17 +79,16 @@ class LaterLog:
                 self._spool.add(event, self._turn)
                 self._ends[table] = self._spool.size
         elif type_ in QUERIES and not event.endswith(b"\0BEGIN"):
-            self._read_statement(*query_of(event))
+            self._read_statement(statement_of(event))
 
     def _matters(self, table: Table) -> bool:
         return table in self.tables and self.tables[table] <= self._turn
 
-    def _read_statement(self, text: str, schema: str) -> None:
-        if text == f"SAVEPOINT `{UNDO_MARK}`":
+    def _read_statement(self, statement: Statement) -> None:
+        if statement.text == f"SAVEPOINT `{UNDO_MARK}`":
             self._borders += self._begun, self._spool.size
             self._begun = self._spool.size
-        statement = read_statement(text[:HEAD_CHARS], schema)
-        if statement.kind != DDL:
+        if statement.kind not in {"", DDL}:
             for table in filter(self._matters, self.tables):
-                if any(map(table.meets, statement.tables)):
+                if statement.may_name(table):
                     self.unread[table] = "they were logged as statements"

@@ -9,9 +9,8 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.binlog.table_map import BODY_AT
-from kingbus.recovery.descriptions import HEAD_CHARS, QUERIES, query_of
 from kingbus.recovery.row_counts import ROW_EVENTS
-from kingbus.statements.statement import DDL, Table, read_statement
+from kingbus.statements.statement import DDL, QUERIES, Statement, Table, statement_of
 from kingbus.texts import plain
 from kingbus.undo.errors import RefusedError
 from kingbus.undo.event_cutter import EventCutter
@@ -78,7 +77,7 @@ class Mistake:
         elif type_ in ROW_EVENTS:
             self._keep(event, ROW_EVENTS[type_])
         elif type_ in QUERIES:
-            self._read_statement(*query_of(event))
+            self._read_statement(statement_of(event))
         elif type_ == EventType.INCIDENT:
             raise RefusedError(f"{self._gtid} is an incident: the source did not log its changes")
 
@@ -95,8 +94,9 @@ class Mistake:
         self.spool.add(event, self._turn)
         use.end = self.spool.size
 
-    def _read_statement(self, text: str, schema: str) -> None:
-        if kind := read_statement(text[:HEAD_CHARS], schema).kind:
+    def _read_statement(self, statement: Statement) -> None:
+        text = statement.text
+        if kind := statement.kind:
             what = "is DDL" if kind == DDL else "was logged in statement format"
             raise RefusedError(
                 f"{self._gtid} {what}, so the log lacks the former values: {plain(text, 120)}"
@@ -110,5 +110,5 @@ class Mistake:
             self.uses = {table: use for table, use in self.uses.items() if use.start < size}
             for use in self.uses.values():
                 use.end = min(use.end, size)
-        elif text.startswith("ROLLBACK"):
+        elif statement.verb == "ROLLBACK":
             raise RefusedError(f"{self._gtid} was rolled back, and the log does not say how far")

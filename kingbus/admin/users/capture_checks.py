@@ -118,7 +118,7 @@ async def _names_in_log(log: Readable, patterns: TablePatterns) -> _Names:
     wanted, deadline = patterns.names, trio.current_time() + SEARCH_SECONDS_MAX
     for done, (db, table) in enumerate(wanted):
         share = max(deadline - trio.current_time(), 0) / (len(wanted) - done)
-        search = Search(log, Criteria(table=Table(db, table or ALL_TABLES)), limit=_FOUND_MAX)
+        search = Search(log, Criteria(tables=(Table(db, table or ALL_TABLES),)), limit=_FOUND_MAX)
         with trio.move_on_after(share), suppress(KingbusError):  # a purge may end the search
             while (found := await search.step()) is not None:
                 names += [

@@ -41,7 +41,10 @@ _COLUMNS: Final = {
 
 def find(
     table: Annotated[
-        str, typer.Option("--table", help="SCHEMA.TABLE that was changed; SCHEMA.* for all.")
+        str,
+        typer.Option(
+            "--table", help="SCHEMA.TABLE or SCHEMA.* that was changed; commas for several."
+        ),
     ] = "",
     kind: Annotated[
         str, typer.Option("--kind", help="How it was changed: ddl, insert, update or delete.")

@@ -9,5 +9,4 @@
 | `any_member` | for a failover, which also moves to another member after --admin |
 | `logins`, `trust` | the stored logins, and how a node's certificate is verified |
 | `cluster_identity` | what tells the login's cluster from another |
-| `servers` | connections to MySQL servers |
 """

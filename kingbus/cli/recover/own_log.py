@@ -8,17 +8,17 @@ from typing import Any, Final, cast
 
 import pymysql
 
-from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.checksum import CRC_BYTES, RESIDUE
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.gtid import GtidSet
+from kingbus.crc import crc32
 from kingbus.mysql.constants import DumpFlag
-from kingbus.recovery.descriptions import QUERIES, query_of
 from kingbus.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.recovery.row_counts import TableRows
 from kingbus.source.commands import by_set
 from kingbus.source.driver import Parts
-from kingbus.statements.statement import read_statement
+from kingbus.statements.statement import QUERIES, statement_of
 
 _BEGINS: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))
 _OF_FILES: Final = HEARTBEAT_TYPES | {
@@ -64,8 +64,10 @@ def leave_tables_alone(
             left -= kind in _BEGINS
             schemas = [TableRows(event).schema] if kind == EventType.TABLE_MAP else []
             if kind in QUERIES:
-                # A checksum may follow the text, and become part of a table's name.
-                schemas = [each.schema for each in read_statement(*query_of(event)).tables]
+                statement = statement_of(event[:-CRC_BYTES] if crc32(event) == RESIDUE else event)
+                if statement.is_unreadable:
+                    return False
+                schemas = [table.schema for table in statement.tables]
             if kind == EventType.TRANSACTION_PAYLOAD or not set(schemas) <= set(SYSTEM_SCHEMAS):
                 return False
     except (pymysql.err.MySQLError, MalformedEventError):

@@ -27,9 +27,10 @@ from tests.support.relay_node import RelayNode, Replica
 
 ORDERS, USERS = Table("shop", "orders"), Table("Shop", "USERS")
 SEARCHES = (
-    {"table": ORDERS},
-    {"table": USERS, "kind": "delete"},
-    {"table": Table("other", "*")},
+    {"tables": (ORDERS,)},
+    {"tables": (ORDERS, USERS), "kind": "update"},
+    {"tables": (USERS,), "kind": "delete"},
+    {"tables": (Table("other", "*"),)},
     {"kind": "ddl"},
     {"kind": "update", "min_rows": 2},
     {"text": "drop table users"},

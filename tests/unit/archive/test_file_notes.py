@@ -46,7 +46,7 @@ async def test_only_files_that_can_match_are_fetched(is_noted: bool, size: int) 
     node, users = await archive_of(is_noted=is_noted, size=size), Table("shop", "users")
     assert await searched(node, table=users) == ([30, 50], [2, 3])
     assert await searched(node, text="drop table shop.users") == ([50], [3])
-    assert await searched(node, table=Table("shop", "items")) == ([], [])
+    assert await searched(node, tables=(Table("shop", "items"),)) == ([], [])
     assert (await searched(node, table=users, kind="delete"))[0] == [30]
 
 
@@ -58,4 +58,4 @@ async def test_a_file_without_usable_notes_is_read(notes: str | None) -> None:
         del fields["notes"]
         node.store.objects[key] = json.dumps(fields | ({"notes": notes} if notes else {})).encode()
     again = ArchivedNode(node.node, store=node.store)
-    assert await searched(again, table=Table("shop", "users")) == ([30, 50], [1, 2, 3, 4])
+    assert await searched(again, tables=(Table("shop", "users"),)) == ([30, 50], [1, 2, 3, 4])

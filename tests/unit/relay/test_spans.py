@@ -275,7 +275,7 @@ async def test_a_replica_that_reconnects_reads_no_span_that_it_has() -> None:
 @pytest.mark.parametrize(
     ("criteria", "expected"),
     [
-        ({"table": ORDERS, "kind": "delete"}, []),
+        ({"tables": (ORDERS,), "kind": "delete"}, []),
         ({"kind": "delete"}, [50]),
         ({"text": "drop table"}, []),
         ({"gtids": gtids("a:50")}, [50]),
@@ -297,8 +297,10 @@ async def test_names_match_in_any_case_of_any_alphabet() -> None:
     hold_as_committed(node, file)
     await note_all(noter_of(node))
     forget_batches(node)
-    assert numbers(await found(node.relay, table=Table("shop", "ЗАКАЗЫ"))) == [31, 50]
-    assert numbers(await found(node.relay, table=Table("shop", "Заказы"), kind="insert")) == [50]
+    assert numbers(await found(node.relay, tables=(Table("shop", "ЗАКАЗЫ"),))) == [31, 50]
+    assert numbers(await found(node.relay, tables=(Table("shop", "Заказы"),), kind="insert")) == [
+        50
+    ]
     end = await find_end(node.relay, after=gtids("a:59"))
     later = await find_dependents(node.relay, gtids("a:31"), end, listed_max=9)
     assert later.dependent == gtids("a:50")

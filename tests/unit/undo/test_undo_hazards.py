@@ -1,15 +1,7 @@
 """What is taken for harmless must be harmless."""
 
 from kingbus.statements.statement import Table
-from kingbus.undo.hazards import may_alter
 from kingbus.undo.shapes import is_granted, may_write
-
-
-def test_later_ddl() -> None:
-    for text in ("/* create */ ALTER TABLE t FORCE", "CREATE OR REPLACE TABLE t", "TRUNCATE t", ""):
-        assert may_alter(text)
-    for text in ("analyze table t", "CREATE INDEX i ON t (a)", "/*!50003 DROP TRIGGER g */"):
-        assert not may_alter(text)
 
 
 def test_triggers() -> None:

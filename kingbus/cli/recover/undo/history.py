@@ -3,7 +3,7 @@
 import base64
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
 from typing import Any, Final
@@ -16,14 +16,15 @@ from kingbus.inputs.table_patterns import pattern_for
 from kingbus.recovery.plan_statements import each_gtid
 from kingbus.recovery.question import transactions
 from kingbus.recovery.xa_outcomes import COMMITTED
-from kingbus.statements.statement import DDL, Table
+from kingbus.statements.statement import DDL, Statement, Table
 from kingbus.texts import plain
 from kingbus.undo.errors import RefusedError
-from kingbus.undo.hazards import may_alter
+from kingbus.undo.later_ddl import LaterDdl
 from kingbus.undo.later_log import LaterLog
 from kingbus.undo.mistakes import Mistake
 
 Found = Mapping[str, Any]
+Ddl = Sequence[tuple[Found, Statement]]
 
 _LINE_SECONDS_MAX: Final = 600.0
 _CATCH_UP_SECONDS_MAX: Final = 5.0
@@ -76,13 +77,17 @@ class History:
             )
         return found
 
-    def read(self, found: Sequence[Found], into: Mistake, advance: Callable[[int], None]) -> None:
+    def read(
+        self, found: Sequence[Found], into: Mistake | LaterDdl, advance: Callable[[int], None]
+    ) -> None:
         for _, group in groupby(found, lambda each: each["file"]):
             of_file = list(group)
             for at in range(0, len(of_file), _RANGES_AT_ONCE):
                 self._read(deque(of_file[at : at + _RANGES_AT_ONCE]), into, advance)
 
-    def _read(self, ahead: deque[Found], into: Mistake, advance: Callable[[int], None]) -> None:
+    def _read(
+        self, ahead: deque[Found], into: Mistake | LaterDdl, advance: Callable[[int], None]
+    ) -> None:
         has_checksums, left = False, 0
 
         def take(line: Mapping[str, Any]) -> None:
@@ -153,6 +158,18 @@ class History:
             if later.contains(transactions(each["gtid"] or "")) and _is_after(each, first)
         ], "the log has too much DDL to be searched" if last["is_cut"] else unseen
 
+    def read_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> Ddl:
+        """Read the whole statements of those transactions that may concern these schemas."""
+        prefixes = tuple(f"{schema}.".casefold() for schema in schemas)
+        near = [
+            each
+            for each in found
+            if not each["tables"] or any(t.casefold().startswith(prefixes) for t in each["tables"])
+        ]
+        into = LaterDdl()
+        self.read(near, into, lambda _: None)
+        return [(each, statement) for each in near for statement in into.statements[each["gtid"]]]
+
     def _search(self, **conditions: Any) -> tuple[list[Found], Mapping[str, Any]]:
         found: list[Found] = []
         last = self._api.get_binlog_find(
@@ -164,20 +181,18 @@ class History:
         return found, last
 
 
-def check_unaltered(firsts: Mapping[Table, Found], ddl: Sequence[Found]) -> None:
+def check_unaltered(firsts: Mapping[Table, Found], ddl: Ddl) -> None:
     """Raises RefusedError for DDL on a table after the mistake's first change of it."""
     for table, first in firsts.items():
         if text := alteration(table, first, ddl):
             raise RefusedError(f"{table} {text}")
 
 
-def alteration(table: Table, since: Found, ddl: Sequence[Found]) -> str:
+def alteration(table: Table, since: Found, ddl: Ddl) -> str:
     """Names the first DDL after a transaction that may have changed the table; otherwise empty."""
-    for each in ddl:
-        names, statement = {name.casefold() for name in each["tables"]}, each["statement"] or ""
-        is_named = names & {str(table).casefold(), f"{table.schema}.*".casefold()}
-        if is_named and _is_after(each, since) and may_alter(statement):
-            return f"was altered since, by {each['gtid']}: {plain(statement, 120)}"
+    for found, statement in ddl:
+        if statement.may_alter(table) and _is_after(found, since):
+            return f"was altered since, by {found['gtid']}: {plain(statement.text, 120)}"
     return ""
 
 

@@ -9,7 +9,14 @@ from typing import IO, Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.cli.common.progress_bar import Update
-from kingbus.cli.recover.undo.history import Found, History, alteration, check_unaltered, time_of
+from kingbus.cli.recover.undo.history import (
+    Ddl,
+    Found,
+    History,
+    alteration,
+    check_unaltered,
+    time_of,
+)
 from kingbus.cli.recover.undo.reports import Report, rows_text
 from kingbus.cli.recover.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, ServerError, Session
 from kingbus.cli.recover.undo.table_work import TableWork
@@ -75,13 +82,12 @@ class Undo:
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         firsts = {table: found[use.gtids[0]] for table, use in mistake.uses.items()}
         ddl, unseen = history.later_ddl(found[report.gtids[-1]], executed)
-        check_unaltered(firsts, ddl)
-        schemas = tuple(
-            f"{t.schema}." for t, use in mistake.uses.items() if DELETE in use.cascading
-        )
-        for each in ddl:
-            if any(name.startswith(schemas) for name in each["tables"]):
-                self._of_ddl += hazards.of_later_ddl(each["gtid"], each["statement"] or "")
+        parents = (key.parent for shape in shapes for key in shape.parents)
+        statements = history.read_ddl(ddl, {table.schema for table in chain(firsts, parents)})
+        check_unaltered(firsts, statements)
+        schemas = {t.schema for t, use in mistake.uses.items() if DELETE in use.cascading}
+        for each, statement in statements:
+            self._of_ddl += hazards.of_later_ddl(each["gtid"], statement, schemas)
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
             report.warnings.append(
@@ -91,7 +97,7 @@ class Undo:
         if hazards.VALUES_ONLY not in self._options.accepted:
             history.read_later(found[report.gtids[-1]], later, bar)
             later.is_whole = not unseen
-            later.unread |= _altered_parents(shapes, firsts, ddl)
+            later.unread |= _altered_parents(shapes, firsts, statements)
         self._size = mistake.spool.size
         self._is_first = later.excludes_undo
         for table, first in firsts.items():
@@ -320,7 +326,7 @@ class Undo:
 
 
 def _altered_parents(
-    shapes: Iterable[Shape], firsts: Mapping[Table, Found], ddl: Sequence[Found]
+    shapes: Iterable[Shape], firsts: Mapping[Table, Found], ddl: Ddl
 ) -> dict[Table, str]:
     """Their row events may have another name or other columns, or not show all of their rows."""
     return {

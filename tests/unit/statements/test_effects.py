@@ -1,0 +1,103 @@
+"""What is taken for harmless must be harmless, whatever a statement's names, comments or length."""
+
+import pytest
+
+from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, TOKENS_MAX
+from kingbus.statements.statement import Effect, Table, read_among, read_statement
+
+T = Table("shop", "t")
+COLUMNS = "".join(f"ADD line_{number} VARCHAR(100), " for number in range(100))
+
+
+@pytest.mark.parametrize(
+    ("clauses", "alters"),
+    [
+        ("ADD INDEX (a)", False),
+        ("add unique key `k 1` (a(10), b), DROP INDEX old, LOCK=NONE", False),
+        ("ADD PARTITION (PARTITION p VALUES LESS THAN ('2030-01-01'))", False),
+        pytest.param("ADD INDEX (a), " * 200 + "DROP KEY k", False, id="many indexes"),
+        ("ADD INDEX (a) COMMENT ', DROP b' -- , DROP c", False),
+        ("ADD INDEX (a), MODIFY b INT AFTER c", True),
+        ("ADD INDEX (a) /*!50700 , DROP b */", True),
+        ("ADD keyword VARCHAR(9)", True),
+        ("DROP PARTITION p", True),
+        ("FORCE", True),
+    ],
+)
+def test_alter_table(clauses: str, alters: bool) -> None:
+    assert read_statement(f"ALTER TABLE shop.`t` {clauses}", "").may_alter(T) == alters
+
+
+@pytest.mark.parametrize(
+    ("text", "effect"),
+    [
+        ("UPDATE user SET mail = ''", Effect.WRITES),
+        ("insert role values (1)", Effect.WRITES),
+        ("TRUNCATE user", Effect.EMPTIES),
+        ("# why\nTRUNCATE t", Effect.EMPTIES),
+        ("SET STATEMENT a=1 FOR TRUNCATE t", Effect.EMPTIES),
+        ("DROP TABLE user", Effect.ALTERS),
+        ("/* create */ ALTER TABLE t FORCE", Effect.ALTERS),
+        ("ALTER IGNORE TABLE t ADD UNIQUE (a)", Effect.ALTERS),
+        ("CREATE OR REPLACE TABLE t (a INT)", Effect.ALTERS),
+        ("CREATE /* */ OR # \n REPLACE SCHEMA shop", Effect.ALTERS),
+        ("CREATE INDEX i ON t (a)", Effect.DEFINES),
+        ("/*!50003 DROP TRIGGER g */", Effect.DEFINES),
+        ("DROP /*!40005 TEMPORARY */ TABLE t", Effect.DEFINES),
+        ("CREATE PROCEDURE p() BEGIN DROP TABLE t; DO 1; END", Effect.DEFINES),
+        ("analyze table t", Effect.ADMINISTERS),
+        ("ALTER USER a IDENTIFIED BY 'b'", Effect.ADMINISTERS),
+        ("SET PASSWORD FOR a = 'b'", Effect.ADMINISTERS),
+        ("GRANT SELECT ON t TO a", Effect.ADMINISTERS),
+        ("ROLLBACK TO a", Effect.NONE),
+        ("DROP TABLE", Effect.UNREADABLE),
+        ("UPDATE [t] SET a = 1", Effect.UNREADABLE),
+        ("ALTER TABLE u COMMENT 'cut off", Effect.UNREADABLE),
+    ],
+)
+def test_effect(text: str, effect: Effect) -> None:
+    assert read_statement(text, "shop").effect is effect
+
+
+def test_an_unreadable_statement_may_do_anything() -> None:
+    statement = read_statement("ALTER TABLE other.u COMMENT 'cut off", "")
+    assert statement.may_alter(T)
+    assert statement.may_drop_constraint
+
+
+def test_size_does_not_matter_after_the_head() -> None:
+    found = read_statement("INSERT INTO t VALUES " + "(1)," * TOKENS_MAX + "('cut", "shop")
+    assert (found.effect, found.tables) == (Effect.WRITES, (T,))
+
+
+@pytest.mark.parametrize(
+    ("clause", "drops"),
+    [
+        ("DROP FOREIGN KEY k", True),
+        ("DROP /* it */ CONSTRAINT k", True),
+        ("COMMENT 'DROP FOREIGN KEY k'", False),
+    ],
+)
+def test_a_dropped_key_is_seen_at_the_end(clause: str, drops: bool) -> None:
+    assert read_statement(f"ALTER TABLE t {COLUMNS}{clause}", "shop").may_drop_constraint == drops
+
+
+def test_the_mode_decides_where_a_string_ends() -> None:
+    text = r"ALTER TABLE u COMMENT 'c:\', RENAME t -- '"
+    assert not read_statement(text, "shop").may_alter(T)
+    assert read_statement(text, "shop", sql_mode=NO_BACKSLASH_ESCAPES).may_alter(T)
+
+
+@pytest.mark.parametrize(
+    ("text", "names"),
+    [
+        ("INSERT INTO x SELECT * FROM shop.`a` JOIN b USING (c)", "a b"),
+        ("INSERT INTO x SELECT c, 1 FROM /* */ A y, (SELECT 1) z, b ORDER BY 1, c", "a b"),
+        ("UPDATE x SET c = (SELECT 1 FROM (a, b))", "a b"),
+        ("CREATE TABLE x LIKE c", "c"),
+        ("INSERT INTO x VALUES ('from a') -- join b", ""),
+        ("INSERT INTO x VALUES ('from c", "c"),
+    ],
+)
+def test_tables_that_are_read(text: str, names: str) -> None:
+    assert read_among({"a", "b", "c"}, text) == set(names.split())
