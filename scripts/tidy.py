@@ -67,7 +67,6 @@ SOLE_IMPORTERS = {
     "isal": ("kingbus/crc.py", "kingbus/mysql/compression.py"),
     "rocksdict": ("kingbus/storage/database.py",),
     "pymysql": (
-        "kingbus/cli/source/promotion/server.py",
         "kingbus/cli/recover/own_log.py",
         "kingbus/cli/recover/target.py",
         "kingbus/cli/recover/undo/session.py",

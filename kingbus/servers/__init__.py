@@ -3,4 +3,6 @@
 | module | contains |
 |---|---|
 | `client` | the login, and a blocking client |
+| `errors` | how a request fails |
+| `privileges` | what the login may do and see |
 """

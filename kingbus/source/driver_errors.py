@@ -90,6 +90,12 @@ def error_of(address: str, error: pymysql.err.MySQLError) -> Exception:
     return refusal(f"{address}: {text} (error {code})")
 
 
+def is_tls_too_old(error: pymysql.err.MySQLError) -> bool:
+    """Whether the server has no version or algorithm of TLS that this client accepts."""
+    handshake = getattr(error, "original_exception", None)
+    return isinstance(handshake, ssl.SSLError) and _has(handshake.reason or "", _TOO_OLD)
+
+
 def _tls_error(address: str, error: ssl.SSLError) -> Exception:
     """The TLS handshake failed. A retry helps only if the connection was lost."""
     if isinstance(error, ssl.SSLCertVerificationError):

@@ -315,7 +315,7 @@ class _Parser:
 
     def sources(self) -> set[str]:
         """Read the whole statement for the case-folded names after FROM, JOIN and LIKE."""
-        reader, names = self._reader, set()
+        reader, names = self._reader, set[str]()
         in_list, is_next = [False], False
         while reader.has_more:
             if is_next and reader.has_name and reader.key() not in _SUBQUERIES:

@@ -267,7 +267,8 @@ def lost_children(shop: Shop) -> None:
     if not shop.run("INSERT c VALUES (1, 1); SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
         shop.undo(shop.mistake("UPDATE t SET u = NULL"), "--apply", refused="not in the log")
         gtid = shop.mistake("DELETE FROM t")
-        shop.run("ALTER TABLE c DROP FOREIGN KEY k")
+        columns = "".join(f"ADD address_line_{number} INT, " for number in range(60))
+        shop.run(f"ALTER TABLE c {columns}DROP FOREIGN KEY k")
         shop.undo(gtid, "--apply", refused="dropped a constraint")
 
 

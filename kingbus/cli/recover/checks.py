@@ -14,6 +14,7 @@ from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key, split_key
 from kingbus.cli.recover.target_status import Replication, TargetError, TargetStatus
 from kingbus.recovery.plan import lacking, text_of
 from kingbus.recovery.plan_statements import Dialect, each_gtid, quoted
+from kingbus.servers.privileges import ALL
 from kingbus.texts import plain
 
 RECOVERY_USER: Final = "recovery-"
@@ -24,6 +25,25 @@ _TABLE_OF_GTIDS: Final = (5, 7)
 _TABLE_UP_TO_DATE: Final = (8, 0, 17)
 NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
 _NAMED_MAX: Final = 500
+TO_SEE: Final = {
+    "PROCESS": "binlog readers",
+    "SELECT": "tables",
+    "EVENT": "scheduled events",
+    "TRIGGER": "triggers",
+}
+"""Global privileges, and what a server hides without an error from a user who lacks them."""
+
+
+def check_privileges(privileges: Collection[str]) -> None:
+    """Raise TargetError unless the user sees everything that the other checks look for."""
+    lacked = [name for name in TO_SEE if name not in privileges and ALL not in privileges]
+    if lacked:
+        hidden = ", ".join(TO_SEE[name] for name in lacked)
+        raise TargetError(
+            f"the user cannot see all of the server's {hidden}, so the server cannot be checked",
+            hint=f"name another user in --target, or grant {', '.join(lacked)} ON *.* there, in a "
+            "session with sql_log_bin=0",
+        )
 
 
 def is_resumed(status: TargetStatus) -> bool:

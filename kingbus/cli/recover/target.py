@@ -7,13 +7,13 @@ import contextlib
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 import pymysql
-import pymysql.cursors
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
+from kingbus.cli.recover.checks import check_privileges
 from kingbus.cli.recover.own_log import leave_tables_alone, was_applied
 from kingbus.cli.recover.target_status import (
     Replication,
@@ -22,16 +22,15 @@ from kingbus.cli.recover.target_status import (
     TargetStatus,
 )
 from kingbus.inputs.addresses import Address
-from kingbus.inputs.reasons import driver_message
 from kingbus.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.recovery.plan_statements import Dialect, quoted
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import BY_WORKER, connected, renamed
-from kingbus.source.driver import Parts
+from kingbus.servers.client import BY_WORKER, Client, Row, renamed
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.statements.statement import DELETE, UPDATE, Table
 
-CONNECT_SECONDS_MAX: Final = 10.0
+LOGIN_SECONDS_MAX: Final = 30.0
 ANSWER_SECONDS_MAX: Final = 600.0
 """Long, because STOP REPLICA waits for the transaction that is being applied."""
 COUNT_SECONDS_MAX: Final = 6 * 3600.0
@@ -46,8 +45,6 @@ AWAY_SECONDS_MAX: Final = 600.0
 
 _UNKNOWN: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
 """Errors for a variable, table or statement that an older server does not know."""
-_LOST: Final = frozenset((1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169))
-"""Errors for a shutdown of the server or a lost connection."""
 
 _NO_FILTERS: Final = frozenset(
     ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
@@ -65,23 +62,25 @@ class Target:
 
     def __init__(self, address: Address, *, user: str, password: Secret) -> None:
         self.address = address
-        self._user = user
-        self._password = password
-        self._connection: pymysql.Connection[Any] | None = None
+        self._client = Client(
+            str(address),
+            user=user,
+            password=password,
+            login_seconds=LOGIN_SECONDS_MAX,
+            seconds=ANSWER_SECONDS_MAX,
+            after_login=self._claim_again,
+        )
         self._read_seconds = ANSWER_SECONDS_MAX
         self._is_claimed = False
         self.dialect = Dialect(flavor=MYSQL, version=(0,))
         """The server's dialect for replication; known after its status was read."""
 
     def close(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            with contextlib.suppress(pymysql.err.Error, OSError):
-                connection.close()
+        self._client.close()
 
     def claim(self) -> None:
         """Keep other recoveries away until this connection ends. Raises TargetError."""
-        owner = self._mapped(lambda: _locked(self._opened()))
+        owner = self._lock()
         if owner:
             raise TargetError(
                 f"another `kingbus recover run` works on {self.address}",
@@ -115,9 +114,7 @@ class Target:
             return leave_tables_alone(connection, gtids, executed)
 
     def _for_dump(self) -> "contextlib.closing[pymysql.Connection[Any]]":
-        connection = self._mapped(self._connect)
-        cast("Parts", connection)._read_timeout = ANSWER_SECONDS_MAX  # noqa: SLF001
-        return contextlib.closing(connection)
+        return contextlib.closing(_mapped(self._client.another_connection))
 
     def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
         """Reconnect after the server was lost; unless that succeeds at once, `report` receives the
@@ -140,56 +137,27 @@ class Target:
 
     # -- statements -------------------------------------------------------------------------
 
-    def ask(self, statement: str) -> list[dict[str, Any]]:
+    def ask(self, statement: str) -> list[Row]:
         """The rows by column name. Raises TargetError and TargetLostError."""
-
-        def run() -> list[dict[str, Any]]:
-            connection = self._opened()
-            cast("Parts", connection)._read_timeout = self._read_seconds  # noqa: SLF001
-            with connection.cursor(pymysql.cursors.DictCursor) as cursor:
-                cursor.execute(statement)
-                return [dict(row) for row in cursor.fetchall()]
-
-        return self._mapped(run)
+        return _mapped(lambda: self._client.ask(statement, seconds=self._read_seconds))
 
     def perform(self, statements: Iterable[str]) -> None:
         """Execute the statements in order, on one connection."""
         for statement in statements:
             self.ask(statement)
 
-    def _connect(self) -> "pymysql.Connection[Any]":
-        return connected(
-            self.address,
-            user=self._user,
-            password=self._password,
-            is_trusted=True,
-            connect_seconds=CONNECT_SECONDS_MAX,
-            read_seconds=POLL_SECONDS_MAX,
-            write_seconds=ANSWER_SECONDS_MAX,
-        )
+    def _lock(self) -> int:
+        """Take the lock; if another connection holds it, return that one's id instead of 0."""
+        while True:
+            got = f"GET_LOCK('{LOCK}', {LOCK_SECONDS_MAX})"
+            held, owner = self.ask(f"SELECT {got}, IS_USED_LOCK('{LOCK}')")[0].values()
+            if held == 1 or owner:
+                return 0 if held == 1 else int(owner)
 
-    def _opened(self) -> "pymysql.Connection[Any]":
-        if self._connection is None:
-            connection = self._connect()
-            if self._is_claimed and _locked(connection):
-                connection.close()
-                raise TargetLostError(f"{self.address} has not closed the previous connection yet")
-            self._connection = connection
-        return self._connection
-
-    def _mapped(self, run: Callable[[], _T]) -> _T:
-        try:
-            return run()
-        except pymysql.err.MySQLError as error:
-            code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
-            text = driver_message(error)
-            if code in _LOST or code == 0:
-                self.close()
-                raise TargetLostError(f"{self.address}: {text or 'connection lost'}") from error
-            raise _RefusedError(f"{self.address}: {text} (error {code})", code) from error
-        except OSError as error:
+    def _claim_again(self) -> None:
+        if self._is_claimed and self._lock():
             self.close()
-            raise TargetLostError(f"{self.address}: {error.strerror or error}") from error
+            raise TargetLostError(f"{self.address} has not closed the previous connection yet")
 
     def _value(self, expression: str, unknown: str = "") -> str:
         """A value as text; `unknown` if the server does not support it."""
@@ -218,6 +186,7 @@ class Target:
 
     def status(self) -> TargetStatus:
         """Everything that determines whether the server can be recovered."""
+        check_privileges(_mapped(self._client.privileges))
         version = self._value("VERSION()")
         flavor = MARIADB if "mariadb" in version.lower() else MYSQL
         self.dialect = Dialect.of(flavor, version)
@@ -400,14 +369,13 @@ class _RefusedError(TargetError):
         self.code = code
 
 
-def _locked(connection: "pymysql.Connection[Any]") -> int:
-    """The connection that holds the lock; 0 if this one got it."""
-    with connection.cursor() as cursor:
-        while True:
-            cursor.execute(f"SELECT GET_LOCK('{LOCK}', {LOCK_SECONDS_MAX}), IS_USED_LOCK('{LOCK}')")
-            held, owner = cursor.fetchall()[0]
-            if held == 1 or owner:
-                return 0 if held == 1 else int(owner)
+def _mapped(run: Callable[[], _T]) -> _T:
+    try:
+        return run()
+    except ServerLostError as error:
+        raise TargetLostError(str(error)) from error
+    except ServerRefusedError as error:
+        raise _RefusedError(str(error), error.code) from error
 
 
 def _replication(row: Mapping[str, Any]) -> Replication:

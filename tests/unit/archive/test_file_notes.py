@@ -44,10 +44,10 @@ async def searched(node: ArchivedNode, **criteria) -> tuple[list[int], list[int]
 @pytest.mark.parametrize(("is_noted", "size"), [(True, 0), (False, 0), (True, 3)])
 async def test_only_files_that_can_match_are_fetched(is_noted: bool, size: int) -> None:
     node, users = await archive_of(is_noted=is_noted, size=size), Table("shop", "users")
-    assert await searched(node, table=users) == ([30, 50], [2, 3])
+    assert await searched(node, tables=(users,)) == ([30, 50], [2, 3])
     assert await searched(node, text="drop table shop.users") == ([50], [3])
     assert await searched(node, tables=(Table("shop", "items"),)) == ([], [])
-    assert (await searched(node, table=users, kind="delete"))[0] == [30]
+    assert (await searched(node, tables=(users,), kind="delete"))[0] == [30]
 
 
 @pytest.mark.parametrize("notes", [None, "not base64!", "AAAA"])

@@ -182,3 +182,14 @@ def test_exactly_those_that_change_its_rows_depend_on_an_update(
     later = enumerate(steps[mistake:], start=mistake + 1)
     wanted = [number for number, keys in later if set(keys) & set(steps[mistake - 1])]
     assert numbers(found_in(log, str(mistake), size=size).dependent) == wanted
+
+
+@pytest.mark.parametrize("table", ["t", "user", "role"])
+def test_a_mistake_in_statement_format_is_followed_whatever_its_table_is_called(table: str) -> None:
+    found = found_in([f"UPDATE {table} SET a = 'wrong'", update(1, "wrong", "later", table)])
+    assert numbers(found.dependent) == [2]
+
+
+def test_all_depends_on_a_mistake_that_cannot_be_read() -> None:
+    found = found_in(["UPDATE [t] SET a = 'wrong'", update(1, "wrong", "later")])
+    assert numbers(found.dependent) == [2]

@@ -59,8 +59,8 @@ async def test_rows_that_were_loaded_by_a_statement() -> None:
     load(file, 1, "LOAD DATA INFILE 'x' INTO TABLE orders", "updates_shop")
     node.hold(file)
     table = Table("updates_shop", "orders")
-    assert numbers(await found(node.relay, table=table, kind="insert")) == [1]
-    assert numbers(await found(node.relay, table=table, kind="update")) == []
+    assert numbers(await found(node.relay, tables=(table,), kind="insert")) == [1]
+    assert numbers(await found(node.relay, tables=(table,), kind="update")) == []
 
 
 names = st.sampled_from(["shop.orders", "shop.Orders", "shop.order", "store.orders", "a.b"])

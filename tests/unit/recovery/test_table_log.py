@@ -46,7 +46,7 @@ def test_whole_transactions_from_the_position_on(
     async def read() -> None:
         await read_table_log(node.relay, node.relay.state.files[0], position, [OWN], take)
         own = [number for number, is_own in enumerate(owns, 1) if is_own]
-        assert numbers(await found(node.relay, table=OWN, kind="insert")) == own
+        assert numbers(await found(node.relay, tables=(OWN,), kind="insert")) == own
 
     trio.run(read)
     assert sent == b"".join(

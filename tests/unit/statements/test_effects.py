@@ -96,7 +96,7 @@ def test_the_mode_decides_where_a_string_ends() -> None:
         ("UPDATE x SET c = (SELECT 1 FROM (a, b))", "a b"),
         ("CREATE TABLE x LIKE c", "c"),
         ("INSERT INTO x VALUES ('from a') -- join b", ""),
-        ("INSERT INTO x VALUES ('from c", "c"),
+        ("INSERT x SET y = 'from c", "c"),
     ],
 )
 def test_tables_that_are_read(text: str, names: str) -> None:

@@ -17,18 +17,6 @@ class PromotionError(KingbusError):
     """The promotion cannot go on, and waiting would not help."""
 
 
-class ServerLostError(PromotionError):
-    """A server does not answer."""
-
-
-class ServerRefusedError(PromotionError):
-    """A server answered with an error."""
-
-    def __init__(self, message: str, code: int) -> None:
-        super().__init__(message)
-        self.code = code
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SemiSync:
     """The source's side of semi-sync on a server.

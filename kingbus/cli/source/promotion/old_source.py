@@ -8,15 +8,11 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from kingbus.cli.source.promotion import rights, statements
-from kingbus.cli.source.promotion.observations import (
-    Old,
-    Reach,
-    ServerLostError,
-    ServerRefusedError,
-    ServerState,
-)
-from kingbus.cli.source.promotion.server import Row, Server
+from kingbus.cli.source.promotion.observations import Old, Reach, ServerState
+from kingbus.cli.source.promotion.server import Server
 from kingbus.errors import KingbusError
+from kingbus.servers.client import Row
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
 
 LOGIN_SECONDS: Final = 1.0
 """What a frozen server costs."""

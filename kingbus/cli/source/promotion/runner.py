@@ -17,8 +17,6 @@ from kingbus.cli.source.promotion.observations import (
     PromotionError,
     Reach,
     RelayState,
-    ServerLostError,
-    ServerRefusedError,
     ServerState,
     Verdict,
 )
@@ -29,6 +27,7 @@ from kingbus.cli.source.promotion.steps import Kind, Scene, Step
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.security.secrets import Secret
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
 
 POLL_SECONDS: Final = 0.02
 POLL_SECONDS_MAX: Final = 0.5

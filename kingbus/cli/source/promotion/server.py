@@ -1,39 +1,28 @@
-"""The old source or the candidate: a connection that is opened again when it is lost, and queries.
+"""The old source or the candidate: what a promotion asks it.
 
 Decides nothing. The states of MySQL and MariaDB have the same form.
 """
 
-import contextlib
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import Any, Final, cast
-
-import pymysql
-import pymysql.cursors
+from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
 from kingbus.cli.source.promotion import statements
 from kingbus.cli.source.promotion.observations import (
     Link,
+    PromotionError,
     SemiSync,
-    ServerLostError,
-    ServerRefusedError,
     ServerState,
     mariadb_name,
 )
-from kingbus.cli.source.promotion.rights import privileges_in
 from kingbus.inputs.addresses import Address
-from kingbus.inputs.reasons import driver_message
 from kingbus.recovery.plan_statements import Dialect, quoted
-from kingbus.security.secrets import Secret
-from kingbus.servers.client import BY_WORKER, connected, renamed
-from kingbus.source.driver import Parts
+from kingbus.servers.client import BY_WORKER, Client, Row, renamed
+from kingbus.servers.errors import ServerRefusedError
 
-Row = dict[str, Any]
-
-_LOST: Final = frozenset((0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169))
-"""Errors for a shutdown of the server or a lost connection."""
+_MEMBERS: Final = "performance_schema.replication_group_members"
 _WORDS: Final = ("source", "master")
 _LOGS_APPLIED: Final = ("log_replica_updates", "log_slave_updates")
 _VARIABLES: Final = (
@@ -51,24 +40,10 @@ _FILTERS: Final = (
 )
 
 
-class Server:
+class Server(Client):
     """All methods block, and raise ServerLostError and ServerRefusedError; for one thread."""
 
-    def __init__(
-        self, address: str, *, user: str, password: Secret, login_seconds: float, seconds: float
-    ) -> None:
-        """`login_seconds` limits each packet of the login, `seconds` the answer to a query."""
-        self.address = address
-        self._user = user
-        self._password = password
-        self._login_seconds = login_seconds
-        self._seconds = seconds
-        self._connection: pymysql.Connection[Any] | None = None
-        self._privileges: frozenset[str] | None = None
-
-    @property
-    def is_connected(self) -> bool:
-        return self._connection is not None
+    _privileges: frozenset[str] | None = None
 
     def twin(self) -> "Server":
         """Another connection to it, whose login may take as long as a query."""
@@ -79,44 +54,6 @@ class Server:
             login_seconds=self._seconds,
             seconds=self._seconds,
         )
-
-    def close(self) -> None:
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            with contextlib.suppress(pymysql.err.Error, OSError):
-                connection.close()
-
-    def ask(self, statement: str, *, seconds: float = 0.0) -> list[Row]:
-        """The rows by column name."""
-        try:
-            if self._connection is None:
-                self._connection = connected(
-                    Address.parse(self.address),
-                    user=self._user,
-                    password=self._password,
-                    is_trusted=True,
-                    connect_seconds=self._login_seconds,
-                    read_seconds=self._login_seconds,
-                    write_seconds=self._seconds,
-                )
-            cast("Parts", self._connection)._read_timeout = seconds or self._seconds  # noqa: SLF001
-            with self._connection.cursor(pymysql.cursors.DictCursor) as cursor:
-                cursor.execute(statement)
-                return [dict(row) for row in cursor.fetchall()]
-        except pymysql.err.MySQLError as error:
-            code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
-            text = driver_message(error)
-            if code not in _LOST:
-                raise ServerRefusedError(f"{self.address}: {text} (error {code})", code) from error
-            self.close()
-            raise ServerLostError(f"{self.address}: {text or 'connection lost'}") from error
-        except OSError as error:
-            self.close()
-            raise ServerLostError(f"{self.address}: {error.strerror or error}") from error
-
-    def perform(self, each: Iterable[str], *, seconds: float = 0.0) -> None:
-        for statement in each:
-            self.ask(statement, seconds=seconds)
 
     def attempt(self, statement: str) -> list[Row]:
         """The rows; none if the server refuses the statement."""
@@ -133,12 +70,11 @@ class Server:
         version, server_id = values["version"], int(values["server_id"])
         dialect = Dialect.of(MARIADB if "mariadb" in version.lower() else MYSQL, version)
         if self._privileges is None:
-            grants = [str(text) for row in self.ask("SHOW GRANTS") for text in row.values()]
-            self._privileges = privileges_in(grants)
+            self._privileges = self.privileges()
         if not dialect.is_mariadb:
             values.pop("tx_read_only", None)  # only MariaDB is fenced with it
         # Without the privilege there are none, and the check of privileges says so.
-        links = tuple(self._explained(_link(row)) for row in self.attempt(dialect.status))
+        links = tuple(self._with_worker_error(_link(row)) for row in self.attempt(dialect.status))
         return ServerState(
             address=self.address,
             dialect=dialect,
@@ -197,12 +133,18 @@ class Server:
         return frozenset(str(row["name"]) for row in rows)
 
     def _is_member(self) -> bool:
-        return bool(
-            self.attempt(
-                "SELECT 1 FROM performance_schema.replication_group_members"
-                " WHERE member_state IN ('ONLINE', 'RECOVERING')"
-            )
-        )
+        """Raises PromotionError if the user may not see it."""
+        try:
+            rows = self.ask(f"SELECT member_state AS state FROM {_MEMBERS}")  # noqa: S608
+        except ServerRefusedError as error:
+            if not error.is_denied:
+                raise
+            raise PromotionError(
+                f"{self.address} is set up for Group Replication, and the user may not see "
+                "whether it is a member",
+                hint=f"grant SELECT ON {_MEMBERS}; a group is failed over without --promote",
+            ) from error
+        return any(row["state"] in {"ONLINE", "RECOVERING"} for row in rows)
 
     def _semi_sync(self, values: Mapping[str, str]) -> SemiSync | None:
         word = next((w for w in _WORDS if statements.variable(w, "enabled") in values), None)
@@ -218,7 +160,7 @@ class Server:
             waiting=int(status.get("wait_sessions", 0)),
         )
 
-    def _explained(self, link: Link) -> Link:
+    def _with_worker_error(self, link: Link) -> Link:
         if BY_WORKER not in link.apply_error:
             return link
         failed = self.attempt(

@@ -24,6 +24,14 @@ from tests.support.waiting import wait_for
 Captured = pytest.CaptureFixture[str]
 
 
+@pytest.mark.parametrize("tables", ["`shop`.`orders`", "`a.b`.`c``d`, shop.orders"])
+def test_tables_are_written_as_for_other_options(
+    log: RelayNode, capsys: Captured, tables: str
+) -> None:
+    assert invoke(["binlog", "find", "--table", tables, "--kind", "ddl"]) == 0
+    assert "DROP TABLE `orders`" in capsys.readouterr().out
+
+
 def test_who_dropped_the_table(log: RelayNode, capsys: Captured) -> None:
     """One command; the same facts as JSON."""
     assert invoke(["binlog", "find", "--table", "shop.orders", "--kind", "ddl"]) == 0
@@ -199,6 +207,8 @@ def test_reaching_the_limit_is_reported(log: RelayNode, capsys: Captured) -> Non
         ),
         (["--from", "2023-11-15", "--to", "2023-11-14"], 2, "from is later than to"),
         (["--table", "orders"], 2, "'orders' has no schema"),
+        (["--table", "shop.orders,items"], 2, "has 'items': write DB.TABLE"),
+        (["--table", "shop.ord%"], 2, "% is not a wildcard"),
         (["--kind", "drop"], 2, "'drop' is not one of ddl, insert, update, delete"),
         (["--gtid", "nonsense"], 2, "gtid:"),
         (["--channel", "none"], 1, "no such channel"),

@@ -23,6 +23,7 @@ from kingbus.cli.source.promotion.relay import relay_state
 from kingbus.cli.source.promotion.steps import Kind, Scene, next_step, upstream_links
 from kingbus.inputs.addresses import Address
 from kingbus.recovery.plan_statements import Dialect
+from kingbus.servers.privileges import privileges_in
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 MYSQL, MARIADB = Dialect.of("mysql", "8.4.2"), Dialect.of("mariadb", "10.11.18-MariaDB")
@@ -242,11 +243,11 @@ def test_nothing_is_given_up_too_early(now: Scene) -> None:
 def test_privileges_are_read_from_grants() -> None:
     grants = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
     grants.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
-    rights.check_candidate(new(privileges=rights.privileges_in(grants)), installs=False)
+    rights.check_candidate(new(privileges=privileges_in(grants)), installs=False)
     with pytest.raises(PromotionError, match=r"INSERT ON mysql\.plugin"):
-        rights.check_candidate(new(privileges=rights.privileges_in(grants)), installs=True)
+        rights.check_candidate(new(privileges=privileges_in(grants)), installs=True)
     grants.append("GRANT SELECT, INSERT ON `mysql`.* TO `a`@`%`")
-    rights.check_candidate(new(privileges=rights.privileges_in(grants)), installs=True)
+    rights.check_candidate(new(privileges=privileges_in(grants)), installs=True)
 
 
 def test_a_source_does_not_wait_for_more_replicas_than_it_has() -> None:
