@@ -14,7 +14,7 @@ from kingbus.inputs.reasons import driver_message
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
-from kingbus.servers.privileges import privileges_in
+from kingbus.servers.privileges import ALL, privileges_in
 from kingbus.source.driver import GuardedConnection, Parts, bare_context, set_tls
 from kingbus.source.driver_errors import is_tls_too_old
 
@@ -25,6 +25,8 @@ Row = dict[str, Any]
 
 _LOST: Final = frozenset((0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169))
 """Errors for a shutdown of the server or a lost connection."""
+_WITHOUT_GRANT_TABLES: Final = 1290
+"""The answer to SHOW GRANTS with `--skip-grant-tables`, where everybody may do everything."""
 _OWN_SESSION: Final = (
     "SET SESSION sql_mode = '', sql_select_limit = 18446744073709551615, sql_big_selects = 1"
     " /*!50708 , max_execution_time = 0 */ /*M!100101 , max_statement_time = 0 */"
@@ -147,7 +149,13 @@ class Client:
 
     def privileges(self) -> frozenset[str]:
         """Ask for the user's global privileges, including those of its active roles."""
-        return privileges_in(str(text) for row in self.ask("SHOW GRANTS") for text in row.values())
+        try:
+            rows = self.ask("SHOW GRANTS")
+        except ServerRefusedError as error:
+            if error.code != _WITHOUT_GRANT_TABLES:
+                raise
+            return frozenset({ALL})
+        return privileges_in(str(text) for row in rows for text in row.values())
 
     def another_connection(self) -> "pymysql.Connection[Any]":
         """Log in once more. The caller closes the connection."""

@@ -62,6 +62,8 @@ class Dialect:
     sql_mode: int
     charset: int
     is_mariadb: bool = True
+    reads_bodies: bool = False
+    """Whether to read on after a semicolon, as in the body of a stored program."""
 
 
 class Token(NamedTuple):
@@ -112,7 +114,7 @@ def _tokens(text: bytes, dialect: Dialect) -> Iterator[Token]:
             if kind == "closing" and not is_in_comment:
                 raise unreadable()
             is_in_comment = kind == "opening"
-        elif found[kind] == b";":
+        elif found[kind] == b";" and not dialect.reads_bodies:
             has_ended = True
         elif kind != "comment":
             if has_ended:

@@ -163,10 +163,11 @@ def read_among(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
     folded = text.casefold()
     # Most statements need no tokens. A quote in a name is written twice.
     names = {name for name in names if name in folded or "`" in name or '"' in name}
-    if not names or not any(word in folded for word in ("from", "join", "like")):
+    if not names or not any(word in folded for word in ("from", "join", "like", "table")):
         return set()
     try:
-        return names & _Parser(text, "", sql_mode).sources()
+        parser = _Parser(text, "", sql_mode, reads_bodies=True)
+        return names & parser.sources(may_nest="select" in folded or "table" in folded)
     except RefusedStatementError:
         return names
 
@@ -174,11 +175,13 @@ def read_among(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
 class _Parser:
     """Reads one statement. Any method may raise RefusedStatementError; what was found stays."""
 
-    def __init__(self, text: str, schema: str, sql_mode: int) -> None:
+    def __init__(
+        self, text: str, schema: str, sql_mode: int, *, reads_bodies: bool = False
+    ) -> None:
         self.verb = self.object = ""
         self.tables: list[Table] = []
         self.drops_constraint = False
-        dialect = Dialect(sql_mode=sql_mode, charset=UTF8)
+        dialect = Dialect(sql_mode=sql_mode, charset=UTF8, reads_bodies=reads_bodies)
         self._reader = StatementReader(text.encode(errors="replace"), schema, dialect)
         self._common: set[str] = set()  # names of common table expressions
 
@@ -313,24 +316,30 @@ class _Parser:
         name = self._name()
         return [] if reader.key() == "(" else name  # LATERAL (…), JSON_TABLE(…)
 
-    def sources(self) -> set[str]:
-        """Read the whole statement for the case-folded names after FROM, JOIN and LIKE."""
+    def sources(self, *, may_nest: bool) -> set[str]:
+        """Read the statement for the case-folded names after FROM, JOIN, LIKE and TABLE.
+
+        Unless it `may_nest` a query, it is read only up to the VALUES of an INSERT.
+        """
         reader, names = self._reader, set[str]()
+        is_dml = reader.key() in _DML
+        has_own_table = is_dml  # in DDL, the first TABLE is the statement's own
         in_list, is_next = [False], False
-        while reader.has_more:
+        while reader.has_more and not (is_dml and not may_nest and reader.key() == "VALUES"):
             if is_next and reader.has_name and reader.key() not in _SUBQUERIES:
                 names.update(name.casefold() for name in self._parts()[-1:])
                 is_next = False
-                continue
-            key = self._advance()
-            if key == "(":
+            elif reader.take("("):
                 in_list.append(is_next)
-                continue
-            if key == ")" and len(in_list) > 1:
-                in_list.pop()
-            elif key == "FROM" or key in _AFTER_SOURCES:
-                in_list[-1] = key == "FROM"
-            is_next = key in {"FROM", "LIKE", *_JOINS} or (key == "," and in_list[-1])
+            elif not reader.take_all("{", "OJ"):
+                key = self._advance()
+                if key == ")" and len(in_list) > 1:
+                    in_list.pop()
+                elif key in {"FROM", ";"} or key in _AFTER_SOURCES:
+                    in_list[-1] = key == "FROM"
+                is_next = key in {"FROM", "LIKE", *_JOINS} or (key == "," and in_list[-1])
+                if key == "TABLE":
+                    is_next, has_own_table = has_own_table, True
         return names
 
     # -- definitions ------------------------------------------------------------------------

@@ -45,3 +45,14 @@ def test_answers_are_whole(world: World, installed: Callable[[], Installation]) 
     server.execute(f"GRANT {', '.join(TO_SEE)}, {monitor} ON *.* TO ana")
     with contextlib.closing(Target(address, user="ana", password=password)) as target:
         assert target.status().server_id == 5
+
+
+def test_a_server_without_grant_tables_hides_nothing(world: World) -> None:
+    """Operators start a restored server so when they lack its passwords."""
+    server = world.server(mariadb(), "server", server_id=5)
+    server.stop()
+    server.set_extra(["skip_grant_tables=1"])
+    server.start()
+    address = Address(host="127.0.0.1", port=server.port)
+    with contextlib.closing(Target(address, user="anybody", password=Secret("any"))) as target:
+        assert target.status().server_id == 5
