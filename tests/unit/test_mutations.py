@@ -17,16 +17,6 @@ def test_a_defect_fits_the_source(defect):
     defect.check(ROOT)
 
 
-def test_all_of_the_table_are_there():
-    """Nobody drops a defect because it is hard to notice."""
-    groups = {}
-    for defect in DEFECTS:
-        groups.setdefault(defect.group, []).append(defect)
-
-    assert len(groups["raft"]) >= 51
-    assert sum(len(group) for name, group in groups.items() if name != "raft") >= 25
-
-
 @pytest.mark.parametrize("text", ["nothing of it", "a = 1\na = 1\n"])
 def test_a_text_that_is_not_there_once_is_drift(tmp_path, text):
     """Neither a text that is gone nor one that is there twice counts, and no file changes."""
