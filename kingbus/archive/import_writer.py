@@ -31,7 +31,7 @@ from kingbus.archive.verify import faults_of
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.source.server_info import GTID, POSITION, flavor_of, mariadb_uuid
+from kingbus.servers.server_info import GTID, POSITION, flavor_of, mariadb_uuid
 from kingbus.state.by_position import BY_POSITION, passed_on
 from kingbus.texts import shell_word
 from kingbus.threads import Threads

@@ -131,7 +131,7 @@ def _statements(
     net_timeout: int | None = None,
 ) -> list[str]:
     from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
-    from kingbus.recovery.plan_statements import PASSWORD, Dialect, quoted
+    from kingbus.servers.dialect import PASSWORD, Dialect, quoted
 
     if sources.get("by_position"):
         raise UsageError(

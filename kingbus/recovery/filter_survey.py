@@ -18,13 +18,13 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.dependents import read_from
-from kingbus.recovery.plan_statements import LEFT_OUT_MAX
 from kingbus.recovery.prefilter import Relevant
 from kingbus.recovery.scanner import events_in
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
+from kingbus.servers.dialect import LEFT_OUT_MAX
 from kingbus.statements.programs import program_of
 from kingbus.statements.query_events import Query
 from kingbus.statements.statement import ALL_TABLES, statement_of

@@ -13,8 +13,8 @@ import trio
 from kingbus.mysql.answers import Marker, looks_complete
 from kingbus.mysql.errors import MySQLError
 from kingbus.replicas.streams import Stream
-from kingbus.source.server_info import SourceUnreachableError
-from kingbus.source.statement_link import BLOCK_BYTES, StatementLink
+from kingbus.servers.server_info import SourceUnreachableError
+from kingbus.servers.statement_link import BLOCK_BYTES, StatementLink
 
 _UNREAD_SECONDS_MAX: Final = 28800.0
 """The source's net_write_timeout decides how long a client may pause; this only frees its place."""

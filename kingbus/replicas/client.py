@@ -54,7 +54,7 @@ from kingbus.replicas.pass_through import PassThrough
 from kingbus.replicas.server_context import ServerContext
 from kingbus.replicas.source_session import SourceSession
 from kingbus.retention.departures import refusal_of
-from kingbus.source.driver import ClientTraits
+from kingbus.servers.wire.driver import ClientTraits
 from kingbus.sql.audit_text import kill_of
 from kingbus.sql.prepared import PreparedStatements
 from kingbus.sql.queries import Session, answer

@@ -22,7 +22,7 @@ from kingbus.replicas.dump_request import DumpProgress, DumpRequest
 from kingbus.replicas.replica_acks import ReplicaAcks
 from kingbus.retention.departures import Departure, refusal_of
 from kingbus.security.requirement import PLAIN, Secured
-from kingbus.source.server_info import mariadb_uuid
+from kingbus.servers.server_info import mariadb_uuid
 from kingbus.sql.queries import ProcessRow, RegisteredReplica, ServerProperties, Session
 from kingbus.texts import plain
 

@@ -28,7 +28,7 @@ from kingbus.relay.gtid_position import position_before
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.replicas.distribution import Spreading
-from kingbus.source.server_info import POSITION, mariadb_uuid, reported_address
+from kingbus.servers.server_info import POSITION, mariadb_uuid, reported_address
 from kingbus.sql.administration import Administration, Note
 from kingbus.sql.binlog_events import read_binlog_events
 from kingbus.sql.queries import BinlogEventRow

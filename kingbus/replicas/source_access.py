@@ -12,11 +12,11 @@ from kingbus.errors import KingbusError
 from kingbus.mysql.errors import MySQLError, source_refuses_account, source_unavailable
 from kingbus.pb.command_pb2 import Sealed, SourceConfig
 from kingbus.security.secrets import Secret
-from kingbus.source.connection import SourceConnection
-from kingbus.source.driver import ClientTraits
-from kingbus.source.server_info import ANSWER_SECONDS, SourceLoginError, SourceUnreachableError
-from kingbus.source.statement_link import StatementLink
-from kingbus.source.tls import SourceContexts
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import ANSWER_SECONDS, SourceLoginError, SourceUnreachableError
+from kingbus.servers.statement_link import StatementLink
+from kingbus.servers.wire.driver import ClientTraits
+from kingbus.servers.wire.tls import SourceContexts
 from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 15.0

@@ -19,9 +19,9 @@ from kingbus.replicas.answer_copy import AnswerCopy
 from kingbus.replicas.connections import SLEEP, Connection
 from kingbus.replicas.source_access import PROBE_SECONDS, SourceAccess, SourceServer
 from kingbus.replicas.streams import Stream
-from kingbus.source.driver import ClientTraits
-from kingbus.source.server_info import SourceUnreachableError
-from kingbus.source.statement_link import StatementLink, probe_often
+from kingbus.servers.server_info import SourceUnreachableError
+from kingbus.servers.statement_link import StatementLink, probe_often
+from kingbus.servers.wire.driver import ClientTraits
 
 _CHECK_SECONDS: Final = 1.0
 _KILL_SECONDS_MAX: Final = 2.0

@@ -1,8 +1,15 @@
-"""MySQL and MariaDB servers that a command logs in to with the operator's account.
+"""MySQL and MariaDB servers: how kingbus logs in to one, what it asks, and what the answers mean.
 
 | module | contains |
 |---|---|
-| `client` | the login, and a blocking client |
-| `errors` | how a request fails |
-| `privileges` | what the login may do and see |
+| `client`, `errors`, `privileges` | the blocking client of commands, its errors, and its rights |
+| `dialect` | the replication statements of each flavor and version |
+| `foreign_keys` | the foreign keys between a server's tables |
+| `connection` | the receiver's connection to a source |
+| `statement_link` | a connection that carries a client's statements |
+| `questions`, `server_info` | the SQL that a source is asked, and its answers |
+| `survey`, `expiry` | further settings, for the check before a source is stored |
+| `semi_sync` | whether a commit that the source confirms is safe |
+| `group` | a source's place in a replication group |
+| `wire/` | the client side of the protocol |
 """

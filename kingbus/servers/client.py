@@ -15,8 +15,8 @@ from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.privileges import ALL, privileges_in
-from kingbus.source.driver import GuardedConnection, Parts, bare_context, set_tls
-from kingbus.source.driver_errors import is_tls_too_old
+from kingbus.servers.wire.driver import GuardedConnection, Parts, bare_context, set_tls
+from kingbus.servers.wire.driver_errors import is_tls_too_old
 
 BY_WORKER: Final = "replication_applier_status_by_worker"
 """If workers apply in parallel, the replica status only refers to this table for the reason."""

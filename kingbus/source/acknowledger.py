@@ -17,7 +17,7 @@ from kingbus import metrics
 from kingbus.binlog.ingest import IngestStream
 from kingbus.binlog.semi_sync import SemiSyncStream, acknowledgement
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.source.connection import SourceConnection
+from kingbus.servers.connection import SourceConnection
 
 
 class Acknowledger:

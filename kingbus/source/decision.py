@@ -16,7 +16,18 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, split_key
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
-from kingbus.source.group import members_of, reason_to_leave
+from kingbus.servers.group import members_of, reason_to_leave
+from kingbus.servers.server_info import (
+    GALERA_MARK,
+    POSITION,
+    SourceInfo,
+    SourceRefusedError,
+    SourceUnreachableError,
+    is_present,
+    read_only_statement,
+    start_set,
+    starts_now,
+)
 from kingbus.source.history import (
     EMPTIED,
     HISTORY_DIFFERS,
@@ -30,17 +41,6 @@ from kingbus.source.history import (
     record_of_loss,
     skipped,
     ways_on,
-)
-from kingbus.source.server_info import (
-    GALERA_MARK,
-    POSITION,
-    SourceInfo,
-    SourceRefusedError,
-    SourceUnreachableError,
-    is_present,
-    read_only_statement,
-    start_set,
-    starts_now,
 )
 from kingbus.state.choice import (
     FAILOVER,

@@ -5,19 +5,20 @@ operator should know before a source is stored.
 """
 
 import re
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import CLOCK_SECONDS_MAX
-from kingbus.source import expiry
+from kingbus.servers import expiry
+from kingbus.servers.group import OUTSIDE
+from kingbus.servers.semi_sync import breach, loopholes
+from kingbus.servers.server_info import GTID, SourceInfo, warnings_of
+from kingbus.servers.survey import Survey
 from kingbus.source.decision import Known, Occasion, Report, decide, wrong_settings
-from kingbus.source.group import OUTSIDE
-from kingbus.source.promise import SemiSync, breach, loopholes
-from kingbus.source.server_info import GTID, SourceInfo, warnings_of
 
 RETENTION_SECONDS_MIN: Final = 86400.0
 """An interruption of a night must not become a gap."""
@@ -45,24 +46,6 @@ class Check:
     verdict: str = OK
     problem: str = ""
     hint: str = ""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Survey:
-    """Further properties of a source, for an operator's check before it is stored."""
-
-    variables: Mapping[str, str]
-    encryption: str
-    """The TLS version of the connection; "" without TLS."""
-    replicas: Mapping[int, str] | None = field(default_factory=dict)
-    """The addresses of its replicas by server id; None if the user may not see them."""
-    filters: Mapping[str, str] | None = field(default_factory=dict)
-    """Databases that the binary log is limited to, or leaves out, by the option's name; None if the
-    user may not see them."""
-    is_rds: bool = False
-    rds_retention: str | None = None
-    """RDS's `binlog retention hours`, as text; None if the user may not read it."""
-    semi_sync: SemiSync | None = None
 
 
 def checks_of(

@@ -11,7 +11,7 @@ from kingbus.binlog.mariadb_gtid import MARIADB, Position, is_key, key_of, split
 from kingbus.binlog.mariadb_order import server_ends
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.problems import Problem
-from kingbus.source.server_info import SourceInfo, SourceMissesError, is_present
+from kingbus.servers.server_info import SourceInfo, SourceMissesError, is_present
 from kingbus.state.choice import written_by
 from kingbus.texts import unmarked
 

@@ -23,14 +23,9 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret, Secret, SecretError
-from kingbus.source.connection import HEARTBEAT_SECONDS, SourceConnection
-from kingbus.source.decision import UNCOMPARED, Decision, Known, Occasion, Proof, Report, decide
-from kingbus.source.group import candidates_of
-from kingbus.source.history import has_written, with_applied
-from kingbus.source.mode_change import check_change
-from kingbus.source.proof import Prover
-from kingbus.source.records import SourceRecords
-from kingbus.source.server_info import (
+from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
+from kingbus.servers.group import candidates_of
+from kingbus.servers.server_info import (
     ANSWER_SECONDS,
     POSITION,
     SourceInfo,
@@ -41,6 +36,11 @@ from kingbus.source.server_info import (
     unfit_config,
     unfit_flavor,
 )
+from kingbus.source.decision import UNCOMPARED, Decision, Known, Occasion, Proof, Report, decide
+from kingbus.source.history import has_written, with_applied
+from kingbus.source.mode_change import check_change
+from kingbus.source.proof import Prover
+from kingbus.source.records import SourceRecords
 from kingbus.state.choice import decoded
 
 LAG_TRIES: Final = 3

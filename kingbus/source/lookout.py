@@ -19,6 +19,8 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
+from kingbus.servers.group import candidates_of, members_of
+from kingbus.servers.server_info import SourceInfo, SourceRefusedError, replica_word
 from kingbus.source.decision import (
     Decision,
     Former,
@@ -28,12 +30,10 @@ from kingbus.source.decision import (
     is_on_purpose,
     takes_writes,
 )
-from kingbus.source.group import candidates_of, members_of
 from kingbus.source.history import never_received, own_of
 from kingbus.source.inquiry import Examined, Inquiry, Login
 from kingbus.source.login_check import PRIVILEGE_SECONDS, LoginCheck
 from kingbus.source.records import SourceRecords
-from kingbus.source.server_info import SourceInfo, SourceRefusedError, replica_word
 from kingbus.state.choice import FAILOVER
 from kingbus.texts import shell_word
 

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.source.server_info import (
+from kingbus.servers.server_info import (
     POSITION,
     SourceInfo,
     SourceUnfitError,

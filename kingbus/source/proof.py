@@ -20,7 +20,8 @@ from kingbus.binlog.mariadb_order import server_ends
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Fingerprint
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.source.connection import SourceConnection
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import SourceInfo, is_present
 from kingbus.source.content import Witness, fingerprint_of, has_fingerprint, is_another
 from kingbus.source.decision import Known, Proof, suspects_of
 from kingbus.source.history import (
@@ -33,7 +34,6 @@ from kingbus.source.history import (
     own_ends,
     own_of,
 )
-from kingbus.source.server_info import SourceInfo, is_present
 from kingbus.source.witnesses import Shown, Stored, ask_for, find_stored, last_stored, read_shown
 from kingbus.state.choice import left_out_at, written_by
 from kingbus.state.gaps import before_files

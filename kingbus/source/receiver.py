@@ -46,22 +46,22 @@ from kingbus.problems import RESERVE_FULL, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node
 from kingbus.security.secrets import ClusterSecret
-from kingbus.source.candidates import Candidates
-from kingbus.source.connection import HEARTBEAT_SECONDS, SourceConnection
-from kingbus.source.group_role import OtherMemberError
-from kingbus.source.history import HistoryDiffersError, problem_of
-from kingbus.source.inquiry import Connect, Identity, Inquiry
-from kingbus.source.lapses import Lapse, Lapses
-from kingbus.source.lookout import Link, Lookout, Pace, divergence
-from kingbus.source.promise import SemiSync, breach, weakness
-from kingbus.source.pump import ReserveFullError
-from kingbus.source.records import SourceRecords
-from kingbus.source.server_info import (
+from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
+from kingbus.servers.semi_sync import SemiSync, breach, weakness
+from kingbus.servers.server_info import (
     SourceInfo,
     SourceRefusedError,
     SourceUnfitError,
     SourceUnreachableError,
 )
+from kingbus.source.candidates import Candidates
+from kingbus.source.group_role import OtherMemberError
+from kingbus.source.history import HistoryDiffersError, problem_of
+from kingbus.source.inquiry import Connect, Identity, Inquiry
+from kingbus.source.lapses import Lapse, Lapses
+from kingbus.source.lookout import Link, Lookout, Pace, divergence
+from kingbus.source.pump import ReserveFullError
+from kingbus.source.records import SourceRecords
 from kingbus.source.sessions import NotPulledError, Retry, Sessions
 from kingbus.source.watch import SemiSyncInstalledError
 from kingbus.state.command import COMMAND_VERSION

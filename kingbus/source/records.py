@@ -10,8 +10,8 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, HistoryDiffers, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
+from kingbus.servers.server_info import is_present
 from kingbus.source.decision import Decision, Known, Report, awaits_promotion, takes_writes
-from kingbus.source.server_info import is_present
 from kingbus.state.choice import (
     FAILOVER,
     PEER,

@@ -37,28 +37,9 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
-from kingbus.source.commands import (
-    by_gtid,
-    dump_command,
-    for_head,
-    head_command,
-    mariadb_position,
-    reachable,
-)
-from kingbus.source.connection import SourceConnection
-from kingbus.source.dated_stream import DatedStream
-from kingbus.source.decision import Decision, Occasion, Standing, decide
-from kingbus.source.group import Group, known_group, with_group
-from kingbus.source.group_role import Following, role_choice
-from kingbus.source.history import WITHOUT_GTIDS, HistoryDiffersError, differing
-from kingbus.source.inquiry import Examined, Identity, Inquiry, Login
-from kingbus.source.lapses import Lapses
-from kingbus.source.mode_change import kept_settings
-from kingbus.source.pipeline import SessionOverError
-from kingbus.source.pump import Pump
-from kingbus.source.records import SourceRecords
-from kingbus.source.semi_sync_exit import Parting
-from kingbus.source.server_info import (
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.group import Group, known_group, with_group
+from kingbus.servers.server_info import (
     GTID,
     POSITION,
     Pulse,
@@ -69,6 +50,25 @@ from kingbus.source.server_info import (
     start_file,
     warnings_of,
 )
+from kingbus.servers.wire.commands import (
+    by_gtid,
+    dump_command,
+    for_head,
+    head_command,
+    mariadb_position,
+    reachable,
+)
+from kingbus.source.dated_stream import DatedStream
+from kingbus.source.decision import Decision, Occasion, Standing, decide
+from kingbus.source.group_role import Following, role_choice
+from kingbus.source.history import WITHOUT_GTIDS, HistoryDiffersError, differing
+from kingbus.source.inquiry import Examined, Identity, Inquiry, Login
+from kingbus.source.lapses import Lapses
+from kingbus.source.mode_change import kept_settings
+from kingbus.source.pipeline import SessionOverError
+from kingbus.source.pump import Pump
+from kingbus.source.records import SourceRecords
+from kingbus.source.semi_sync_exit import Parting
 from kingbus.source.watch import SourceWatch, beside
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.choice import FAILOVER, NAMED, amended

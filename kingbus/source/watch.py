@@ -22,12 +22,9 @@ from kingbus.pb.command_pb2 import Command, SourceConfig
 from kingbus.pb.command_pb2 import SourceSettings as SettingsCommand
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
-from kingbus.source.connection import SourceConnection
-from kingbus.source.group import MEMBERS, Group, reason_to_leave, with_group
-from kingbus.source.group_role import OtherMemberError, role_choice
-from kingbus.source.history import lost_by, with_applied
-from kingbus.source.login_check import DENIED_SECONDS
-from kingbus.source.server_info import (
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.group import MEMBERS, Group, reason_to_leave, with_group
+from kingbus.servers.server_info import (
     POSITION,
     Pulse,
     SourceInfo,
@@ -35,6 +32,9 @@ from kingbus.source.server_info import (
     SourceSettings,
     SourceUnreachableError,
 )
+from kingbus.source.group_role import OtherMemberError, role_choice
+from kingbus.source.history import lost_by, with_applied
+from kingbus.source.login_check import DENIED_SECONDS
 from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 

@@ -30,11 +30,11 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
 from kingbus.relay.served_rows import PurgedWhileReadingError, Row, gtids_of
-from kingbus.source.commands import by_position, by_set
-from kingbus.source.connection import SourceConnection
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
+from kingbus.servers.wire.commands import by_position, by_set
 from kingbus.source.content import CONTENT_BYTES_MAX, GTID_EVENTS, Witness, WitnessReader
 from kingbus.source.history import position_at
-from kingbus.source.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
 
 READ_BYTES: Final = 256 << 10
 ROWS_AT_ONCE: Final = 512

@@ -7,9 +7,9 @@ from enum import Enum, auto
 from itertools import compress, zip_longest
 from typing import NamedTuple
 
-from kingbus.recovery.foreign_keys import ForeignKey
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import NULL
+from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE
 from kingbus.undo.changes import Image, filled
 from kingbus.undo.decoders import Decoders

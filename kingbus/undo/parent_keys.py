@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from kingbus.recovery.foreign_keys import ForeignKey
 from kingbus.rows.errors import InexactError
+from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.undo.changes import Step, temporary_database
 from kingbus.undo.key_moves import KeyMove, Mover, key_of
 from kingbus.undo.key_weights import Key, KeyWeights

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, Final
 
-from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.rows.definitions import Definition, definitions
+from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.statements.statement import Table
 from kingbus.undo.errors import RefusedError
 

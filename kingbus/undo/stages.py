@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import Final
 
-from kingbus.recovery.foreign_keys import ForeignKey
+from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 from kingbus.undo.changes import Change, Fate, compared
 from kingbus.undo.logged_tables import LoggedTable

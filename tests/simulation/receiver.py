@@ -20,9 +20,9 @@ from kingbus.binlog.ingest import IngestedBatch, IngestStream
 from kingbus.node.proposals import Proposal
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.raft.errors import ProposalDroppedError
-from kingbus.source.commands import by_gtid
+from kingbus.servers.server_info import plan_session
+from kingbus.servers.wire.commands import by_gtid
 from kingbus.source.history import differing, lost_by
-from kingbus.source.server_info import plan_session
 from kingbus.state.command import encode
 from tests.simulation.source import Connection
 from tests.support.decisions import as_source

@@ -14,7 +14,7 @@ from kingbus.binlog import artificial
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.resume import ResumePoint
-from kingbus.source.server_info import SourceInfo
+from kingbus.servers.server_info import SourceInfo
 from tests.support.events import MODERN, BinlogFile, Stored, frame, packets_of, query
 
 SOURCE_ID = 11

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from kingbus.mysql.constants import SERVER_CAPABILITIES, Capability
 from kingbus.mysql.messages import Greeting, encode_auth_switch
 from kingbus.mysql.packet import encode_payload
-from kingbus.source.driver import SSL_REQUEST_BYTES
+from kingbus.servers.wire.driver import SSL_REQUEST_BYTES
 from tests.support.certificates import certificate
 
 WAYS = (

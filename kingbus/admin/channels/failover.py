@@ -28,22 +28,22 @@ from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
-from kingbus.source.candidates import Compared, seconds_to_wait
-from kingbus.source.connection import HEARTBEAT_SECONDS
-from kingbus.source.decision import UNCOMPARED, Decision, Former, Occasion, suspects_of
-from kingbus.source.group import OUTSIDE, candidates_of
-from kingbus.source.group_role import better_members, fixed_role
-from kingbus.source.history import never_received
-from kingbus.source.inquiry import Examined, Login
-from kingbus.source.receiver import Receiver
-from kingbus.source.records import choice_after
-from kingbus.source.server_info import (
+from kingbus.servers.connection import HEARTBEAT_SECONDS
+from kingbus.servers.group import OUTSIDE, candidates_of
+from kingbus.servers.server_info import (
     POSITION,
     SourceBusyError,
     SourceInfo,
     SourceUnreachableError,
     replica_word,
 )
+from kingbus.source.candidates import Compared, seconds_to_wait
+from kingbus.source.decision import UNCOMPARED, Decision, Former, Occasion, suspects_of
+from kingbus.source.group_role import better_members, fixed_role
+from kingbus.source.history import never_received
+from kingbus.source.inquiry import Examined, Login
+from kingbus.source.receiver import Receiver
+from kingbus.source.records import choice_after
 from kingbus.state.choice import FAILOVER, decoded, encoded
 from kingbus.state.contents import copy_of
 from kingbus.texts import shell_word

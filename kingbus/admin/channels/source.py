@@ -33,11 +33,8 @@ from kingbus.pb.command_pb2 import Command, SourceConfig, TlsOptions
 from kingbus.relay.relays import Relays
 from kingbus.replicas.served_properties import ClusterIdentity
 from kingbus.security.secrets import SOURCE_PASSWORD, Secret, SecretError
-from kingbus.source.candidates import VERDICTS, unnamed, with_advice
-from kingbus.source.group import candidates_of
-from kingbus.source.group_role import stored_follow
-from kingbus.source.receiver import Receiver, ReceiverStatus
-from kingbus.source.server_info import (
+from kingbus.servers.group import candidates_of
+from kingbus.servers.server_info import (
     GTID,
     POSITION,
     other_mode,
@@ -45,6 +42,9 @@ from kingbus.source.server_info import (
     unfit_config,
     unfit_flavor,
 )
+from kingbus.source.candidates import VERDICTS, unnamed, with_advice
+from kingbus.source.group_role import stored_follow
+from kingbus.source.receiver import Receiver, ReceiverStatus
 from kingbus.state.contents import copy_of
 
 _log = get_logger("admin")

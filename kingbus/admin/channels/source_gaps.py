@@ -15,6 +15,7 @@ from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
+from kingbus.servers.server_info import POSITION, SourceInfo
 from kingbus.source.candidates import ASK_SECONDS_MAX, SourceCheckError
 from kingbus.source.decision import Occasion, can_give_up, missing_at
 from kingbus.source.history import (
@@ -28,7 +29,6 @@ from kingbus.source.inquiry import Examined, Login
 from kingbus.source.proof import fingerprints_of
 from kingbus.source.receiver import Receiver
 from kingbus.source.records import SourceRecords
-from kingbus.source.server_info import POSITION, SourceInfo
 from kingbus.state.choice import amended, decoded, encoded, left_out_at, with_restored
 from kingbus.state.command import KEPT_FILES_VERSION
 

@@ -15,7 +15,7 @@ from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.replicas.source_reports import SourceReport
 from kingbus.security.secrets import Secret
-from kingbus.source.server_info import SourceInfo
+from kingbus.servers.server_info import SourceInfo
 from kingbus.state.contents import copy_of
 from kingbus.state.relay_state import RelayState
 

@@ -16,14 +16,14 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import User
 from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.recovery.search import Search
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.served_rows import Readable
 from kingbus.replicas.source_access import SourceAccess, source_of
-from kingbus.source.driver import ClientTraits
-from kingbus.source.server_info import SourceUnreachableError
-from kingbus.source.statement_link import StatementLink
+from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
+from kingbus.servers.server_info import SourceUnreachableError
+from kingbus.servers.statement_link import StatementLink
+from kingbus.servers.wire.driver import ClientTraits
 from kingbus.statements.statement import ALL_TABLES, Table
 from kingbus.texts import plain
 

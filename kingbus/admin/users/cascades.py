@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 from kingbus.inputs.table_patterns import TablePatterns, pattern_for
-from kingbus.recovery.foreign_keys import ForeignKey
+from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.texts import plain
 
 

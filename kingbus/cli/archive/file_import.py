@@ -28,7 +28,7 @@ from kingbus.daemon.startup.archive import open_store
 from kingbus.daemon.startup.options import options_of
 from kingbus.durable_files import make_directory
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.source.server_info import POSITION
+from kingbus.servers.server_info import POSITION
 
 
 def imported(

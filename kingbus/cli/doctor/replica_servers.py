@@ -15,13 +15,13 @@ import pymysql.cursors
 from kingbus.api_types import ReplicaData
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.recovery.plan_statements import Dialect
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import BY_WORKER, connected, renamed
-from kingbus.source.clear_login import PasswordWithheldError
-from kingbus.source.driver import Parts
-from kingbus.source.driver_errors import with_mapped_errors
-from kingbus.source.server_info import flavor_of
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.server_info import flavor_of
+from kingbus.servers.wire.clear_login import PasswordWithheldError
+from kingbus.servers.wire.driver import Parts
+from kingbus.servers.wire.driver_errors import with_mapped_errors
 
 CONNECT_SECONDS_MAX: Final = 5.0
 ANSWER_SECONDS_MAX: Final = 10.0

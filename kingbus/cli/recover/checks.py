@@ -13,7 +13,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key, split_key
 from kingbus.cli.recover.target_status import Replication, TargetError, TargetStatus
 from kingbus.recovery.plan import lacking, text_of
-from kingbus.recovery.plan_statements import Dialect, each_gtid, quoted
+from kingbus.servers.dialect import Dialect, each_gtid, quoted
 from kingbus.servers.privileges import ALL
 from kingbus.texts import plain
 

@@ -126,7 +126,7 @@ def plan(
     from kingbus.cli.recover.runner import PLAN_SECONDS_MAX, backup_fields, uuid_of
     from kingbus.cli.recover.scope import checked_scope
     from kingbus.recovery.plan import text_of
-    from kingbus.recovery.plan_statements import each_gtid
+    from kingbus.servers.dialect import each_gtid
 
     body: PlanRecovery = {"without": list(each_gtid(left_out_by(without or [])))}
     if tables := chosen_tables(only):
@@ -271,7 +271,7 @@ def _show_result(
     only: Sequence[str] = (),
 ) -> None:
     """The result. Somebody may read only its last lines, so the warnings are there."""
-    from kingbus.recovery.plan_statements import each_gtid
+    from kingbus.servers.dialect import each_gtid
     from kingbus.texts import plain
 
     names = ", ".join(each_gtid(recovery.left_out))

@@ -16,8 +16,8 @@ from kingbus.crc import crc32
 from kingbus.mysql.constants import DumpFlag
 from kingbus.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.recovery.row_counts import TableRows
-from kingbus.source.commands import by_set
-from kingbus.source.driver import Parts
+from kingbus.servers.wire.commands import by_set
+from kingbus.servers.wire.driver import Parts
 from kingbus.statements.statement import QUERIES, statement_of
 
 _BEGINS: Final = frozenset((EventType.GTID, EventType.GTID_TAGGED))

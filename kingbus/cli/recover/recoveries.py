@@ -69,7 +69,7 @@ def begin(
     from kingbus.cli.recover.runner import PLAN_SECONDS_MAX, uuid_of
     from kingbus.cli.recover.scope import check_for_attaching
     from kingbus.inputs.addresses import Address
-    from kingbus.recovery.plan_statements import HOST, Dialect
+    from kingbus.servers.dialect import HOST, Dialect
     from kingbus.texts import plain
 
     warnings = [_UNCHECKED] if tables else []

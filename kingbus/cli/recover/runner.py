@@ -25,8 +25,8 @@ from kingbus.inputs.addresses import Address
 from kingbus.recovery.dependence import STATEMENT
 from kingbus.recovery.plan import lacking, one_transaction, text_of
 from kingbus.recovery.plan_backup import BackupState
-from kingbus.recovery.plan_statements import LEFT_OUT_MAX, each_gtid
-from kingbus.source.server_info import mariadb_uuid
+from kingbus.servers.dialect import LEFT_OUT_MAX, each_gtid
+from kingbus.servers.server_info import mariadb_uuid
 from kingbus.texts import plain
 
 POLL_SECONDS: Final = 0.5

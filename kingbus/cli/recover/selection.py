@@ -13,9 +13,9 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.recover.evidence import NAMED_MAX, some
 from kingbus.cli.recover.target_status import Replication, TargetError
 from kingbus.inputs.table_patterns import TablePatterns, pattern_for
-from kingbus.recovery.foreign_keys import HIDDEN, ForeignKey
 from kingbus.recovery.plan import lacking, one_transaction
-from kingbus.recovery.plan_statements import LEFT_OUT_MAX
+from kingbus.servers.dialect import LEFT_OUT_MAX
+from kingbus.servers.foreign_keys import HIDDEN, ForeignKey
 from kingbus.statements.statement import Table
 from kingbus.texts import plain, shell_word
 

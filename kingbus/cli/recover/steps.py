@@ -16,7 +16,7 @@ from kingbus.cli.recover.selection import check_replication
 from kingbus.cli.recover.target_status import Replication, TargetError
 from kingbus.inputs.addresses import Address
 from kingbus.recovery.plan import lacking, text_of
-from kingbus.recovery.plan_statements import Dialect, each_gtid, quoted
+from kingbus.servers.dialect import Dialect, each_gtid, quoted
 from kingbus.texts import plain
 
 WORKERS: Final = 16

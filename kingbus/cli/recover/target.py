@@ -23,11 +23,11 @@ from kingbus.cli.recover.target_status import (
 )
 from kingbus.inputs.addresses import Address
 from kingbus.recovery.dump_contents import SYSTEM_SCHEMAS
-from kingbus.recovery.foreign_keys import KEYS, RULES, ForeignKey, keys_of
-from kingbus.recovery.plan_statements import Dialect, quoted
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import BY_WORKER, Client, Row, renamed
+from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.statements.statement import DELETE, UPDATE, Table
 
 LOGIN_SECONDS_MAX: Final = 30.0

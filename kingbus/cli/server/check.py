@@ -14,7 +14,7 @@ from kingbus.cli.server.probe import Login, Probe
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.source.driver import bare_context
+from kingbus.servers.wire.driver import bare_context
 
 _COLUMNS: Final = {
     "member": "MEMBER",

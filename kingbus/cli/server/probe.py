@@ -22,7 +22,7 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.source.driver import GuardedConnection, Parts, set_tls
+from kingbus.servers.wire.driver import GuardedConnection, Parts, set_tls
 
 RETRY_SECONDS: Final = 0.2
 """Between dumps from a node that has yet to receive the transaction."""

@@ -16,9 +16,9 @@ from kingbus.inputs.values import SOURCE_MODES, parse_choice
 
 if TYPE_CHECKING:
     from kingbus.pb.command_pb2 import TlsOptions
-    from kingbus.source.connection import SourceConnection
+    from kingbus.servers.connection import SourceConnection
+    from kingbus.servers.server_info import SourceInfo
     from kingbus.source.fitness import Check
-    from kingbus.source.server_info import SourceInfo
 
 ANSWER_SECONDS = 15
 """The timeout of each step; the receiver waits longer."""
@@ -63,7 +63,7 @@ def check(
 
     async def run() -> "tuple[str, list[Check]]":
         from kingbus.errors import KingbusError
-        from kingbus.source.connection import SourceConnection
+        from kingbus.servers.connection import SourceConnection
         from kingbus.source.fitness import Check
 
         try:
@@ -117,10 +117,10 @@ async def _examine(
     import time
     from uuid import uuid4
 
-    from kingbus.source.connection import HEARTBEAT_SECONDS
+    from kingbus.servers.connection import HEARTBEAT_SECONDS
+    from kingbus.servers.server_info import SourceRefusedError
     from kingbus.source.fitness import ERROR, Check, checks_of
     from kingbus.source.inquiry import passing_server_id
-    from kingbus.source.server_info import SourceRefusedError
 
     info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
     clock = time.time()

@@ -14,7 +14,7 @@ from kingbus.security.authority_note import note_trust
 from kingbus.security.certificate_files import CertificateError
 from kingbus.security.reloaded_files import CertificateState
 from kingbus.security.revocations import Revocations
-from kingbus.source.tls import SourceContexts
+from kingbus.servers.wire.tls import SourceContexts
 from kingbus.threads import Threads
 
 WARNED_BEFORE = timedelta(days=14)

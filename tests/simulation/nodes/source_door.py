@@ -16,8 +16,8 @@ from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid, decode_command
 from kingbus.mysql.constants import Capability
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.source.connection import HEARTBEAT_SECONDS, SILENCE_SECONDS_MAX
-from kingbus.source.server_info import Pulse, SourceInfo, SourceSettings, SourceUnreachableError
+from kingbus.servers.connection import HEARTBEAT_SECONDS, SILENCE_SECONDS_MAX
+from kingbus.servers.server_info import Pulse, SourceInfo, SourceSettings, SourceUnreachableError
 from tests.simulation.source import Connection
 
 if TYPE_CHECKING:

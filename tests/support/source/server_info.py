@@ -1,7 +1,7 @@
 """What MySQL and MariaDB servers report of themselves."""
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.source.server_info import (
+from kingbus.servers.server_info import (
     SourceInfo,
 )
 

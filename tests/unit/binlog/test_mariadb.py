@@ -30,7 +30,7 @@ from kingbus.binlog.mariadb_gtid import MalformedPositionError, Position, key_of
 from kingbus.binlog.mariadb_order import state_text
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, ReceiverSession
-from kingbus.source.commands import by_gtid
+from kingbus.servers.wire.commands import by_gtid
 from kingbus.state.relay_state import RelayState
 from tests.support.events import packets_of
 from tests.support.mariadb_events import ROWS, XID, MariaDBFile, some_of_everything

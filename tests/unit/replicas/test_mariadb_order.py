@@ -23,7 +23,7 @@ from kingbus.pb.command_pb2 import (
 from kingbus.recovery.ends import EndError, find_end
 from kingbus.recovery.plan import PlanError, plan_recovery
 from kingbus.relay.gtid_position import position_before
-from kingbus.source.commands import by_gtid, mariadb_position
+from kingbus.servers.wire.commands import by_gtid, mariadb_position
 from kingbus.state.backups import Backup
 from kingbus.state.command import FALLING_VERSION, decode
 from tests.support.archive.restore import Restored, planned

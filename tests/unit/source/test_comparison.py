@@ -6,9 +6,9 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
+from kingbus.servers.group import Group
 from kingbus.source.candidates import Compared, best_first, compared
 from kingbus.source.decision import Known, Occasion, Proof, Report, decide
-from kingbus.source.group import Group
 from kingbus.source.history import lacking
 from kingbus.source.inquiry import Examined
 from kingbus.state.relay_state import RelayState

@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 
-from kingbus.source.fitness import Check, Survey, checks_of
-from kingbus.source.promise import semi_sync_of
+from kingbus.servers.semi_sync import semi_sync_of
+from kingbus.servers.survey import Survey
+from kingbus.source.fitness import Check, checks_of
 from tests.support.source.server_info import source_info
 
 RIGHT = {

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
-from kingbus.source.group import (
+from kingbus.servers.group import (
     Group,
     group_of,
     members_of,

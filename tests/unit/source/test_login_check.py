@@ -2,8 +2,8 @@
 
 import pytest
 
+from kingbus.servers.server_info import SourceLoginError, SourcePrivilegeError, SourceRefusedError
 from kingbus.source.login_check import DENIED_SECONDS, LoginCheck
-from kingbus.source.server_info import SourceLoginError, SourcePrivilegeError, SourceRefusedError
 
 
 @pytest.mark.parametrize(

@@ -15,11 +15,11 @@ from kingbus.binlog.semi_sync import acknowledgement
 from kingbus.errors import KingbusError
 from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession
-from kingbus.source.connection import SourceConnection
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import SourceUnreachableError
 from kingbus.source.dated_stream import DatedStream
 from kingbus.source.pipeline import SessionOverError
 from kingbus.source.pump import TICK_SECONDS, Pump, ReserveFullError
-from kingbus.source.server_info import SourceUnreachableError
 from tests.support.events import BinlogFile, frame, query
 from tests.support.solo_node import SoloNode
 

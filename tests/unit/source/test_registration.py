@@ -5,8 +5,8 @@ import trio
 
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.source.connection import SourceConnection
-from kingbus.source.server_info import SourceRefusedError
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import SourceRefusedError
 from tests.support.replicas.binlog_server import PASSWORD, serving
 
 

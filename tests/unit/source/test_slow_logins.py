@@ -10,11 +10,11 @@ from kingbus.admin.api import schema
 from kingbus.admin.api.errors import SourceRefusedError
 from kingbus.admin.channels import failover
 from kingbus.admin.service import forwarding
+from kingbus.servers.questions import Questions
 from kingbus.source import candidates
 from kingbus.source.candidates import SourceCheckError
 from kingbus.source.decision import Occasion
 from kingbus.source.inquiry import Inquiry, Login
-from kingbus.source.questions import Questions
 from tests.support.source.scripted_source import PASSWORD, Pull
 
 ADDRESS = "db:3306"

@@ -6,8 +6,8 @@ import pymysql
 import pytest
 
 from kingbus.binlog.errors import OPERATOR_CODES, PASSING_CODES, error_packet
-from kingbus.source.driver_errors import error_of
-from kingbus.source.server_info import SourceRefusedError, SourceUnreachableError
+from kingbus.servers.server_info import SourceRefusedError, SourceUnreachableError
+from kingbus.servers.wire.driver_errors import error_of
 
 
 @pytest.mark.parametrize("code", sorted(PASSING_CODES | {2003, 2006, 2013}))

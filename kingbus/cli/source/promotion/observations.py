@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.recovery.plan_statements import Dialect
+from kingbus.servers.dialect import Dialect
 
 USER_PREFIX: Final = "promotion_"
 """With the candidate's server id, the name of the relay's user with which it catches up."""

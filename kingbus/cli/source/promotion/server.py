@@ -18,8 +18,8 @@ from kingbus.cli.source.promotion.observations import (
     mariadb_name,
 )
 from kingbus.inputs.addresses import Address
-from kingbus.recovery.plan_statements import Dialect, quoted
 from kingbus.servers.client import BY_WORKER, Client, Row, renamed
+from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.errors import ServerRefusedError
 
 _MEMBERS: Final = "performance_schema.replication_group_members"

@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 from kingbus.cli.source.promotion.observations import Link, SemiSync, ServerState
 from kingbus.inputs.addresses import Address
-from kingbus.recovery.plan_statements import Dialect, quoted
+from kingbus.servers.dialect import Dialect, quoted
 
 CHANNEL: Final = "kingbus_promotion"
 """A channel of its own leaves the settings of the others as they are."""

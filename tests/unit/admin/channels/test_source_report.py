@@ -12,7 +12,7 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.replicas.source_reports import SourceReport
 from kingbus.security.secrets import Secret
-from kingbus.source.server_info import SourceInfo, unanswered
+from kingbus.servers.server_info import SourceInfo, unanswered
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import gtids
 

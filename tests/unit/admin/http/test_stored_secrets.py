@@ -24,7 +24,7 @@ from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import Command, SourceConfig, UserChanges
 from kingbus.replicas.connections import ReplicaStatus
 from kingbus.security.secrets import SOURCE_PASSWORD, Secret
-from kingbus.source.connection import SourceConnection
+from kingbus.servers.connection import SourceConnection
 from kingbus.sql.admin_statements import SOURCE_OPTIONS, AdminStatement
 from kingbus.sql.queries import Session, answer
 from kingbus.sql.statements import parse

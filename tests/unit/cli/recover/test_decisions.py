@@ -14,7 +14,7 @@ from kingbus.cli.recover.options import left_out_by
 from kingbus.cli.recover.steps import Leg, Step
 from kingbus.cli.recover.target_status import Replication, TargetError, TargetStatus
 from kingbus.inputs.addresses import Address
-from kingbus.recovery.plan_statements import Dialect
+from kingbus.servers.dialect import Dialect
 from tests.support.cli.restored_servers import OWN, RESTORED, SOURCE
 
 NODE = Address(host="10.0.0.1", port=3390)

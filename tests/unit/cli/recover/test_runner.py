@@ -14,8 +14,8 @@ from kingbus.cli.recover.target_status import TargetError, TargetStatus
 from kingbus.inputs.addresses import Address
 from kingbus.recovery.plan import one_transaction
 from kingbus.recovery.plan_backup import BackupState
-from kingbus.recovery.plan_statements import Dialect
 from kingbus.security.secrets import Secret
+from kingbus.servers.dialect import Dialect
 from kingbus.statements.statement import Table
 from tests.support.admin.held_log import SOURCE, hold
 from tests.support.admin.running_api import RunningApi

@@ -22,7 +22,7 @@ from kingbus.cli.source.promotion.observations import (
 from kingbus.cli.source.promotion.relay import relay_state
 from kingbus.cli.source.promotion.steps import Kind, Scene, next_step, upstream_links
 from kingbus.inputs.addresses import Address
-from kingbus.recovery.plan_statements import Dialect
+from kingbus.servers.dialect import Dialect
 from kingbus.servers.privileges import privileges_in
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"

@@ -12,8 +12,8 @@ from kingbus.mysql.constants import Command, ServerStatus
 from kingbus.mysql.errors import MySQLError, ProtocolError
 from kingbus.mysql.packet import encode_payload
 from kingbus.mysql.resultset import ResultSet
-from kingbus.source.connection import SourceConnection
-from kingbus.source.server_info import SourceUnreachableError
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import SourceUnreachableError
 
 BLOCK_BYTES: Final = 512 << 10
 """Read at once, and all that a session holds of a result."""

@@ -17,16 +17,8 @@ from kingbus.pb.command_pb2 import (
     ServerConfig,
     SourceConfig,
 )
-from kingbus.source.commands import (
-    by_gtid,
-    dump_command,
-    mariadb_position,
-    reachable,
-    register_command,
-)
-from kingbus.source.group import Group
-from kingbus.source.mode_change import kept_settings
-from kingbus.source.server_info import (
+from kingbus.servers.group import Group
+from kingbus.servers.server_info import (
     SourceUnfitError,
     kept_seconds,
     other_mode,
@@ -39,6 +31,14 @@ from kingbus.source.server_info import (
     unfit_flavor,
     warnings_of,
 )
+from kingbus.servers.wire.commands import (
+    by_gtid,
+    dump_command,
+    mariadb_position,
+    reachable,
+    register_command,
+)
+from kingbus.source.mode_change import kept_settings
 from kingbus.state.relay_state import RelayState
 from tests.support.decisions import as_source
 from tests.support.events import BinlogFile, packets_of

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
-from kingbus.recovery.plan_statements import Dialect
+from kingbus.servers.dialect import Dialect
 
 
 @pytest.mark.parametrize(

@@ -16,9 +16,9 @@ from pymysql.constants import CLIENT
 from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Algorithm, codec
 from kingbus.mysql.constants import CHARSET_UTF8MB4, Capability
 from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.source.clear_login import VERIFYING, Demand, check_demand, demand_of
-from kingbus.source.compressed_socket import CompressedSocket
-from kingbus.source.parsec import PLUGIN, ParsecLogin
+from kingbus.servers.wire.clear_login import VERIFYING, Demand, check_demand, demand_of
+from kingbus.servers.wire.compressed_socket import CompressedSocket
+from kingbus.servers.wire.parsec import PLUGIN, ParsecLogin
 
 CR_COMPRESSION_WRONGLY_CONFIGURED: Final = 2066
 SSL_REQUEST_BYTES: Final = 32

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.source.promise import breach, semi_sync_of, weakness
+from kingbus.servers.semi_sync import breach, semi_sync_of, weakness
 
 
 @pytest.mark.parametrize("word", ["source", "master"])

@@ -6,8 +6,8 @@ import pytest
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from kingbus.source.parsec import response
-from kingbus.source.server_info import SourceRefusedError
+from kingbus.servers.server_info import SourceRefusedError
+from kingbus.servers.wire.parsec import response
 
 SALT = bytes(range(18))
 THEIRS, OWN = b"t" * 32, b"o" * 32

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from kingbus.source.server_info import EXPIRY_VARIABLES, kept_seconds
+from kingbus.servers.server_info import EXPIRY_VARIABLES, kept_seconds
 
 VARIABLES: Final = (*EXPIRY_VARIABLES, "aad_auth_only", "aurora_version", "basedir")
 """All that the functions here look at."""

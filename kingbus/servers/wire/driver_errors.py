@@ -11,13 +11,13 @@ from pymysql.constants import ER
 from kingbus.binlog.errors import PASSING_CODES
 from kingbus.inputs.reasons import driver_message
 from kingbus.mysql.errors import ProtocolError
-from kingbus.source.driver import CR_COMPRESSION_WRONGLY_CONFIGURED
-from kingbus.source.server_info import (
+from kingbus.servers.server_info import (
     SourceBusyError,
     SourceLoginError,
     SourceRefusedError,
     SourceUnreachableError,
 )
+from kingbus.servers.wire.driver import CR_COMPRESSION_WRONGLY_CONFIGURED
 
 _CLIENT_REFUSALS: Final = frozenset((2026, 2059, 2061, CR_COMPRESSION_WRONGLY_CONFIGURED))
 """Client errors (2000 to 2999) for which a retry does not help: no TLS, an unknown login plugin,

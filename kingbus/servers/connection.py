@@ -26,20 +26,8 @@ from kingbus.mysql.errors import ProtocolError
 from kingbus.net import idle_reads
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.source.commands import register_command
-from kingbus.source.compressed_socket import CompressedSocket
-from kingbus.source.driver import (
-    ClientsConnection,
-    ClientTraits,
-    CompressedConnection,
-    GuardedConnection,
-    Parts,
-    set_tls,
-)
-from kingbus.source.driver_errors import reason_of, with_mapped_errors
-from kingbus.source.fitness import Survey
-from kingbus.source.questions import Questions
-from kingbus.source.server_info import (
+from kingbus.servers.questions import Questions
+from kingbus.servers.server_info import (
     ANSWER_SECONDS,
     Pulse,
     Replication,
@@ -49,8 +37,19 @@ from kingbus.source.server_info import (
     SourceUnfitError,
     SourceUnreachableError,
 )
-from kingbus.source.survey import ask_survey
-from kingbus.source.tls import SourceContexts
+from kingbus.servers.survey import Survey, ask_survey
+from kingbus.servers.wire.commands import register_command
+from kingbus.servers.wire.compressed_socket import CompressedSocket
+from kingbus.servers.wire.driver import (
+    ClientsConnection,
+    ClientTraits,
+    CompressedConnection,
+    GuardedConnection,
+    Parts,
+    set_tls,
+)
+from kingbus.servers.wire.driver_errors import reason_of, with_mapped_errors
+from kingbus.servers.wire.tls import SourceContexts
 from kingbus.texts import sql_string
 
 CONNECT_SECONDS_MAX: Final = 9.0

@@ -5,8 +5,8 @@ from unittest.mock import MagicMock
 import pymysql
 import pytest
 
-from kingbus.source.expiry import AT_ONCE, RDS_QUESTION
-from kingbus.source.questions import Questions
+from kingbus.servers.expiry import AT_ONCE, RDS_QUESTION
+from kingbus.servers.questions import Questions
 
 MONTH = {"binlog_expire_logs_seconds": "2592000"}
 NEVER = {"binlog_expire_logs_seconds": "0"}

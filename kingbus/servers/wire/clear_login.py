@@ -8,8 +8,8 @@ key that it has just sent.
 from enum import Enum, auto
 from typing import Final
 
-from kingbus.source.parsec import PLUGIN as PARSEC
-from kingbus.source.server_info import SourceRefusedError
+from kingbus.servers.server_info import SourceRefusedError
+from kingbus.servers.wire.parsec import PLUGIN as PARSEC
 
 SEND_PASSWORD: Final = "--send-password"
 VERIFYING: Final = frozenset({"verify-ca", "verify-identity"})

@@ -4,7 +4,8 @@ What the user may not read is None.
 """
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import pymysql
@@ -12,10 +13,10 @@ import pymysql.cursors
 from pymysql.connections import Connection
 
 from kingbus.binlog.mariadb_gtid import MARIADB
-from kingbus.source import expiry
-from kingbus.source.fitness import Survey
-from kingbus.source.questions import Questions
-from kingbus.source.server_info import flavor_of
+from kingbus.servers import expiry
+from kingbus.servers.questions import Questions
+from kingbus.servers.semi_sync import SemiSync
+from kingbus.servers.server_info import flavor_of
 
 _VARIABLES: Final = (
     *expiry.VARIABLES,
@@ -30,6 +31,24 @@ _VARIABLES: Final = (
     "sync_binlog",
 )
 _FILTERS: Final = ("binlog_do_db", "binlog_ignore_db")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Survey:
+    """Further properties of a source, for an operator's check before it is stored."""
+
+    variables: Mapping[str, str]
+    encryption: str
+    """The TLS version of the connection; "" without TLS."""
+    replicas: Mapping[int, str] | None = field(default_factory=dict)
+    """The addresses of its replicas by server id; None if the user may not see them."""
+    filters: Mapping[str, str] | None = field(default_factory=dict)
+    """Databases that the binary log is limited to, or leaves out, by the option's name; None if the
+    user may not see them."""
+    is_rds: bool = False
+    rds_retention: str | None = None
+    """RDS's `binlog retention hours`, as text; None if the user may not read it."""
+    semi_sync: SemiSync | None = None
 
 
 def ask_survey(connection: "Connection[Any]", questions: Questions) -> Survey:

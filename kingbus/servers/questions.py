@@ -17,11 +17,10 @@ from pymysql.constants import CR
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position
 from kingbus.binlog.mariadb_order import fallen_of, position_in_state
-from kingbus.source import expiry
-from kingbus.source.driver import Parts
-from kingbus.source.group import Group, group_of
-from kingbus.source.promise import SEMI_SYNC_PREFIX, SemiSync, semi_sync_of
-from kingbus.source.server_info import (
+from kingbus.servers import expiry
+from kingbus.servers.group import Group, group_of
+from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, semi_sync_of
+from kingbus.servers.server_info import (
     Pulse,
     Replication,
     SourceInfo,
@@ -32,6 +31,7 @@ from kingbus.source.server_info import (
     mariadb_uuid,
     owned_set,
 )
+from kingbus.servers.wire.driver import Parts
 from kingbus.sql.system_variables import SOURCE_VARIABLES
 
 VARIABLE_CHARS_MAX: Final = 1024

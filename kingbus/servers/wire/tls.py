@@ -22,8 +22,8 @@ from kingbus.security.certificate_files import (
     read_pair,
 )
 from kingbus.security.reloaded_files import CertificateState, KeptFiles
-from kingbus.source.driver import bare_context
-from kingbus.source.server_info import SourceUnfitError
+from kingbus.servers.server_info import SourceUnfitError
+from kingbus.servers.wire.driver import bare_context
 
 _log = get_logger("source")
 

@@ -18,8 +18,8 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.mysql.compression import Algorithm
 from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig
-from kingbus.source.group import PRIMARY, Group
-from kingbus.source.promise import SemiSync
+from kingbus.servers.group import PRIMARY, Group
+from kingbus.servers.semi_sync import SemiSync
 from kingbus.state.relay_state import RelayState
 
 ANSWER_SECONDS: Final = 60

@@ -13,9 +13,9 @@ from kingbus.mysql.constants import SERVER_CAPABILITIES, Capability
 from kingbus.mysql.packet import encode_payload
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
-from kingbus.source.clear_login import Demand, PasswordWithheldError, check_demand
-from kingbus.source.connection import SourceConnection
-from kingbus.source.server_info import SourceRefusedError, SourceUnreachableError
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import SourceRefusedError, SourceUnreachableError
+from kingbus.servers.wire.clear_login import Demand, PasswordWithheldError, check_demand
 from tests.support.password_asker import PasswordAsker, greeting_of
 from tests.support.password_collector import WAYS, PasswordCollector
 
