@@ -54,16 +54,16 @@ from kingbus.servers.server_info import (
     SourceUnfitError,
     SourceUnreachableError,
 )
-from kingbus.source.candidates import Candidates
-from kingbus.source.group_role import OtherMemberError
-from kingbus.source.history import HistoryDiffersError, problem_of
-from kingbus.source.inquiry import Connect, Identity, Inquiry
-from kingbus.source.lapses import Lapse, Lapses
-from kingbus.source.lookout import Link, Lookout, Pace, divergence
-from kingbus.source.pump import ReserveFullError
-from kingbus.source.records import SourceRecords
+from kingbus.source.choice.candidates import Candidates
+from kingbus.source.choice.history import HistoryDiffersError, problem_of
+from kingbus.source.choice.inquiry import Connect, Identity, Inquiry
+from kingbus.source.choice.records import SourceRecords
+from kingbus.source.monitor.group_role import OtherMemberError
+from kingbus.source.monitor.lapses import Lapse, Lapses
+from kingbus.source.monitor.lookout import Link, Lookout, Pace, divergence
+from kingbus.source.monitor.watch import SemiSyncInstalledError
 from kingbus.source.sessions import NotPulledError, Retry, Sessions
-from kingbus.source.watch import SemiSyncInstalledError
+from kingbus.source.stream.pump import ReserveFullError
 from kingbus.state.command import COMMAND_VERSION
 from kingbus.texts import for_channel
 

@@ -58,18 +58,18 @@ from kingbus.servers.wire.commands import (
     mariadb_position,
     reachable,
 )
-from kingbus.source.dated_stream import DatedStream
-from kingbus.source.decision import Decision, Occasion, Standing, decide
-from kingbus.source.group_role import Following, role_choice
-from kingbus.source.history import WITHOUT_GTIDS, HistoryDiffersError, differing
-from kingbus.source.inquiry import Examined, Identity, Inquiry, Login
-from kingbus.source.lapses import Lapses
-from kingbus.source.mode_change import kept_settings
-from kingbus.source.pipeline import SessionOverError
-from kingbus.source.pump import Pump
-from kingbus.source.records import SourceRecords
-from kingbus.source.semi_sync_exit import Parting
-from kingbus.source.watch import SourceWatch, beside
+from kingbus.source.choice.decision import Decision, Occasion, Standing, decide
+from kingbus.source.choice.history import WITHOUT_GTIDS, HistoryDiffersError, differing
+from kingbus.source.choice.inquiry import Examined, Identity, Inquiry, Login
+from kingbus.source.choice.mode_change import kept_settings
+from kingbus.source.choice.records import SourceRecords
+from kingbus.source.monitor.group_role import Following, role_choice
+from kingbus.source.monitor.lapses import Lapses
+from kingbus.source.monitor.watch import SourceWatch, beside
+from kingbus.source.stream.dated_stream import DatedStream
+from kingbus.source.stream.pipeline import SessionOverError
+from kingbus.source.stream.pump import Pump
+from kingbus.source.stream.semi_sync_exit import Parting
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.choice import FAILOVER, NAMED, amended
 from kingbus.state.command import in_older_words, version_needed

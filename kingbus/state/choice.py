@@ -1,7 +1,7 @@
 """Who the source is: the chosen server, why it was chosen, and the servers that it has replaced.
 
 The choice is an entry of the log, so every leader pulls from the same server, and a session with
-any other is ignored. `source/decision.py` decides when it changes. The list of addresses in the
+any other is ignored. `source/choice/decision.py` decides when it changes. The list of addresses in the
 source's configuration only says where candidates are found.
 """
 

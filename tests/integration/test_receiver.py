@@ -10,7 +10,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestStream, ResumePoint
 from kingbus.servers.server_info import SourceUnreachableError
 from kingbus.servers.wire import commands
-from kingbus.source.candidates import SourceCheckError
+from kingbus.source.choice.candidates import SourceCheckError
 from tests.support.event_kinds import every_kind_of_transaction
 from tests.support.events import BinlogFile, packets_of
 from tests.support.processes import free_port

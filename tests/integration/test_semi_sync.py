@@ -5,7 +5,7 @@ import contextlib
 import pymysql
 import pytest
 
-from kingbus.source.semi_sync_exit import NOTHING
+from kingbus.source.stream.semi_sync_exit import NOTHING
 from tests.support import processes, servers, workload
 from tests.support.certificates import certificate
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode

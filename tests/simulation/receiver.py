@@ -22,7 +22,7 @@ from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.servers.server_info import plan_session
 from kingbus.servers.wire.commands import by_gtid
-from kingbus.source.history import differing, lost_by
+from kingbus.source.choice.history import differing, lost_by
 from kingbus.state.command import encode
 from tests.simulation.source import Connection
 from tests.support.decisions import as_source

@@ -3,7 +3,7 @@
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.server_info import SourceInfo
-from kingbus.source.decision import Decision, Known, Occasion, Proof, Report, decide
+from kingbus.source.choice.decision import Decision, Known, Occasion, Proof, Report, decide
 
 
 def as_source(

@@ -37,13 +37,13 @@ from kingbus.servers.server_info import (
     SourceUnreachableError,
     replica_word,
 )
-from kingbus.source.candidates import Compared, seconds_to_wait
-from kingbus.source.decision import UNCOMPARED, Decision, Former, Occasion, suspects_of
-from kingbus.source.group_role import better_members, fixed_role
-from kingbus.source.history import never_received
-from kingbus.source.inquiry import Examined, Login
+from kingbus.source.choice.candidates import Compared, seconds_to_wait
+from kingbus.source.choice.decision import UNCOMPARED, Decision, Former, Occasion, suspects_of
+from kingbus.source.choice.history import never_received
+from kingbus.source.choice.inquiry import Examined, Login
+from kingbus.source.choice.records import choice_after
+from kingbus.source.monitor.group_role import better_members, fixed_role
 from kingbus.source.receiver import Receiver
-from kingbus.source.records import choice_after
 from kingbus.state.choice import FAILOVER, decoded, encoded
 from kingbus.state.contents import copy_of
 from kingbus.texts import shell_word

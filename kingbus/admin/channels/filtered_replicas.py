@@ -6,7 +6,7 @@ from typing import Final
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.source.records import ChoiceChangedError, SourceRecords
+from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
 from kingbus.state.filtered_replicas import FILTERED_MAX, filtered_as, with_filtered
 from kingbus.texts import shell_word
 

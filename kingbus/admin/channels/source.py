@@ -42,8 +42,8 @@ from kingbus.servers.server_info import (
     unfit_config,
     unfit_flavor,
 )
-from kingbus.source.candidates import VERDICTS, unnamed, with_advice
-from kingbus.source.group_role import stored_follow
+from kingbus.source.choice.candidates import VERDICTS, unnamed, with_advice
+from kingbus.source.monitor.group_role import stored_follow
 from kingbus.source.receiver import Receiver, ReceiverStatus
 from kingbus.state.contents import copy_of
 

@@ -16,19 +16,19 @@ from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceCon
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import POSITION, SourceInfo
-from kingbus.source.candidates import ASK_SECONDS_MAX, SourceCheckError
-from kingbus.source.decision import Occasion, can_give_up, missing_at
-from kingbus.source.history import (
+from kingbus.source.choice.candidates import ASK_SECONDS_MAX, SourceCheckError
+from kingbus.source.choice.decision import Occasion, can_give_up, missing_at
+from kingbus.source.choice.history import (
     HistoryDiffersError,
     gap_behind,
     is_stray,
     lost_in,
     purged_gap,
 )
-from kingbus.source.inquiry import Examined, Login
-from kingbus.source.proof import fingerprints_of
+from kingbus.source.choice.inquiry import Examined, Login
+from kingbus.source.choice.proof import fingerprints_of
+from kingbus.source.choice.records import SourceRecords
 from kingbus.source.receiver import Receiver
-from kingbus.source.records import SourceRecords
 from kingbus.state.choice import amended, decoded, encoded, left_out_at, with_restored
 from kingbus.state.command import KEPT_FILES_VERSION
 

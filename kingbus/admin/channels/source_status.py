@@ -14,7 +14,7 @@ from kingbus.admin.common.operation import (
     ChannelName,
     Route,
 )
-from kingbus.source.candidates import WITHHELD
+from kingbus.source.choice.candidates import WITHHELD
 
 
 class SourceStatus:

@@ -16,7 +16,7 @@ from kingbus.pb import record_pb2
 from kingbus.pb.command_pb2 import JoinToken, ServerConfig, SourceChoice
 from kingbus.problems import Problem
 from kingbus.relay.file_content import gaps_of
-from kingbus.source.group_role import followed_role
+from kingbus.source.monitor.group_role import followed_role
 from kingbus.state.backups import Backup
 from kingbus.state.contents import FIRST_POSITION
 from kingbus.state.gaps import missing_before
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from kingbus.replicas.served_properties import ClusterIdentity
     from kingbus.retention.purger import SeenReplica
     from kingbus.security.reloaded_files import CertificateState
-    from kingbus.source.candidates import Compared
+    from kingbus.source.choice.candidates import Compared
     from kingbus.source.receiver import ReceiverStatus
     from kingbus.sql.session import BinlogEventRow
     from kingbus.storage.at_rest import AtRestStatus

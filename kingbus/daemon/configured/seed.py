@@ -29,7 +29,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.relays import Relays
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import stored_timeout, unfit_config
-from kingbus.source.group_role import stored_follow
+from kingbus.source.monitor.group_role import stored_follow
 
 _log = log.get_logger("daemon")
 

@@ -36,11 +36,11 @@ from kingbus.retention.purger import SeenReplica, UnknownFileError
 from kingbus.security.authority import Lineage, Trust
 from kingbus.security.secrets import ClusterSecret
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
-from kingbus.source.candidates import Candidates, Compared
-from kingbus.source.decision import Occasion
-from kingbus.source.inquiry import Inquiry, Login
-from kingbus.source.lookout import Link
-from kingbus.source.records import SourceRecords
+from kingbus.source.choice.candidates import Candidates, Compared
+from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.inquiry import Inquiry, Login
+from kingbus.source.choice.records import SourceRecords
+from kingbus.source.monitor.lookout import Link
 from kingbus.state import command as codec
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.at_rest import AtRestStatus

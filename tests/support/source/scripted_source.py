@@ -23,7 +23,7 @@ from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRe
 from kingbus.replicas.served_properties import ClusterIdentity
 from kingbus.replicas.streams import SendingSink
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
-from kingbus.source.lookout import Pace
+from kingbus.source.monitor.lookout import Pace
 from kingbus.source.receiver import Receiver, Timings
 from tests.support.events import BinlogFile, query
 from tests.support.replicas.served_properties import MemorySource

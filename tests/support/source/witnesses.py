@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from kingbus.source.content import Witness
+from kingbus.source.choice.content import Witness
 from tests.support.events import MODERN, BinlogFile, query
 from tests.support.source.server_info import UUID as SOURCE
 

@@ -17,7 +17,7 @@ from kingbus.health.checks.examination import examined
 from kingbus.health.checks.finding import Finding, finding, together, worst_of
 from kingbus.health.table import TABLE
 from kingbus.health.verdict import verdict_of
-from kingbus.source.decision import DIVERGENCES, RULES
+from kingbus.source.choice.decision import DIVERGENCES, RULES
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.reports import NOW, Captured, Facts, Fault, away, dead, member, pulling
 

@@ -38,7 +38,7 @@ from kingbus.servers.wire.commands import (
     reachable,
     register_command,
 )
-from kingbus.source.mode_change import kept_settings
+from kingbus.source.choice.mode_change import kept_settings
 from kingbus.state.relay_state import RelayState
 from tests.support.decisions import as_source
 from tests.support.events import BinlogFile, packets_of

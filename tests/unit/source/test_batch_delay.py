@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.source.batch_delay import (
+from kingbus.source.stream.batch_delay import (
     IN_FLIGHT_MAX,
     SPACING_SECONDS,
     STREAM_BYTES,

@@ -7,10 +7,10 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import Group
-from kingbus.source.candidates import Compared, best_first, compared
-from kingbus.source.decision import Known, Occasion, Proof, Report, decide
-from kingbus.source.history import lacking
-from kingbus.source.inquiry import Examined
+from kingbus.source.choice.candidates import Compared, best_first, compared
+from kingbus.source.choice.decision import Known, Occasion, Proof, Report, decide
+from kingbus.source.choice.history import lacking
+from kingbus.source.choice.inquiry import Examined
 from kingbus.state.relay_state import RelayState
 from tests.support.source.server_info import OTHER, UUID, source_info
 

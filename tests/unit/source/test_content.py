@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.binlog.event_types import EventType
-from kingbus.source.content import (
+from kingbus.source.choice.content import (
     CONTENT_BYTES_MAX,
     Witness,
     WitnessReader,

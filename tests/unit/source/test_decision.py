@@ -16,7 +16,7 @@ from kingbus.binlog.mariadb_gtid import Position, key_of
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import Group
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
-from kingbus.source.decision import (
+from kingbus.source.choice.decision import (
     RULES,
     Decision,
     Former,
@@ -29,8 +29,8 @@ from kingbus.source.decision import (
     missing_at,
     suspects_of,
 )
-from kingbus.source.history import with_applied
-from kingbus.source.records import choice_after
+from kingbus.source.choice.history import with_applied
+from kingbus.source.choice.records import choice_after
 from tests.support.source.server_info import source_info
 
 PAGE = Path(__file__).parents[3] / "docs/reference/source-decision.md"

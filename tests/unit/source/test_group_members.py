@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from kingbus.mysql import programs
-from kingbus.source import group_role, inquiry, watch
-from kingbus.source.decision import Occasion
+from kingbus.source.choice import inquiry
+from kingbus.source.choice.decision import Occasion
+from kingbus.source.monitor import group_role, watch
 from kingbus.sql import system_variables
 from kingbus.sql.source_list import SourceNode
 from tests.support.source import scripted_source

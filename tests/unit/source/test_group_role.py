@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.servers.group import Group, group_of
-from kingbus.source.group_role import CHOICE, better_members, followed_role, role_choice
+from kingbus.source.monitor.group_role import CHOICE, better_members, followed_role, role_choice
 
 MEMBERS = [
     ("a", "a", 1, "ONLINE"),

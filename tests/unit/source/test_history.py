@@ -5,8 +5,8 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.source.content import Witness, is_another
-from kingbus.source.history import (
+from kingbus.source.choice.content import Witness, is_another
+from kingbus.source.choice.history import (
     HistoryDiffersError,
     differing,
     gap_behind,
@@ -16,7 +16,7 @@ from kingbus.source.history import (
     own_ends,
     purged_gap,
 )
-from kingbus.source.witnesses import ask_for
+from kingbus.source.choice.samples import ask_for
 from tests.support.decisions import as_source
 from tests.support.events import OLD
 from tests.support.mariadb_events import some_of_everything

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.source.lapses import Lapses
+from kingbus.source.monitor.lapses import Lapses
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.servers.server_info import SourceLoginError, SourcePrivilegeError, SourceRefusedError
-from kingbus.source.login_check import DENIED_SECONDS, LoginCheck
+from kingbus.source.monitor.login_check import DENIED_SECONDS, LoginCheck
 
 
 @pytest.mark.parametrize(

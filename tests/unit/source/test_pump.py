@@ -17,9 +17,9 @@ from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceUnreachableError
-from kingbus.source.dated_stream import DatedStream
-from kingbus.source.pipeline import SessionOverError
-from kingbus.source.pump import TICK_SECONDS, Pump, ReserveFullError
+from kingbus.source.stream.dated_stream import DatedStream
+from kingbus.source.stream.pipeline import SessionOverError
+from kingbus.source.stream.pump import TICK_SECONDS, Pump, ReserveFullError
 from tests.support.events import BinlogFile, frame, query
 from tests.support.solo_node import SoloNode
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.source.dated_stream import CatchingUp
+from kingbus.source.stream.dated_stream import CatchingUp
 from tests.support.source.scripted_source import A_TEXT, one_file, pulling, source_of
 
 

@@ -30,9 +30,9 @@ from kingbus.pb.command_pb2 import (
 from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
 from kingbus.servers.questions import Questions
-from kingbus.source import candidates
-from kingbus.source import watch as source_watch
-from kingbus.source.candidates import SourceCheckError
+from kingbus.source.choice import candidates
+from kingbus.source.choice.candidates import SourceCheckError
+from kingbus.source.monitor import watch as source_watch
 from kingbus.source.receiver import Timings
 from kingbus.sql.status_values import status_values
 from kingbus.sql.system_variables import TABLE

@@ -11,10 +11,10 @@ from kingbus.admin.api.errors import SourceRefusedError
 from kingbus.admin.channels import failover
 from kingbus.admin.service import forwarding
 from kingbus.servers.questions import Questions
-from kingbus.source import candidates
-from kingbus.source.candidates import SourceCheckError
-from kingbus.source.decision import Occasion
-from kingbus.source.inquiry import Inquiry, Login
+from kingbus.source.choice import candidates
+from kingbus.source.choice.candidates import SourceCheckError
+from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.inquiry import Inquiry, Login
 from tests.support.source.scripted_source import PASSWORD, Pull
 
 ADDRESS = "db:3306"

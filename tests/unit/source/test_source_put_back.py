@@ -6,8 +6,8 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.replicas.dump_request import DumpRefusedError
-from kingbus.source import watch
-from kingbus.source.candidates import SourceCheckError
+from kingbus.source.choice.candidates import SourceCheckError
+from kingbus.source.monitor import watch
 from tests.support.source.restored_source import ALL, OTHER, file_of, now_has, source_with
 from tests.support.source.scripted_source import (
     DDL,

@@ -8,9 +8,9 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql.packet import encode_payload
 from kingbus.replicas.dump_request import DumpRefusedError
 from kingbus.servers.server_info import SourceRefusedError, SourceUnreachableError
-from kingbus.source import inquiry
-from kingbus.source.decision import Occasion
-from kingbus.source.witnesses import Shown, read_shown
+from kingbus.source.choice import inquiry
+from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.samples import Shown, read_shown
 from tests.support.source.restored_source import ALL, OTHER, file_of, now_has, source_with
 from tests.support.source.scripted_source import SOURCE_UUID, ScriptedSource, pulling
 from tests.support.source.witnesses import witness

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.source.candidates import Compared, unnamed, with_advice
+from kingbus.source.choice.candidates import Compared, unnamed, with_advice
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A, started
 from tests.support.admin.fakes import Pair

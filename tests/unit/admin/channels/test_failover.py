@@ -13,7 +13,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.wire.driver_errors import error_of
-from kingbus.source.history import differing, never_received
+from kingbus.source.choice.history import differing, never_received
 from kingbus.state.divergence import DifferingSources
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.api_client import SOURCE, Browser

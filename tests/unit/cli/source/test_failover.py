@@ -10,7 +10,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.main import invoke
 from kingbus.cli.source import failover
 from kingbus.pb.command_pb2 import Command, SourceConfig
-from kingbus.source.candidates import Compared
+from kingbus.source.choice.candidates import Compared
 from tests.support.admin.running_api import RunningApi
 
 Captured = pytest.CaptureFixture[str]

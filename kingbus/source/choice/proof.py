@@ -22,9 +22,9 @@ from kingbus.pb.command_pb2 import Fingerprint
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceInfo, is_present
-from kingbus.source.content import Witness, fingerprint_of, has_fingerprint, is_another
-from kingbus.source.decision import Known, Proof, suspects_of
-from kingbus.source.history import (
+from kingbus.source.choice.content import Witness, fingerprint_of, has_fingerprint, is_another
+from kingbus.source.choice.decision import Known, Proof, suspects_of
+from kingbus.source.choice.history import (
     ENDS_MAX,
     ends_of,
     has_in_files,
@@ -34,7 +34,14 @@ from kingbus.source.history import (
     own_ends,
     own_of,
 )
-from kingbus.source.witnesses import Shown, Stored, ask_for, find_stored, last_stored, read_shown
+from kingbus.source.choice.samples import (
+    Shown,
+    Stored,
+    ask_for,
+    find_stored,
+    last_stored,
+    read_shown,
+)
 from kingbus.state.choice import left_out_at, written_by
 from kingbus.state.gaps import before_files
 

@@ -32,9 +32,9 @@ from kingbus.servers.server_info import (
     SourceSettings,
     SourceUnreachableError,
 )
-from kingbus.source.group_role import OtherMemberError, role_choice
-from kingbus.source.history import lost_by, with_applied
-from kingbus.source.login_check import DENIED_SECONDS
+from kingbus.source.choice.history import lost_by, with_applied
+from kingbus.source.monitor.group_role import OtherMemberError, role_choice
+from kingbus.source.monitor.login_check import DENIED_SECONDS
 from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 

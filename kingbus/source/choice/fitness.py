@@ -18,7 +18,7 @@ from kingbus.servers.group import OUTSIDE
 from kingbus.servers.semi_sync import breach, loopholes
 from kingbus.servers.server_info import GTID, SourceInfo, warnings_of
 from kingbus.servers.survey import Survey
-from kingbus.source.decision import Known, Occasion, Report, decide, wrong_settings
+from kingbus.source.choice.decision import Known, Occasion, Report, decide, wrong_settings
 
 RETENTION_SECONDS_MIN: Final = 86400.0
 """An interruption of a night must not become a gap."""

@@ -16,10 +16,10 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import PRIMARY, SECONDARY, Group
 from kingbus.servers.server_info import POSITION
-from kingbus.source.candidates import CHECK_SECONDS_MAX
-from kingbus.source.decision import Occasion
-from kingbus.source.inquiry import Inquiry, Login
-from kingbus.source.records import SourceRecords
+from kingbus.source.choice.candidates import CHECK_SECONDS_MAX
+from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.inquiry import Inquiry, Login
+from kingbus.source.choice.records import SourceRecords
 
 CHOICE: Final = "replication_group_choice"
 """Among the source's variables in the log: the role that the first candidate had when an operator

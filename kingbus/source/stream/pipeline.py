@@ -12,7 +12,7 @@ from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, Proposal
-from kingbus.source.acknowledger import Acknowledger
+from kingbus.source.stream.acknowledger import Acknowledger
 
 
 class SessionOverError(KingbusError):

@@ -25,9 +25,9 @@ from kingbus.problems import RESERVE_FULL
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node
 from kingbus.servers.connection import SourceConnection
-from kingbus.source.acknowledger import Acknowledger
-from kingbus.source.batch_delay import STREAM_BYTES, Gathering
-from kingbus.source.pipeline import Pipeline
+from kingbus.source.stream.acknowledger import Acknowledger
+from kingbus.source.stream.batch_delay import STREAM_BYTES, Gathering
+from kingbus.source.stream.pipeline import Pipeline
 from kingbus.state.command import encode
 
 READ_BYTES: Final = 512 << 10

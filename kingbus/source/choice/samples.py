@@ -33,8 +33,8 @@ from kingbus.relay.served_rows import PurgedWhileReadingError, Row, gtids_of
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.wire.commands import by_position, by_set
-from kingbus.source.content import CONTENT_BYTES_MAX, GTID_EVENTS, Witness, WitnessReader
-from kingbus.source.history import position_at
+from kingbus.source.choice.content import CONTENT_BYTES_MAX, GTID_EVENTS, Witness, WitnessReader
+from kingbus.source.choice.history import position_at
 
 READ_BYTES: Final = 256 << 10
 ROWS_AT_ONCE: Final = 512

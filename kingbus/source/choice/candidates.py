@@ -23,11 +23,11 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import ANSWER_SECONDS, SourceInfo, unanswered, warnings_of
 from kingbus.servers.wire.clear_login import SEND_PASSWORD, PasswordWithheldError
-from kingbus.source.decision import UNCOMPARED, Occasion, missing_at, wrong_settings
-from kingbus.source.history import never_received
-from kingbus.source.inquiry import Examined, Inquiry, Login, until_ready
-from kingbus.source.records import SourceRecords
-from kingbus.source.witnesses import find_stored
+from kingbus.source.choice.decision import UNCOMPARED, Occasion, missing_at, wrong_settings
+from kingbus.source.choice.history import never_received
+from kingbus.source.choice.inquiry import Examined, Inquiry, Login, until_ready
+from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.samples import find_stored
 from kingbus.texts import for_channel
 
 _log = log.get_logger("receiver")

@@ -21,7 +21,7 @@ from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import candidates_of, members_of
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, replica_word
-from kingbus.source.decision import (
+from kingbus.source.choice.decision import (
     Decision,
     Former,
     Occasion,
@@ -30,10 +30,10 @@ from kingbus.source.decision import (
     is_on_purpose,
     takes_writes,
 )
-from kingbus.source.history import never_received, own_of
-from kingbus.source.inquiry import Examined, Inquiry, Login
-from kingbus.source.login_check import PRIVILEGE_SECONDS, LoginCheck
-from kingbus.source.records import SourceRecords
+from kingbus.source.choice.history import never_received, own_of
+from kingbus.source.choice.inquiry import Examined, Inquiry, Login
+from kingbus.source.choice.records import SourceRecords
+from kingbus.source.monitor.login_check import PRIVILEGE_SECONDS, LoginCheck
 from kingbus.state.choice import FAILOVER
 from kingbus.texts import shell_word
 

@@ -11,7 +11,7 @@ from kingbus.pb.command_pb2 import Command, HistoryDiffers, SourceChoice, Source
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
 from kingbus.servers.server_info import is_present
-from kingbus.source.decision import Decision, Known, Report, awaits_promotion, takes_writes
+from kingbus.source.choice.decision import Decision, Known, Report, awaits_promotion, takes_writes
 from kingbus.state.choice import (
     FAILOVER,
     PEER,

@@ -36,11 +36,19 @@ from kingbus.servers.server_info import (
     unfit_config,
     unfit_flavor,
 )
-from kingbus.source.decision import UNCOMPARED, Decision, Known, Occasion, Proof, Report, decide
-from kingbus.source.history import has_written, with_applied
-from kingbus.source.mode_change import check_change
-from kingbus.source.proof import Prover
-from kingbus.source.records import SourceRecords
+from kingbus.source.choice.decision import (
+    UNCOMPARED,
+    Decision,
+    Known,
+    Occasion,
+    Proof,
+    Report,
+    decide,
+)
+from kingbus.source.choice.history import has_written, with_applied
+from kingbus.source.choice.mode_change import check_change
+from kingbus.source.choice.proof import Prover
+from kingbus.source.choice.records import SourceRecords
 from kingbus.state.choice import decoded
 
 LAG_TRIES: Final = 3

@@ -28,7 +28,7 @@ from kingbus.servers.server_info import (
     start_set,
     starts_now,
 )
-from kingbus.source.history import (
+from kingbus.source.choice.history import (
     EMPTIED,
     HISTORY_DIFFERS,
     differing,

@@ -1,0 +1,12 @@
+"""Decides which server is the source.
+
+| module | contains |
+|---|---|
+| `decision` | whether a server is pulled from: the only module that decides it |
+| `history`, `content` | its inputs: GTID sets and transactions |
+| `inquiry`, `proof`, `samples` | ask a server until there is a decision; compare transactions |
+| `candidates` | decides for a server that an operator names |
+| `records` | the chosen source and differing histories, in the log |
+| `fitness` | advice on a server's settings before it is stored |
+| `mode_change` | the change from positions to GTIDs |
+"""
