@@ -17,6 +17,6 @@ configuration files or Raft.
 | `cleanup`, `keep_policy` | deleting old files |
 | `backup_lists`, `backup_mirror` | backups and filtered replicas, copied to the archive |
 | `verify`, `checks` | checks of an archive |
-| `import_files`, `import_scan`, `import_sequence`, `import_writer` | an archive made from files |
+| `imports/` | an archive made from files |
 | `restore_plan`, `restored_log` | a new cluster's first log, made from an archive |
 """

@@ -28,14 +28,14 @@ from kingbus.node.machine import Runner
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.ended_log import EndedState
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest, refused
-from kingbus.replicas.dump_session import DumpSession
-from kingbus.replicas.dump_start import Begin
-from kingbus.replicas.mariadb_start import begins_after
-from kingbus.replicas.server_context import Dumper
-from kingbus.replicas.start_search import ServedIdentity
-from kingbus.replicas.streams import SendingSink
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.mariadb_start import begins_after
+from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest, refused
+from kingbus.replicas.dump.session import DumpSession
+from kingbus.replicas.dump.start import Begin
+from kingbus.replicas.dump.start_search import ServedIdentity
+from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.wire.streams import SendingSink
 from kingbus.state.gaps import before_files
 
 DUMPS_MAX: Final = 16

@@ -9,7 +9,7 @@ from kingbus.daemon.channel import Channel
 from kingbus.daemon.channels import Channels
 from kingbus.pb.command_pb2 import Advertised, TlsOptions
 from kingbus.replicas.attempts import Attempt
-from kingbus.replicas.binlog_server import BinlogServer
+from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.retention.departures import Departure
 
 

@@ -17,7 +17,7 @@ from kingbus.daemon.channel import Channel
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import Relays
-from kingbus.replicas.dump_request import ALL_SENT
+from kingbus.replicas.dump.request import ALL_SENT
 from kingbus.state.recoveries import recoveries
 from kingbus.state.retention import Calendar
 

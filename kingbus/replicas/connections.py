@@ -18,7 +18,7 @@ from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.commands import RegisterReplica
 from kingbus.mysql.errors import MySQLError, not_owner_of_thread, unknown_thread
 from kingbus.relay.log_end import LogEnd
-from kingbus.replicas.dump_request import DumpProgress, DumpRequest
+from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.replica_acks import ReplicaAcks
 from kingbus.retention.departures import Departure, refusal_of
 from kingbus.security.requirement import PLAIN, Secured

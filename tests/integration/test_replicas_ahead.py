@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.replicas.dump_request import WAITING_FOR_SOURCE
+from kingbus.replicas.dump.request import WAITING_FOR_SOURCE
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode, run_kingbus
 from tests.support.installations import Installation

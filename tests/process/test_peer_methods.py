@@ -17,7 +17,7 @@ from kingbus.daemon import authentication
 from kingbus.daemon.tls.peer_tls import PeerTls
 from kingbus.membership.cluster import Cluster
 from kingbus.node.discovery import CLUSTER, HEALTH, ask_cluster
-from kingbus.replicas import neighbours
+from kingbus.replicas.nodes import neighbours
 from kingbus.retention import purger
 from kingbus.security.authority import MEMBER, Authority, Identity
 from kingbus.security.secrets import ClusterSecret

@@ -16,10 +16,10 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row, clipped
-from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest
-from kingbus.replicas.dump_session import DumpSession
-from kingbus.replicas.dump_start import Begin
-from kingbus.replicas.made_events import Made
+from kingbus.replicas.dump.made_events import Made
+from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
+from kingbus.replicas.dump.session import DumpSession
+from kingbus.replicas.dump.start import Begin
 
 if TYPE_CHECKING:
     from tests.simulation.host import Host

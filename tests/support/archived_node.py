@@ -6,8 +6,8 @@ from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.dumper import ArchiveDumper
 from kingbus.node.machine import Runner
 from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from tests.support.memory_store import MemoryStore
 from tests.support.relay_node import RelayNode, Replica, run_inline
 

@@ -16,11 +16,11 @@ import trio
 from kingbus.pb.record_pb2 import Members
 from kingbus.raft.types import ConfState, Entry, Snapshot
 from kingbus.relay.relays import Relays
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest
-from kingbus.replicas.server_context import Dumper
-from kingbus.replicas.shared_sender import SharedSender
-from kingbus.replicas.streams import SendingSink
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
+from kingbus.replicas.dump.shared_sender import SharedSender
+from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.wire.streams import SendingSink
 from kingbus.storage.at_rest import AS_THEY_ARE, AtRest
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.state_store import StateStore

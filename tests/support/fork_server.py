@@ -25,7 +25,7 @@ from kingbus.__main__ import main as run
 from kingbus.cli.main import SUBCOMMANDS, command_tree
 from kingbus.daemon.tls import peer_tls
 from kingbus.mysql import auth
-from kingbus.replicas import certificate
+from kingbus.replicas.server import certificate
 from kingbus.transport import tls
 from tests.support import call_recorder
 from tests.support.forking import fork_on_request

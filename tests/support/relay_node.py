@@ -17,8 +17,8 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
 from kingbus.relay.relays import Relays
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
 from kingbus.state.command import encode
 from kingbus.storage.state_store import StateStore, StateWrite
 from tests.support.relay_logs import (

@@ -19,11 +19,11 @@ from kingbus.binlog.ingest import IngestStream
 from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
-from kingbus.replicas.binlog_server import BinlogServer
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpProgress, DumpRequest
-from kingbus.replicas.served_properties import ServedProperties
-from kingbus.replicas.streams import SendingSink
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.replicas.server.binlog_server import BinlogServer
+from kingbus.replicas.server.served_properties import ServedProperties
+from kingbus.replicas.wire.streams import SendingSink
 from kingbus.source.receiver import ReceiverStatus
 from kingbus.state.command import encode
 from tests.support.events import frame

@@ -11,7 +11,7 @@ from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_report import SourceReporter
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.file_content import FileChunk
-from kingbus.replicas.served_properties import ServedProperties
+from kingbus.replicas.server.served_properties import ServedProperties
 from kingbus.sql.session import BinlogEventRow
 
 if TYPE_CHECKING:

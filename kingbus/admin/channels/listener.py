@@ -27,10 +27,10 @@ from kingbus.inputs.addresses import Address
 from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.replicas.binlog_server import BinlogServer
 from kingbus.replicas.connections import ReplicaStatus
-from kingbus.replicas.neighbours import Neighbours
-from kingbus.replicas.source_access import SourceAccess
+from kingbus.replicas.nodes.neighbours import Neighbours
+from kingbus.replicas.proxy.source_access import SourceAccess
+from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.state.contents import copy_of
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import sql_string

@@ -31,7 +31,7 @@ from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, SourceConfig, TlsOptions
 from kingbus.relay.relays import Relays
-from kingbus.replicas.served_properties import ClusterIdentity
+from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.security.secrets import SOURCE_PASSWORD, Secret, SecretError
 from kingbus.servers.group import candidates_of
 from kingbus.servers.server_info import (

@@ -13,7 +13,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.replicas.source_reports import SourceReport
+from kingbus.replicas.dump.source_reports import SourceReport
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import SourceInfo
 from kingbus.state.contents import copy_of

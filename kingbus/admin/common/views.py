@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from kingbus.archive.archiver import Archiver
     from kingbus.node.status import CatchUpProgress, NodeStatus
     from kingbus.replicas.connections import ReplicaStatus
-    from kingbus.replicas.served_properties import ClusterIdentity
+    from kingbus.replicas.server.served_properties import ClusterIdentity
     from kingbus.retention.purger import SeenReplica
     from kingbus.security.reloaded_files import CertificateState
     from kingbus.source.choice.candidates import Compared

@@ -15,7 +15,7 @@ from kingbus.log import get_logger
 from kingbus.node.machine import Runner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, ServerCertificate
-from kingbus.replicas.certificate import MadeCertificate
+from kingbus.replicas.server.certificate import MadeCertificate
 from kingbus.security.secrets import WrongKeyError
 from kingbus.state.command import version_needed
 from kingbus.state.relay_state import RelayState

@@ -48,7 +48,7 @@ from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.log_end import last_commit_second
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_rows import gtids_of
-from kingbus.replicas.source_nodes import listening
+from kingbus.replicas.nodes.source_nodes import listening
 from kingbus.servers.dialect import each_gtid
 from kingbus.state.contents import copy_of
 from kingbus.state.recoveries import recoveries

@@ -51,7 +51,7 @@ from kingbus.mysql.errors import (
 )
 from kingbus.node.machine import Runner
 from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.replicas.served_properties import ReceiverStatus
+from kingbus.replicas.server.served_properties import ReceiverStatus
 from kingbus.sql.admin_statements import AccountPassword, UserAction, UserOrder
 from kingbus.sql.administration import Administrator, Note, SourceChange
 from kingbus.state.accounts import ANY_HOST, account_key, key_of

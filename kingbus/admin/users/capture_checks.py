@@ -19,7 +19,7 @@ from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.search import Search
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.served_rows import Readable
-from kingbus.replicas.source_access import SourceAccess, source_of
+from kingbus.replicas.proxy.source_access import SourceAccess, source_of
 from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.servers.server_info import SourceUnreachableError
 from kingbus.servers.statement_link import StatementLink

@@ -135,7 +135,7 @@ def import_files(
     as_json: Json = False,
 ) -> None:
     """Check existing binlog files and make an archive of them; needs no node."""
-    from kingbus.archive.import_sequence import Selection
+    from kingbus.archive.imports.sequence import Selection
     from kingbus.cli.archive.file_import import imported
     from kingbus.texts import shell_word
 

@@ -12,9 +12,9 @@ from uuid import UUID
 
 from kingbus.admin.api.schema import time_text
 from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.archive.import_files import ImportRefusedError, find_files
-from kingbus.archive.import_sequence import Selection, checked_sequence, chosen_files, remarks
-from kingbus.archive.import_writer import ELSEWHERE, ImportWriter
+from kingbus.archive.imports.files import ImportRefusedError, find_files
+from kingbus.archive.imports.sequence import Selection, checked_sequence, chosen_files, remarks
+from kingbus.archive.imports.writer import ELSEWHERE, ImportWriter
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.cli.archive.verify import store_at

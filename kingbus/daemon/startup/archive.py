@@ -26,8 +26,8 @@ from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.startup.options import Options
 from kingbus.problems import OTHER, Problem
 from kingbus.relay.channel_log import ChannelLog
-from kingbus.replicas.served_properties import ServedProperties
-from kingbus.replicas.server_context import Dumper
+from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.server.served_properties import ServedProperties
 from kingbus.retention.purger import MemberCalls
 from kingbus.retention.replica_needs import ARCHIVE
 from kingbus.security.secrets import Secret

@@ -11,8 +11,8 @@ from functools import partial
 from kingbus.config import ServerTls
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.tls.certificates import Issuer
-from kingbus.replicas.binlog_server import BinlogServer
-from kingbus.replicas.certificate import LoginKey, MadeCertificate
+from kingbus.replicas.server.binlog_server import BinlogServer
+from kingbus.replicas.server.certificate import LoginKey, MadeCertificate
 from kingbus.security.authority import Lineage
 from kingbus.security.certificate_files import Authorities, Pair
 from kingbus.security.reloaded_files import CertificateState

@@ -11,8 +11,8 @@ from kingbus.daemon.replica_memory import ReplicaMemory
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.wiring.consensus import Consensus
 from kingbus.relay.noting import SpanNoter
-from kingbus.replicas.neighbours import CALL_METHOD as REPLICAS_METHOD
-from kingbus.replicas.neighbours import DRAIN_METHOD, Neighbours
+from kingbus.replicas.nodes.neighbours import CALL_METHOD as REPLICAS_METHOD
+from kingbus.replicas.nodes.neighbours import DRAIN_METHOD, Neighbours
 from kingbus.retention.purger import CALL_METHOD as RETENTION_METHOD
 from kingbus.retention.purger import Purger
 from kingbus.state.retention import Policy

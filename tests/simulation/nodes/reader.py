@@ -14,8 +14,8 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Heartbeat, Rotate
 from kingbus.binlog.header import FIRST_POSITION, EventHeader
 from kingbus.mysql import errors
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
 from tests.simulation.nodes.member import Identity
 from tests.simulation.replica import CRC_BYTES, Place
 

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 
 from kingbus.pb.command_pb2 import Command, SourceChoice
-from kingbus.replicas.dump_request import DumpRequest
+from kingbus.replicas.dump.request import DumpRequest
 from tests.support.changes import START, change
 from tests.support.relay_logs import UUID_A, UUID_B, BinlogFile, Cutter, gtids, session_command
 from tests.support.relay_node import RelayNode, Replica

@@ -17,9 +17,9 @@ from kingbus.mysql.commands import (
 )
 from kingbus.mysql.constants import DumpFlag
 from kingbus.mysql.packet import encode_payload
-from kingbus.replicas.binlog_server import BinlogServer
-from kingbus.replicas.dump_request import DumpProgress, DumpRequest
-from kingbus.replicas.streams import SendingSink
+from kingbus.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.replicas.server.binlog_server import BinlogServer
+from kingbus.replicas.wire.streams import SendingSink
 from tests.support.replicas.raw_client import RawClient
 from tests.support.replicas.served_properties import UUID, MemorySource
 

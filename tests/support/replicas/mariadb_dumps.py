@@ -6,7 +6,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestStream
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.pb.command_pb2 import Command, ReceiverSession
-from kingbus.replicas.dump_request import DumpRequest
+from kingbus.replicas.dump.request import DumpRequest
 from kingbus.state.command import encode
 from tests.support.events import packets_of
 from tests.support.mariadb_events import MariaDBFile

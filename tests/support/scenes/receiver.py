@@ -8,7 +8,7 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.replicas.served_properties import ClusterIdentity
+from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
 from kingbus.source.receiver import Receiver
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer

@@ -4,7 +4,7 @@ from uuid import UUID
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.replicas.dump_request import DumpRequest
+from kingbus.replicas.dump.request import DumpRequest
 from tests.support.events import OLD, BinlogFile
 from tests.support.source.scripted_source import (
     DDL,

@@ -18,10 +18,10 @@ from kingbus.pb.command_pb2 import (
     SourceConfig,
 )
 from kingbus.relay.proposals import propose_and_apply
-from kingbus.replicas.binlog_server import BinlogServer
-from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
-from kingbus.replicas.served_properties import ClusterIdentity
-from kingbus.replicas.streams import SendingSink
+from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.replicas.server.binlog_server import BinlogServer
+from kingbus.replicas.server.served_properties import ClusterIdentity
+from kingbus.replicas.wire.streams import SendingSink
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
 from kingbus.source.monitor.lookout import Pace
 from kingbus.source.receiver import Receiver, Timings

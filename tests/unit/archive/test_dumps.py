@@ -10,8 +10,8 @@ from kingbus.archive.errors import StoreError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.relay import served_rows
 from kingbus.relay.log_end import LogEnd
-from kingbus.replicas import dump
-from kingbus.replicas.dump_request import DumpRequest
+from kingbus.replicas.dump import dump
+from kingbus.replicas.dump.request import DumpRequest
 from tests.support.archive.files import archived, files_of
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.relay_feed import Feed, history, step

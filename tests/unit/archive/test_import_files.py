@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.import_files import FoundFile, find_files
+from kingbus.archive.imports.files import FoundFile, find_files
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.node.status import NodeSettings
-from kingbus.replicas.binlog_server import CONNECTIONS_MAX
+from kingbus.replicas.server.binlog_server import CONNECTIONS_MAX
 from scripts.benchmark import catalogue, scaling
 from scripts.benchmark.scaling import (
     Calibration,

@@ -11,7 +11,7 @@ from kingbus.daemon.recoveries import SERVED_SECONDS, RecoveryLeases, renewed
 from kingbus.pb.command_pb2 import Command, User, UserChanges
 from kingbus.relay.log_end import LogEnd
 from kingbus.replicas.connections import Connection, RunningDump
-from kingbus.replicas.dump_request import ALL_SENT, SENDING, DumpProgress, DumpRequest
+from kingbus.replicas.dump.request import ALL_SENT, SENDING, DumpProgress, DumpRequest
 from kingbus.state.command import encode
 from tests.support.admin.fakes import Member1, Pair
 

@@ -18,7 +18,7 @@ from kingbus.filtering.outbox import Packets, UnfilterableError
 from kingbus.filtering.savepoints import Savepoints
 from kingbus.filtering.stream import FilteredStream
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.replicas.transaction_bounds import unfilterable
+from kingbus.replicas.dump.transaction_bounds import unfilterable
 from kingbus.statements.query_events import Query
 
 FULL = 0xFFFFFF

@@ -38,7 +38,7 @@ from kingbus.raft.types import (
     MessageType,
     Snapshot,
 )
-from kingbus.replicas.served_properties import ClusterIdentity
+from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.source.receiver import Receiver
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.files import LocalFileSystem

@@ -18,7 +18,7 @@ from kingbus.relay import channel_log
 from kingbus.relay import relays as relay_module
 from kingbus.relay.relays import RelayLoadError, Relays
 from kingbus.relay.served_rows import PurgedWhileReadingError, Row
-from kingbus.replicas.dump_request import DumpRequest
+from kingbus.replicas.dump.request import DumpRequest
 from kingbus.state import packed_sets
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.command import decode, encode

@@ -19,8 +19,8 @@ from kingbus.binlog.mariadb_gtid import key_of
 from kingbus.pb.command_pb2 import Command, EventBatch, GtidRun
 from kingbus.raft.types import EntryType
 from kingbus.relay import relays
-from kingbus.replicas.dump_request import DumpRequest
-from kingbus.replicas.shared_sender import TURN_DUMPS, SharedSender
+from kingbus.replicas.dump.request import DumpRequest
+from kingbus.replicas.dump.shared_sender import TURN_DUMPS, SharedSender
 from kingbus.state.command import COMMAND_VERSION, UnknownCommandVersionError, decode
 from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import ChannelNode, add_channel

@@ -15,8 +15,9 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import Row
-from kingbus.replicas import dump, dump_session
-from kingbus.replicas.dump_request import DumpRequest
+from kingbus.replicas.dump import dump
+from kingbus.replicas.dump import session as dump_session
+from kingbus.replicas.dump.request import DumpRequest
 from kingbus.state import batches
 from kingbus.state.relay_state import RelayState
 from kingbus.storage import segment

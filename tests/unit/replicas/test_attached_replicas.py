@@ -15,10 +15,10 @@ from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.commands import BinlogDumpGtid, encode_dump_gtid
 from kingbus.mysql.constants import DumpFlag
-from kingbus.replicas.binlog_server import BinlogServer
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import ALL_SENT
-from kingbus.replicas.shared_sender import SharedSender
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import ALL_SENT
+from kingbus.replicas.dump.shared_sender import SharedSender
+from kingbus.replicas.server.binlog_server import BinlogServer
 from tests.support.certificates import certificate
 from tests.support.disk_node import until
 from tests.support.relay_feed import Feed, begun

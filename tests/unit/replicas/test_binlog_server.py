@@ -31,10 +31,10 @@ from kingbus.mysql.packet import encode_payload
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.net.sockets import AddressInUseError, ListenError
 from kingbus.relay.log_end import LogEnd
-from kingbus.replicas import streams
-from kingbus.replicas.binlog_server import THREAD_ID_BITS, BinlogServer, first_thread_id
-from kingbus.replicas.client_wire import greeted_plugin, greeted_version
-from kingbus.replicas.dump_request import ALL_SENT, DumpRefusedError
+from kingbus.replicas.dump.request import ALL_SENT, DumpRefusedError
+from kingbus.replicas.server.binlog_server import THREAD_ID_BITS, BinlogServer, first_thread_id
+from kingbus.replicas.server.client_wire import greeted_plugin, greeted_version
+from kingbus.replicas.wire import streams
 from kingbus.security.certificate_files import read_pair
 from kingbus.security.requirement import Requirement
 from kingbus.sql.prepared import PreparedStatements

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from kingbus.mysql import auth
-from kingbus.replicas.certificate import LoginKey, MadeCertificate
+from kingbus.replicas.server.certificate import LoginKey, MadeCertificate
 from kingbus.security.secrets import ClusterSecret, WrongKeyError
 from tests.support.scrambles import encrypt_password
 

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.net.connection_limits import ConnectionLimiter, Slot
 from kingbus.net.open_files import OWN, REPLICAS_MAX, PortLimits
-from kingbus.replicas.binlog_server import ChannelLimiters
+from kingbus.replicas.server.binlog_server import ChannelLimiters
 
 
 def fill(limiter: ConnectionLimiter, host: str = "") -> list[Slot]:

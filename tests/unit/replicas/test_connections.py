@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from kingbus.replicas.connections import ConnectionRegistry, RunningDump
-from kingbus.replicas.dump_request import DumpProgress, DumpRequest
+from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from tests.support.replicas.served_properties import MemorySource
 
 FILES = [(f"binlog.{number:06}", 1000) for number in range(1, 6)]

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.replicas.distribution import Spreading, moves
+from kingbus.replicas.nodes.distribution import Spreading, moves
 from kingbus.sql.source_list import SourceNode
 
 ASKS_SECONDS = 5.0

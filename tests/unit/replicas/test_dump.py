@@ -13,9 +13,9 @@ from kingbus.binlog.semi_sync import SemiSyncStream
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_rows import Row
-from kingbus.replicas import dump
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.replicas.dump import dump
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
 from kingbus.state.command import encode
 from tests.support.relay_logs import (
     FORMAT_DESCRIPTION,

@@ -10,8 +10,8 @@ import trio
 import trio.testing
 
 from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.replicas.dump_request import DumpRequest
-from kingbus.replicas.server_context import Dumper
+from kingbus.replicas.dump.request import DumpRequest
+from kingbus.replicas.server.context import Dumper
 from kingbus.security.secrets import ClusterSecret
 from kingbus.storage.at_rest import AtRest, RestKey
 from tests.support.disk_node import Attached, DiskNode, dumping, here, until

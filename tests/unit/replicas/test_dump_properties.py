@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from kingbus.binlog.gtid import GtidSet
 from kingbus.relay import served_rows
 from kingbus.relay.log_end import LogEnd
-from kingbus.replicas.dump_request import DumpRequest
+from kingbus.replicas.dump.request import DumpRequest
 from tests.support.relay_feed import Feed, begun, history, perform, steps
 from tests.support.relay_node import Replica
 from tests.support.replicas.dumped_transactions import (

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.replicas.dump_request import WAITING_FOR_SOURCE, DumpRequest
-from kingbus.replicas.source_reports import SourceReport, SourceReports
+from kingbus.replicas.dump.request import WAITING_FOR_SOURCE, DumpRequest
+from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
 from tests.support.relay_logs import SERVER_ID, UUID_A, UUID_B, BinlogFile, gtids, packets_of
 from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position
 

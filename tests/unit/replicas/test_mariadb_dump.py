@@ -16,10 +16,10 @@ from kingbus.relay import gtid_position
 from kingbus.relay.ended_log import EndedLog
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import Row, gtids_of
-from kingbus.replicas.dump_request import DumpRequest
-from kingbus.replicas.dump_session import DumpSession
-from kingbus.replicas.dump_start import Begin
-from kingbus.replicas.source_reports import SourceReport, SourceReports
+from kingbus.replicas.dump.request import DumpRequest
+from kingbus.replicas.dump.session import DumpSession
+from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
+from kingbus.replicas.dump.start import Begin
 from kingbus.state.command import encode
 from tests.support.events import packets_of
 from tests.support.mariadb_events import ROWS, TABLE_MAP, XID, MariaDBFile, some_of_everything

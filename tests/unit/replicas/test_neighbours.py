@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from kingbus.errors import KingbusError
-from kingbus.replicas.neighbours import (
+from kingbus.replicas.nodes.neighbours import (
     CALL_METHOD,
     DRAIN_METHOD,
     REMOVAL_SECONDS_MAX,

@@ -5,8 +5,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.ingest import IngestStream
-from kingbus.replicas.dump_request import DumpRequest
-from kingbus.replicas.served_properties import derive_server_uuid
+from kingbus.replicas.dump.request import DumpRequest
+from kingbus.replicas.server.served_properties import derive_server_uuid
 from kingbus.state.command import encode
 from tests.support.relay_feed import Feed, history, steps
 from tests.support.relay_logs import UUID_A, batch_command

@@ -8,7 +8,7 @@ import trio.testing
 
 from kingbus.mysql.programs import is_server
 from kingbus.replicas.connections import ConnectionRegistry, RunningDump
-from kingbus.replicas.dump_request import DumpProgress, DumpRequest
+from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.sql.replica_status import ReceiverRow
 from tests.support.relay_logs import SERVER_ID, UUID_A, UUID_B, BinlogFile, gtids
 from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position

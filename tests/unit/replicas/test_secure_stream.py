@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from kingbus.replicas.secure_stream import accept_tls
-from kingbus.replicas.streams import SendingSink
+from kingbus.replicas.wire.secure_stream import accept_tls
+from kingbus.replicas.wire.streams import SendingSink
 from kingbus.storage.errors import StorageError
 from tests.support.certificates import certificate
 

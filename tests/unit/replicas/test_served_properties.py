@@ -7,7 +7,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession, ServerConfig, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
-from kingbus.replicas.served_properties import ServedProperties
+from kingbus.replicas.server.served_properties import ServedProperties
 from kingbus.source.receiver import ReceiverStatus
 from kingbus.state.command import encode
 from tests.support.relay_logs import binlog, gtids

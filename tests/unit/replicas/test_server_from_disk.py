@@ -12,7 +12,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.mysql import auth
 from kingbus.mysql.commands import BinlogDumpGtid, encode_dump_gtid
 from kingbus.mysql.constants import DumpFlag
-from kingbus.replicas.binlog_server import BinlogServer
+from kingbus.replicas.server.binlog_server import BinlogServer
 from tests.support.disk_node import DiskNode, dumping, until
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.replicas.raw_client import RawClient

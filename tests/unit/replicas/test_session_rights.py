@@ -9,7 +9,7 @@ import pytest
 
 from kingbus.accounts.hosts import host_of
 from kingbus.accounts.users import ServerUser, new_user, stored_user
-from kingbus.replicas.binlog_server import BinlogServer
+from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.security.certificate_files import read_pair
 from kingbus.security.requirement import Requirement
 from kingbus.security.revocations import Revocations

@@ -11,10 +11,10 @@ import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.replicas import next_packets, shared_sender
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import ALL_SENT, SENDING, DumpRequest
-from kingbus.replicas.shared_sender import SharedSender
+from kingbus.replicas.dump import next_packets, shared_sender
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import ALL_SENT, SENDING, DumpRequest
+from kingbus.replicas.dump.shared_sender import SharedSender
 from tests.support.disk_node import Attached
 from tests.support.relay_feed import Feed, begun, perform, steps
 from tests.support.relay_logs import UUID_B, gtids, packets_of

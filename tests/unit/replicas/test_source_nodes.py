@@ -7,8 +7,8 @@ import trio
 from kingbus.membership.cluster import Cluster
 from kingbus.node.status import NodeStatus, PeerStatus
 from kingbus.pb.command_pb2 import Advertised, MemberAttributes, ServerConfig
-from kingbus.replicas.neighbours import STUCK_SECONDS, MemberReport, Neighbours
-from kingbus.replicas.source_nodes import (
+from kingbus.replicas.nodes.neighbours import STUCK_SECONDS, MemberReport, Neighbours
+from kingbus.replicas.nodes.source_nodes import (
     ALONE_SECONDS,
     RECHECK_SECONDS,
     Isolation,

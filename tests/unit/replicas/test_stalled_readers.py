@@ -13,11 +13,11 @@ import trio.testing
 
 from kingbus.binlog.header import HEADER_BYTES
 from kingbus.mysql.compression import Algorithm, codec
-from kingbus.replicas.compressed_stream import CompressedStream
-from kingbus.replicas.dump import run_dump
-from kingbus.replicas.dump_request import DumpProgress
-from kingbus.replicas.secure_stream import accept_tls
-from kingbus.replicas.streams import SendingSink, Stream
+from kingbus.replicas.dump.dump import run_dump
+from kingbus.replicas.dump.request import DumpProgress
+from kingbus.replicas.wire.compressed_stream import CompressedStream
+from kingbus.replicas.wire.secure_stream import accept_tls
+from kingbus.replicas.wire.streams import SendingSink, Stream
 from tests.support.certificates import certificate
 from tests.support.relay_logs import ROWS, UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode, by_gtid

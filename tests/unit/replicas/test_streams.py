@@ -11,8 +11,8 @@ import trio
 import trio.testing
 
 from kingbus.relay.served_rows import PurgedWhileReadingError
-from kingbus.replicas import streams
-from kingbus.replicas.streams import (
+from kingbus.replicas.wire import streams
+from kingbus.replicas.wire.streams import (
     FINISH_SECONDS_MAX,
     SEND_SECONDS_MAX,
     FileNotSendableError,

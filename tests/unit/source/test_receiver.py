@@ -27,7 +27,7 @@ from kingbus.pb.command_pb2 import (
     ReceiverSession,
     ServerConfig,
 )
-from kingbus.replicas.dump_request import DumpRefusedError, DumpRequest
+from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
 from kingbus.servers.questions import Questions
 from kingbus.source.choice import candidates

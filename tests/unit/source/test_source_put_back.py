@@ -5,7 +5,7 @@ from uuid import UUID
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.replicas.dump_request import DumpRefusedError
+from kingbus.replicas.dump.request import DumpRefusedError
 from kingbus.source.choice.candidates import SourceCheckError
 from kingbus.source.monitor import watch
 from tests.support.source.restored_source import ALL, OTHER, file_of, now_has, source_with

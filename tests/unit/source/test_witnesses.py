@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.mysql.packet import encode_payload
-from kingbus.replicas.dump_request import DumpRefusedError
+from kingbus.replicas.dump.request import DumpRefusedError
 from kingbus.servers.server_info import SourceRefusedError, SourceUnreachableError
 from kingbus.source.choice import inquiry
 from kingbus.source.choice.decision import Occasion

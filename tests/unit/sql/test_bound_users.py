@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from kingbus.replicas.binlog_server import BinlogServer
+from kingbus.replicas.server.binlog_server import BinlogServer
 from tests.support.replicas.binlog_server import (
     KEY,
     PASSWORD,

@@ -10,7 +10,7 @@ from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.channels.source_report import SourceReporter, ask_leader
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
-from kingbus.replicas.source_reports import SourceReport
+from kingbus.replicas.dump.source_reports import SourceReport
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import SourceInfo, unanswered
 from kingbus.state.relay_state import RelayState

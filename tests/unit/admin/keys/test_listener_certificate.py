@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
-from kingbus.replicas.certificate import MadeCertificate
+from kingbus.replicas.server.certificate import MadeCertificate
 from tests.support.admin.fakes import FakeKeys, Member1, Pair
 
 

@@ -8,7 +8,7 @@ from kingbus.cli.recover.target_status import Replication, TargetError
 from kingbus.filtering.outbox import UnfilterableError, WrongTablesError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.recovery.plan import one_transaction
-from kingbus.replicas.transaction_bounds import unfilterable
+from kingbus.replicas.dump.transaction_bounds import unfilterable
 from kingbus.servers.foreign_keys import keys_of
 from kingbus.statements.programs import program_of
 

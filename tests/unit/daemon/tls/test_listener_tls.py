@@ -10,7 +10,7 @@ import pytest
 from kingbus.config import ServerTls
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.tls.listener_tls import ListenerTls
-from kingbus.replicas.certificate import MadeCertificate
+from kingbus.replicas.server.certificate import MadeCertificate
 from kingbus.security.authority import Lineage, Trust
 from kingbus.security.certificate_files import Authorities, Pair, read_authorities, read_pair
 from kingbus.security.reloaded_files import KeptFiles

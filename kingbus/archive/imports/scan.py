@@ -1,0 +1,148 @@
+"""Reads one file that is to be imported, with all the checks of the receiver.
+
+Owns what is learned about the file by itself. Must not know the files around it.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from kingbus.archive.chunks import CHUNK_BYTES
+from kingbus.archive.errors import DamagedError
+from kingbus.archive.file_stream import FilePackets, stream_of_file
+from kingbus.archive.imports.files import ANOTHER_COPY, FoundFile, Head, ImportRefusedError
+from kingbus.binlog.errors import MalformedEventError, SourceError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.events import Rotate
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import HEADER_BYTES, EventHeader
+from kingbus.binlog.ingest import IngestedBatch
+from kingbus.binlog.mariadb_order import fallen_of
+from kingbus.binlog.packet_layout import EVENT_AT
+from kingbus.crc import crc32
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.contents import Contents, contents_of
+from kingbus.relay.served_batch import ServedBatch
+
+
+@dataclass(slots=True, kw_only=True)
+class Scan:
+    """A file as it was read. `row` ends with its last whole transaction."""
+
+    file: FoundFile
+    head: Head
+    row: FileRow
+    bytes_read: int = 0
+    crcs: list[int] = field(default_factory=list)
+    gtids: GtidSet = field(default_factory=GtidSet)
+    first_gtid: GtidSet = field(default_factory=GtidSet)
+    contents: Contents = field(default_factory=Contents)
+    has_anonymous: bool = False
+    has_end: bool = False
+    """Its last event is ROTATE or STOP."""
+    following: str = ""
+    """The file that its ROTATE names."""
+    own_uuids: Counter[bytes] = field(default_factory=Counter)
+    """A sample of the uuids of transactions that have the file's server id."""
+
+    @property
+    def size(self) -> int:
+        return self.row.end_position
+
+    @property
+    def rest(self) -> int:
+        """The bytes after the last whole transaction."""
+        return self.bytes_read - self.size
+
+    def chunks(self) -> Iterator[bytes]:
+        """The bytes that were checked, although the file may have grown. Blocks."""
+        chunks = self.file.chunks()
+        for at, crc in zip(range(0, self.size, CHUNK_BYTES), self.crcs, strict=False):
+            chunk = next(chunks, b"")[: self.bytes_read - at]
+            if crc32(chunk) != crc:
+                raise ImportRefusedError(
+                    f"{self.file.shown} has changed during the import", hint="repeat the command"
+                )
+            yield chunk[: self.size - at]
+
+
+def scan_file(file: FoundFile) -> Scan:
+    """Check a file. Blocks. Raises ImportRefusedError."""
+    if file.fault is not None:
+        raise file.fault
+    try:
+        try:
+            return _scan(file, gtid_mode=True)
+        except SourceError:
+            # No file says whether it has GTIDs, and reading is much faster if it must.
+            return _scan(file, gtid_mode=False)
+    except (SourceError, DamagedError, MalformedEventError) as error:
+        raise ImportRefusedError(f"{file.shown} is damaged: {error}", hint=ANOTHER_COPY) from error
+
+
+def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
+    head = file.head
+    assert head is not None
+    row = FileRow(name="the file")  # its real name is only known from its end
+    row.start.checksum_algorithm = head.description.checksum
+    if head.position is not None:
+        row.fallen = fallen_of(head.listed, head.position)
+    scan, executed = Scan(file=file, head=head, row=row), head.listed.copy()
+    packets, stream = FilePackets(row, "it"), stream_of_file(row, executed, gtid_mode=gtid_mode)
+
+    def take(*, idle: bool) -> None:
+        while batches := stream.take(idle=idle):  # an error comes after the batches before it
+            for batch in batches:
+                _count(scan, batch)
+
+    for chunk in file.chunks():
+        scan.bytes_read += len(chunk)
+        scan.crcs.append(crc32(chunk))
+        for part in packets.feed(chunk):
+            stream.receive(part)
+        take(idle=False)
+    if head.description.server_version.startswith("5.6."):  # all others write a second event
+        stream.receive(packets.ending())
+    take(idle=True)
+    if not scan.size:
+        raise ImportRefusedError(f"{file.shown} ends within its first events", hint=ANOTHER_COPY)
+    scan.gtids = executed.subtract(head.listed)
+    return scan
+
+
+def _count(scan: Scan, batch: IngestedBatch) -> None:
+    meta, row = batch.meta, scan.row
+    if meta.gap_before:
+        start = meta.start_position - meta.gap_before
+        raise DamagedError(f"it lacks the events from position {start} to {meta.start_position}")
+    if meta.HasField("file_start"):
+        row.start.CopyFrom(meta.file_start)
+    served = ServedBatch.of(b"", meta, memoryview(batch.packets))
+    contents = contents_of(served, served.count, has_checksums=bool(row.start.checksum_algorithm))
+    scan.contents = scan.contents.union(contents)
+    if meta.gtid_runs:
+        first, last = meta.gtid_runs[0], meta.gtid_runs[-1]
+        scan.has_anonymous |= not all(run.uuid for run in meta.gtid_runs)
+        if first.uuid and not scan.first_gtid:
+            scan.first_gtid.add(first.uuid, first.tag, first.first, first.first)
+        begin = _from_packet(batch, int.from_bytes(meta.transaction_packets[-4:], "little"))
+        if last.uuid and EventHeader.decode(begin).server_id == scan.head.header.server_id:
+            scan.own_uuids[last.uuid] += last.last - last.first + 1
+    if not meta.visible_packets:
+        return
+    row.end_position = meta.visible_position
+    row.first_time = row.first_time or meta.first_time
+    row.last_time = meta.last_time or row.last_time
+    scan.has_end, scan.following = False, ""
+    event = _from_packet(batch, meta.visible_packets - 1)
+    if meta.last_transaction.end_position != meta.visible_position and len(event) >= HEADER_BYTES:
+        header = EventHeader.decode(event)
+        scan.has_end = header.type in {EventType.ROTATE, EventType.STOP}
+        if header.type == EventType.ROTATE:
+            crc_bytes = scan.head.description.crc_bytes
+            scan.following = Rotate.decode(event[: header.size], crc_bytes=crc_bytes).file_name
+
+
+def _from_packet(batch: IngestedBatch, packet: int) -> memoryview:
+    offset = int.from_bytes(batch.meta.packet_offsets[4 * packet : 4 * packet + 4], "little")
+    return memoryview(batch.packets)[offset + EVENT_AT :]

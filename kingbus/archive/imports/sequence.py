@@ -1,0 +1,296 @@
+"""Puts the files of an import in order, and proves that they are one unbroken sequence.
+
+Owns the choice among the files found, their names at the server, and what counts as a gap. Must not
+know the archive.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
+
+from kingbus.archive.imports.files import (
+    ANOTHER_COPY,
+    Found,
+    FoundFile,
+    Head,
+    ImportRefusedError,
+    base_of,
+    longer_by,
+    number_of,
+)
+from kingbus.archive.imports.scan import Scan, scan_file
+from kingbus.archive.origin import numbered
+from kingbus.archive.verify import SHOWN_SETS_MAX
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.mariadb_gtid import split_key
+from kingbus.binlog.mariadb_order import server_ends
+from kingbus.servers.server_info import flavor_of
+from kingbus.texts import shell_word
+
+ROTATION_SECONDS_MAX: Final = 3600
+"""A ROTATE may have the time at which the statement before it began."""
+_NAME: Final = re.compile(r"[^/\\]{1,180}\.\d{1,18}")
+"""A name becomes part of an object's key."""
+_APART: Final = "put each server's files into a directory of their own"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Selection:
+    """What the operator has asked for."""
+
+    first: str = ""
+    last: str = ""
+    server_ids: Collection[int] = ()
+    accepts_cut_off: bool = False
+    accepts_time_jump: bool = False
+
+
+def chosen_files(found: Found, selection: Selection) -> list[FoundFile]:
+    """The files to read, oldest first, each only once. Blocks. Raises ImportRefusedError."""
+    ids = selection.server_ids
+    files = [it for it in found.files if not (ids and it.head) or it.head.header.server_id in ids]
+    if not files:
+        raise ImportRefusedError(f"no file has the server id {', '.join(map(str, ids))}")
+    is_one_name = len({base_of(file.name) for file in files}) == 1
+    if all(file.name for file in files) and (is_one_name or any(file.fault for file in files)):
+        files.sort(key=lambda file: number_of(file.name))
+    else:
+        files.sort(key=lambda file: (_age(file.head), number_of(file.name)))
+    begin = _places(files, selection.first)[0] if selection.first else 0
+    end = _places(files, selection.last)[-1] + 1 if selection.last else len(files)
+    if begin >= end:
+        raise ImportRefusedError(f"{selection.first} comes after {selection.last}")
+    files = files[begin:end]
+    servers = {file.head.header.server_id: file.shown for file in reversed(files) if file.head}
+    if len(servers) > 1 and not ids:
+        named = ", ".join(f"{shown} has server id {id_}" for id_, shown in sorted(servers.items()))
+        options = " or ".join(f"--server-id {id_}" for id_ in sorted(servers))
+        raise ImportRefusedError(
+            f"the files come from {len(servers)} servers: {named}",
+            hint=f"choose one with {options}; give them all if one server has changed its id",
+        )
+    files = _without_copies(files, found.notes)
+    if len(files) > 1 and _has_just_begun(files[-1], files[-2]):
+        found.notes.append(f"left out {files.pop().shown}, which has only its first event")
+    return files
+
+
+def _has_just_begun(file: FoundFile, before: FoundFile) -> bool:
+    """Without GTIDs, a new file of MySQL 5.6 has one event, and a relay waits for the second."""
+    if file.head is None or file.name != numbered(before.name, 1):
+        return False
+    size = FIRST_POSITION + file.head.header.size
+    return len(next(file.chunks(size + 1), b"")) == size
+
+
+def _age(head: Head | None) -> tuple[bool, int, int]:
+    return (False, head.listed.count(), head.header.timestamp) if head else (True, 0, 0)
+
+
+def _places(files: Sequence[FoundFile], name: str) -> list[int]:
+    places = [at for at, it in enumerate(files) if name in {it.shown, it.path.name, it.name}]
+    if not places:
+        raise ImportRefusedError(f"there is no binlog file {name}")
+    return places
+
+
+def _without_copies(files: Sequence[FoundFile], notes: list[str]) -> list[FoundFile]:
+    """Of several copies of a file, the longest."""
+    alike: dict[object, list[FoundFile]] = defaultdict(list)
+    copies = set()
+    for file in (each for each in files if each.head):
+        kept = alike[_age(file.head), number_of(file.name)]
+        for at, other in enumerate(kept):
+            if (more := longer_by(file.chunks(), other.chunks())) is not None:
+                kept[at], copy = (file, other) if more > 0 else (other, file)
+                copies.add(copy.shown)
+                break
+        else:
+            kept.append(file)
+    if copies:
+        more_copies = f" and {len(copies) - 1} more" if len(copies) > 1 else ""
+        notes.append(f"left out copies of other files: {min(copies)}{more_copies}")
+    return [file for file in files if file.shown not in copies]
+
+
+def checked_sequence(
+    files: Sequence[FoundFile], selection: Selection, begin: Callable[[str], None]
+) -> list[Scan]:
+    """Read the files and name them; `begin` is told of each. Blocks. Raises ImportRefusedError."""
+    scans = []
+    # What is known to be unreadable is reported before hours of reading.
+    for at, file in sorted(enumerate(files), key=lambda each: each[1].fault is None):
+        begin(file.shown)
+        try:
+            scans.append(scan_file(file))
+        except ImportRefusedError as error:
+            after = [each for each in files[at + 1 :] if each.fault is None]
+            error.hint = _ways(error.hint, files[:at], after)
+            raise
+    if not all(file.name for file in files):
+        # Files without transactions may have begun in the same second.
+        scans.sort(key=lambda it: (_age(it.head), bool(it.gtids), not it.following, it.following))
+    _name(scans)
+    files = [scan.file for scan in scans]
+    names: dict[str, Scan] = {}
+    for scan in scans:
+        if (other := names.setdefault(scan.row.name, scan)) is not scan:
+            raise ImportRefusedError(
+                f"{other.file.shown} and {scan.file.shown} are different files named "
+                f"{scan.row.name}: they come from two servers, or the binary log was reset",
+                hint=_APART,
+            )
+    for at in range(len(scans) - 1, 0, -1):
+        if broken := _break_between(scans[at - 1], scans[at], selection):
+            broken.hint = _ways(broken.hint, files[:at], files[at:])
+            raise broken
+    last = scans[-1]
+    if (
+        last.rest or (last.file.is_truncated and not last.has_end)
+    ) and not selection.accepts_cut_off:
+        raise _cut_off(last)
+    for scan in scans:
+        scan.row.closed = scan.has_end or scan is not scans[-1]
+    return scans
+
+
+def _ways(mend: str, before: Sequence[FoundFile], after: Sequence[FoundFile]) -> str:
+    ways = [mend]
+    if after:
+        ways.append(f"--first-file {shell_word(after[0].shown)} imports what comes after")
+    if before:
+        ways.append(f"--last-file {shell_word(before[-1].shown)} imports what comes before")
+    return "; ".join(ways)
+
+
+def _name(scans: Sequence[Scan]) -> None:
+    """Tools rename files, so the ROTATE events count for more than the stored names."""
+    names = [numbered(scan.following, -1) for scan in scans]
+    bases = sorted({base_of(name) for name in names if name}, key=len, reverse=True)
+    for at, scan in enumerate(scans):
+        stored = scan.file.name
+        base = next((each for each in bases if base_of(stored).endswith(each)), "")
+        if base and not names[at]:
+            names[at] = stored[len(base_of(stored)) - len(base) :]
+        elif not names[at] and at and scans[at - 1].following:
+            expected = scans[at - 1].following
+            is_other = stored and number_of(stored) != number_of(names[at - 1]) + 1
+            names[at] = stored if is_other else expected
+        elif not names[at]:
+            names[at] = stored or (numbered(names[at - 1], 1) if at else "")
+    for at in range(len(scans) - 2, -1, -1):
+        names[at] = names[at] or numbered(names[at + 1], -1)
+    for scan, name in zip(scans, names, strict=True):
+        if not (_NAME.fullmatch(name) and name.isprintable()):
+            raise ImportRefusedError(
+                f"nothing shows what the server called {scan.file.shown}",
+                hint="give it that name, such as binlog.000001",
+            )
+        scan.row.name = scan.row.served_name = name
+
+
+def differences(executed: GtidSet, head: Head) -> tuple[GtidSet, GtidSet]:
+    """What a file's head lists beyond these transactions, and which of them it does not know."""
+    if head.position is not None:
+        # MariaDB lists only the last number of each server, and forgets deleted domains.
+        ends, executed = server_ends(executed), GtidSet()
+        for key, end in ends.items():
+            if split_key(key)[0] in head.position.last:
+                executed.add(key, "", 1, end)
+    return head.listed.subtract(executed), executed.subtract(head.listed)
+
+
+def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRefusedError | None:
+    both = f"{before.file.shown} and {after.file.shown}"
+    missing, unknown = differences(before.head.listed.union(before.gtids), after.head)
+    flavors = {flavor_of(each.head.description.server_version) for each in (before, after)}
+    if unknown or len(flavors) > 1:
+        return ImportRefusedError(
+            f"{both} come from two servers, or the binary log was reset between them"
+            + (f": the second does not know of {_shown(unknown)}" if unknown else ""),
+            hint=_APART,
+        )
+    lost = f", with the transactions {_shown(missing)}" if missing else ""
+    is_proven = not before.has_anonymous and bool(after.head.listed)
+    is_restart = bool(after.head.description.created)
+    expected = numbered(before.row.name, 1)
+    is_renamed = base_of(expected) != base_of(after.row.name)
+    if after.row.name != expected and not (is_renamed and is_proven and not before.following):
+        last = numbered(after.row.name, -1)
+        what = f"{expected} is" if is_renamed or last == expected else f"{expected} to {last} are"
+        return ImportRefusedError(
+            f"there is a gap between {both}: {what} missing{lost}", hint="add what is missing"
+        )
+    if not before.has_end and (missing or not (is_proven or is_restart)):
+        return ImportRefusedError(
+            f"there is a gap between {both}: the first is cut off at position "
+            f"{before.bytes_read}, and its end is missing{lost}",
+            hint=ANOTHER_COPY,
+        )
+    if missing:
+        return ImportRefusedError(
+            f"there is a gap between {both}: no file has the transactions {_shown(missing)}",
+            hint="the files come from two servers, or gtid_purged was set",
+        )
+    if before.rest and not (is_proven or selection.accepts_cut_off):
+        return _cut_off(before)
+    return None if is_proven or selection.accepts_time_jump else _time_jump(before, after)
+
+
+def _time_jump(before: Scan, after: Scan) -> ImportRefusedError | None:
+    """Without GTIDs, only the clock tells two histories with the same names apart."""
+    began = after.head.header.timestamp
+    if (early := before.head.header.timestamp - began) > 0:
+        when = f"{early} s before {before.file.shown}"
+    elif before.following and (late := began - before.row.last_time) > ROTATION_SECONDS_MAX:
+        when = f"{late} s after the end of {before.file.shown}"
+    else:
+        return None
+    return ImportRefusedError(
+        f"{after.file.shown} began {when}: they may come from two servers, or the binary log was "
+        "reset",
+        hint="add --accept-time-jump if they belong together",
+    )
+
+
+def _cut_off(scan: Scan) -> ImportRefusedError:
+    why = f"the {scan.rest} bytes after position {scan.size} are not a whole transaction"
+    if not scan.rest:
+        why = f"its compressed data ends early, at position {scan.size}"
+    return ImportRefusedError(
+        f"{scan.file.shown} is cut off: {why}",
+        hint="copy it again, or add --accept-cut-off to import it up to there",
+    )
+
+
+def _shown(gtids: GtidSet) -> str:
+    text = str(gtids)
+    return text if len(text) <= SHOWN_SETS_MAX else f"{text[:SHOWN_SETS_MAX]}..."
+
+
+def remarks(scans: Sequence[Scan], indexed: Collection[str]) -> Iterator[str]:
+    """What an operator should know about a sequence that was accepted."""
+    for scan, following in pairwise(scans):
+        if not scan.has_end:
+            proof = f"the GTIDs of {following.file.shown} show that nothing is missing"
+            if scan.has_anonymous or not following.head.listed:
+                proof = "without GTIDs nothing shows whether this copy is complete"
+            yield f"{scan.file.shown} was not closed, as after a crash; {proof}"
+    for scan in scans:
+        if scan.rest:
+            yield f"{scan.file.shown} is cut off: left out {scan.rest} bytes after {scan.size}"
+    last = scans[-1]
+    if not last.has_end:
+        yield (
+            f"{last.file.shown} was still open, or is cut off: the server may have more after "
+            f"position {last.size}"
+        )
+    if (later := numbered(last.row.name, 1)) in indexed:
+        yield f"the server's index goes on with {later}, which is not imported"
+    if unchecked := [scan for scan in scans if not scan.row.start.checksum_algorithm]:
+        more = f" and {len(unchecked) - 1} more" if len(unchecked) > 1 else ""
+        yield f"no checksums in {unchecked[0].file.shown}{more}: only the structure was checked"

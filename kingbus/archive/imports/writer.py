@@ -1,0 +1,239 @@
+"""Writes a checked sequence of files into an archive, as a relay would have.
+
+Files go in oldest first, so an interrupted import leaves a shorter archive that is valid. A last
+file that the server has not closed goes in as pieces, which a relay or a later import continues.
+Every call blocks.
+"""
+
+import hashlib
+import secrets
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
+from uuid import UUID
+
+import trio
+
+from kingbus.archive.archived_file import ArchivedFile
+from kingbus.archive.backup_lists import list_keys
+from kingbus.archive.catalogue import Catalogue
+from kingbus.archive.errors import ConflictError, StoreError
+from kingbus.archive.file_notes import notes_text
+from kingbus.archive.file_upload import FileUpload
+from kingbus.archive.imports.files import ImportRefusedError, longer_by
+from kingbus.archive.imports.scan import Scan
+from kingbus.archive.imports.sequence import differences
+from kingbus.archive.origin import Origin, numbered, packed
+from kingbus.archive.pieces import OBJECT_BYTES_MAX, PART, Piece, Pieces, unwrap
+from kingbus.archive.store import Store
+from kingbus.archive.verify import faults_of
+from kingbus.binlog.gtid import GtidSet, format_gtid
+from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.pb.command_pb2 import ReceiverSession
+from kingbus.servers.server_info import GTID, POSITION, flavor_of, mariadb_uuid
+from kingbus.state.by_position import BY_POSITION, passed_on
+from kingbus.texts import shell_word
+from kingbus.threads import Threads
+
+EPOCH: Final = 1
+ELSEWHERE: Final = "name an empty place with --to"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Imported:
+    """The result: what the files end with, and the ones that the archive did not have."""
+
+    executed: GtidSet
+    source: ReceiverSession
+    added: int
+
+
+class ImportWriter:
+    """One import. Raises ImportRefusedError, and the errors of the store."""
+
+    def __init__(self, store: Store, compression: str) -> None:
+        self._store = store
+        self._compression = compression
+        catalogue = Catalogue(store)
+        catalogue.take(catalogue.load())
+        for fault in faults_of(catalogue):
+            raise self._refused(f"is damaged: {fault.file}: {fault.problem}")
+        self._held = catalogue.files()
+        self._named = {file.row.served_name: file for file in self._held}
+
+    def _refused(self, why: str, hint: str = ELSEWHERE) -> ImportRefusedError:
+        return ImportRefusedError(f"the archive {self._store.shown} {why}", hint=hint)
+
+    def write(
+        self, scans: Sequence[Scan], *, uuid: str, purged: GtidSet, begin: Callable[[str], None]
+    ) -> Imported:
+        """Add what the archive lacks; `begin` is told of each file.
+
+        `uuid` is the server's if known, and `purged` what it executed without listing it in a file.
+        """
+        ordinal, executed, origin = self._start(scans, purged)
+        source = _source(
+            scans, executed, uuid, self._held[-1].origin.source if self._held else None
+        )
+        origin, added = replace(origin, source=source), 0
+        for at, scan in enumerate(scans, ordinal):
+            begin(scan.file.shown)
+            row, after = scan.row, executed.union(scan.gtids)
+            # A restored log begins after the highest index; any rising numbers will do.
+            row.ordinal = row.first_index = row.last_index = at
+            row.epoch, row.previous_gtids = EPOCH, executed.encode()
+            held = self._named.get(row.name)
+            if held is None or not self._has_all(held, scan):
+                if not added:
+                    self._check_open_to(scan, held)
+                pieces = (held.pieces if held else None) or Pieces(at, row.name)
+                file = ArchivedFile.in_pieces(row, pieces, executed, after, origin=origin)
+                (self._write_whole if row.closed else self._write_pieces)(scan, file, pieces)
+                added += 1
+            executed = after
+            origin = replace(origin, names=packed([(row.name, EPOCH)], origin.names))
+        return Imported(executed=executed, source=source, added=added)
+
+    def _start(self, scans: Sequence[Scan], purged: GtidSet) -> tuple[int, GtidSet, Origin]:
+        """The first file's ordinal, and what is known before it."""
+        first, purged = scans[0], _never_logged(scans[-1], purged)
+        if not self._held:
+            return 1, first.head.listed.union(purged), Origin(identity=1 + secrets.randbits(63))
+        last = self._held[-1]
+        if not last.after.contains(purged):
+            raise self._refused("was begun without this --gtid-purged")
+        if (same := self._named.get(first.row.name)) is not None:
+            return same.row.ordinal, same.before, same.origin
+        for scan in scans:
+            if (same := self._named.get(scan.row.name)) is not None:
+                self._has_all(same, scan)
+                raise self._refused(
+                    f"begins with {scan.row.name}, and older files cannot be put before it",
+                    f"{ELSEWHERE}, or add --first-file {shell_word(scan.file.shown)}",
+                )
+        missing, unknown = differences(last.after, first.head)
+        source = last.origin.source
+        if (
+            missing
+            or unknown.subtract(self._held[0].before)
+            or not last.row.closed
+            or not first.head.listed  # then only a file that both have shows the same history
+            or numbered(last.row.name, 1) != first.row.name
+            or (source is not None and source.source_id != first.head.header.server_id)
+        ):
+            raise self._refused(
+                f"ends with {last.row.served_name}, which {first.file.shown} does not continue",
+                f"add that server's files from {last.row.name} on, or {ELSEWHERE}",
+            )
+        names = packed([(last.row.served_name, last.row.epoch)], last.origin.names)
+        return last.row.ordinal + 1, last.after, replace(last.origin, names=names)
+
+    def _has_all(self, held: ArchivedFile, scan: Scan) -> bool:
+        """False if the archive has only the beginning of the file."""
+        if held.sha256 and held.size == scan.size:
+            digest = hashlib.sha256()
+            for chunk in scan.chunks():
+                digest.update(chunk)
+            if digest.hexdigest() == held.sha256:
+                return True
+        there = (held.chunk(self._store, number) for number in range(len(held.chunks)))
+        more = longer_by(scan.chunks(), there)
+        if more is None or (more > 0 and held.row.closed) or (more < 0 and scan.row.closed):
+            raise self._refused(f"has another file named {scan.row.name} than {scan.file.shown}")
+        return more <= 0 and (held.row.closed or not scan.row.closed)
+
+    def _check_open_to(self, scan: Scan, held: ArchivedFile | None) -> None:
+        """Only imports may have written here: a cluster numbers its files by its own log."""
+        sources = (file.origin.source for file in self._held)
+        if list_keys(self._store) or any(it is None or it.source_address for it in sources):
+            raise self._refused(f"belongs to a cluster, so {scan.file.shown} cannot be added")
+        if held is None and self._held and scan.row.ordinal <= self._held[-1].row.ordinal:
+            raise self._refused(f"has another file in the place of {scan.file.shown}")
+
+    def _write_whole(self, scan: Scan, file: ArchivedFile, pieces: Pieces) -> None:
+        chunks = scan.chunks()
+
+        async def read(_size: int) -> bytes:
+            return next(chunks)
+
+        async def upload() -> ArchivedFile | None:
+            threads = Threads(1, abandoned=True)
+            running = FileUpload(self._store, threads, scan.row, size=scan.size, read=read)
+            return await running.run(file.after, self._compression, lambda: True)
+
+        entry = trio.run(upload)
+        assert entry is not None
+        data = replace(entry, origin=file.origin, notes=notes_text(scan.contents)).encode()
+        self._put(entry.entry_key, data, lambda found: found == data)
+        with suppress(StoreError):  # deleting may be forbidden, and the pieces do no harm
+            for piece in pieces.all:
+                self._store.delete(pieces.key(piece))
+
+    def _write_pieces(self, scan: Scan, file: ArchivedFile, pieces: Pieces) -> None:
+        start, end = file.size, 0
+        for chunk in scan.chunks():
+            end += len(chunk)
+            if end > start:
+                piece = Piece(start, end, 0 if end == scan.size else PART)
+                self._put_piece(file, pieces.key(piece), piece, chunk[start - end :])
+                start = end
+
+    def _put_piece(self, file: ArchivedFile, key: str, piece: Piece, data: bytes) -> None:
+        encoded = file.encode_piece(piece, data, self._compression)
+        self._put(key, encoded, lambda found: unwrap(found, key) == data)
+
+    def _put(self, key: str, data: bytes, is_same: Callable[[bytes], bool]) -> None:
+        try:
+            self._store.put(key, data)
+        except ConflictError:
+            # An earlier import was interrupted, or an answer was lost.
+            if not is_same(self._store.get(key, 0, OBJECT_BYTES_MAX)):
+                raise
+
+
+def _never_logged(last: Scan, purged: GtidSet) -> GtidSet:
+    """A server's present `gtid_purged` may reach beyond the files, and would then hide a gap."""
+    logged = last.head.listed.union(last.gtids)
+    ends = {(uuid, tag): end for uuid, tag, _, end in logged.runs()}
+    rest = purged.subtract(logged)
+    for uuid, tag, first, _ in rest.runs():
+        if first > ends.get((uuid, tag), first):
+            raise ImportRefusedError(
+                f"--gtid-purged has {format_gtid(uuid, tag, first)}, which comes after the files",
+                hint="give only the set of the backup that the server was set up from",
+            )
+    return rest
+
+
+def _source(
+    scans: Sequence[Scan], before: GtidSet, uuid: str, known: ReceiverSession | None
+) -> ReceiverSession:
+    """The server as far as its files show it; `known` is from an earlier import.
+
+    With a wrong uuid or none, the relay takes the server for a new source and goes on by GTID.
+    """
+    head = scans[-1].head
+    version, server_id = head.description.server_version, head.header.server_id
+    own = next((scan.own_uuids for scan in reversed(scans) if scan.own_uuids), None)
+    if flavor_of(version) == MARIADB:
+        uuid = mariadb_uuid(server_id)
+    elif not uuid and own:
+        uuid = str(UUID(bytes=own.most_common(1)[0][0]))
+    mode, variables = known.mode if known else GTID, passed_on(known)
+    executed = before.copy()
+    for scan in scans:
+        if scan.has_anonymous:
+            mode, variables = POSITION, {}
+        elif scan.gtids and mode == POSITION:
+            mode, variables = GTID, {BY_POSITION: str(executed.union(scan.first_gtid))}
+        executed.update(scan.gtids)
+    return ReceiverSession(
+        source_uuid=uuid or (known.source_uuid if known else ""),
+        source_id=server_id,
+        source_version=version,
+        flavor=flavor_of(version),
+        mode=mode,
+        gtid_mode="ON" if mode == GTID else "OFF",
+        variables=variables,
+    )

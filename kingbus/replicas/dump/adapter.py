@@ -1,0 +1,56 @@
+"""Replaces or leaves out the events of a MariaDB source that a client does not know."""
+
+import numpy as np
+
+from kingbus.binlog.mariadb_compat import replacement, types_to_change
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.replicas.dump.made_events import Made, Piece, Stored
+from kingbus.replicas.dump.request import DumpRequest
+
+
+class Adapter:
+    """Adapts the events of one dump. An event that is left out may continue in the next batch."""
+
+    def __init__(self, request: DumpRequest) -> None:
+        self._capability = request.mariadb_capability
+        self._to_change = types_to_change(self._capability, annotate=request.wants_annotations)
+        self._leaves_out = False
+        """Whether the event that continues in the next batch is left out."""
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether there are events that this client does not know."""
+        return bool(self._to_change.any())
+
+    def adapted(self, pieces: list[Piece], batch: ServedBatch, *, crc: bool) -> list[Piece]:
+        """The same pieces, with every event replaced or left out that the client does not know.
+
+        Events of 16 MiB or more are always left out. Only ANNOTATE_ROWS, a comment, can be so long,
+        and these clients do not compute positions from lengths.
+        """
+        packets = np.flatnonzero(self._to_change[batch.event_types] & batch.begins_event)
+        held = 0  # the packets before this one belong to an event that is left out
+        if self._leaves_out:
+            held = batch.behind_event(-1)
+            self._leaves_out = batch.goes_on_behind(held - 1)
+        adapted: list[Piece] = []
+        for piece in pieces:
+            if isinstance(piece, Made):
+                adapted.append(piece)
+                continue
+            first = max(piece.first, held)
+            begin, end = np.searchsorted(packets, (first, piece.last))
+            for packet in packets[begin:end].tolist():
+                if first < packet:
+                    adapted.append(Stored(first=first, last=packet))
+                if batch.goes_on_behind(packet):
+                    first = batch.behind_event(packet)
+                    self._leaves_out = batch.goes_on_behind(first - 1)
+                    continue
+                event = replacement(batch.event(packet), self._capability, crc=crc)
+                if event is not None:
+                    adapted.append(Made(event=event))
+                first = packet + 1
+            if first < piece.last:
+                adapted.append(Stored(first=first, last=piece.last))
+        return adapted

@@ -1,0 +1,513 @@
+"""Performs a binlog dump: reads the log, sends events, and waits for more, with heartbeats.
+
+`dump_session` decides what is sent, `start_search` where a dump starts, and `dump_output` makes
+packets. A batch is sent as it is stored, except for its packets' sequence numbers, which numpy
+writes into a copy of limited size; a packet larger than that is sent without a copy. If the numbers
+are right already, nothing is copied, and a batch that need not be examined goes from the log's file
+to the socket. A slow replica delays only itself: a dump holds one batch (a span of about 1 MiB,
+or one entry) and one output buffer, and waits for the sink.
+
+A dump reads only what was visible when it asked, and always reads its current row again. If that
+row was shortened meanwhile, it has nothing more to send.
+"""
+
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+import trio
+
+from kingbus.binlog.header import FIRST_POSITION
+from kingbus.errors import KingbusError
+from kingbus.filtering.outbox import NoEventThereError, UnfilterableError
+from kingbus.mysql import errors
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.ended_log import EndedLog
+from kingbus.relay.log_end import LogEnd
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_rows import (
+    ChannelRemovedError,
+    InstallingError,
+    PacketFile,
+    PurgedWhileReadingError,
+    Readable,
+    Row,
+)
+from kingbus.replicas.dump.filtered_output import FilteredOutput
+from kingbus.replicas.dump.made_events import Made, Piece
+from kingbus.replicas.dump.mariadb_start import ends_of
+from kingbus.replicas.dump.next_packets import NextPackets
+from kingbus.replicas.dump.output import DumpSink, Output
+from kingbus.replicas.dump.request import (
+    ALL_SENT,
+    FINISHED_FILE,
+    SENDING,
+    DumpProgress,
+    DumpRefusedError,
+    DumpRequest,
+    refused,
+)
+from kingbus.replicas.dump.session import DumpSession
+from kingbus.replicas.dump.shared_sender import SharedSender
+from kingbus.replicas.dump.source_reports import SourceReports
+from kingbus.replicas.dump.start import Begin
+from kingbus.replicas.dump.start_search import (
+    CATCH_UP_SECONDS_MAX,
+    ClusterReads,
+    ServedIdentity,
+    StartSearch,
+)
+from kingbus.replicas.dump.transaction_bounds import end_after, start_around, unfilterable
+from kingbus.state.changes import VisibleEnd
+
+ROWS: Final = 256
+"""Rows per read: a few milliseconds if all of them are skipped. At least 2, because the first may
+have been sent already."""
+FREE_BYTES: Final = 4 << 20
+"""Read before a dump gives way to commits, so that a replica that reconnects never waits."""
+GATHER_BYTES: Final = 64 << 10
+"""Small batches are sent together up to this size."""
+ASK_BYTES: Final = 1 << 20
+"""Bytes sent to a semi-sync replica before an acknowledgement is requested: about a batch under
+load."""
+HEARTBEAT_SECONDS_MIN: Final = 0.001
+"""The smallest period that a replica can be configured with."""
+
+
+async def run_dump(
+    relay: Readable,
+    request: DumpRequest,
+    *,
+    sink: DumpSink,
+    identity: ServedIdentity,
+    progress: DumpProgress,
+    catch_up: ClusterReads | None = None,
+    catch_up_seconds_max: float = CATCH_UP_SECONDS_MAX,
+    sender: SharedSender | None = None,
+    reports: SourceReports | None = None,
+) -> None:
+    """Sends the requested events. Returns only at the end of a non-blocking dump.
+
+    The caller ends the stream: with an EOF packet if this returns, with an ERR packet if it raises
+    DumpRefusedError, both numbered `progress.next_sequence`. With `catch_up` None there is no
+    cluster to ask, so this node has everything there is. `sender` and `reports` are those of this
+    relay.
+    """
+    if request.end is not None:
+        # Everything up to the end is here: the node that knows the end has applied it.
+        relay, catch_up, sender = _until(request.end, relay, progress), None, None
+    start = StartSearch(
+        relay, request, identity=identity, progress=progress, sink=sink, reports=reports
+    )
+    with _reading(relay, start.session):
+        begin = await start.wait(catch_up, catch_up_seconds_max)
+        if begin is not None:
+            dump = _Dump(relay, request, start.session, sink=sink, progress=progress, sender=sender)
+            await dump.open(begin)
+            await dump.follow()
+
+
+def _until(end: LogEnd, relay: Readable, progress: DumpProgress) -> Readable:
+    """The log as it was at this end. Raises DumpRefusedError if that part is purged."""
+
+    def reached() -> None:
+        progress.is_outside_log = True
+
+    log = EndedLog(relay, end, reached=reached)
+    if log.state.file(end.ordinal) is None:
+        text = f"{end.file}, with which the log of this recovery ends, is purged"
+        raise refused(errors.fatal_dump_error(text))
+    return log
+
+
+@contextmanager
+def _reading(relay: Readable, session: DumpSession) -> Iterator[None]:
+    """Turn errors of the log into those of MySQL."""
+    try:
+        with relay.reading():
+            yield
+    except PurgedWhileReadingError:
+        raise session.purged() from None
+    except NoEventThereError:
+        raise session.inside_event() from None
+    except InstallingError:
+        raise refused(errors.installing_snapshot()) from None
+    except ChannelRemovedError as error:
+        raise refused(errors.channel_removed(str(error))) from None
+
+
+class _Dump:
+    """One dump after its start was found."""
+
+    def __init__(
+        self,
+        relay: Readable,
+        request: DumpRequest,
+        session: DumpSession,
+        *,
+        sink: DumpSink,
+        progress: DumpProgress,
+        sender: SharedSender | None,
+    ) -> None:
+        self.session = session
+        self.place = relay.state.visible
+        """Where it waits for more, while it does."""
+        self._sender = sender
+        self._relay = relay
+        self._request = request
+        self._out = Output(sink, progress, gather_bytes=GATHER_BYTES, marks=request.semi_sync)
+        self._filtered: FilteredOutput | None = None
+        if request.tables is not None:
+            self._out = self._filtered = FilteredOutput(
+                sink,
+                progress,
+                gather_bytes=GATHER_BYTES,
+                request=request,
+                session=session,
+                relay=relay,
+            )
+        self._progress = progress
+        self._index = 0  # the current entry,
+        self._packet = 0  # and how many of its packets are done
+        visible = relay.state.visible
+        self._newest = visible.file, visible.index  # at the start of the dump
+        self._alone_until = 0  # entries up to this one are not joined
+        self._pace = relay.pacing.reader(free_bytes=FREE_BYTES)
+        self._read: tuple[tuple[int, int], ServedBatch] | None = None
+
+    async def open(self, begin: Begin) -> None:
+        """Sends the first events and finds the first packet."""
+        file = begin.file
+        self.session.note_file(file, self._relay.state)
+        description: bytes | memoryview = file.description
+        if not description:
+            self._read = (file.first_index, file.first_index), await self._relay.read_start(file)
+            description = self._read[1].event(0)
+        if begin.refusal is not None:
+            name = self._request.file_name
+            await self._out.send(self.session.hold(name, begin.position, file, description))
+            raise begin.refusal
+        events = self.session.open(begin, description)
+        refusal = self.session.checksum_refusal(file, len(description))
+        if refusal is not None:
+            await self._out.send(events[:1])
+            raise refusal
+        await self._out.send(events)
+        if self._filtered is not None:
+            self._filtered.note_file()
+            self._filtered.start_at(begin.position)
+        self._index, self._packet = file.first_index, 0
+        if begin.position > FIRST_POSITION:
+            await self._find(begin)
+        elif self.session.first_matters:
+            await self._note_first(file)
+        self._progress.file, self._progress.position = file.served_name, begin.position
+
+    async def _note_first(self, file: FileRow) -> None:
+        """Finds the file's first transaction, which is in one of its first rows."""
+        for row in await self._relay.read_rows(file.first_index - 1, ROWS):
+            if row.row.file != file.ordinal:
+                return
+            if row.row.first_transaction < row.row.packets:
+                batch = await self._batch(row)
+                first = batch.transaction_before(row.row.first_transaction + 1)
+                assert first is not None
+                self.session.note_first(first)
+                return
+
+    async def _find(self, begin: Begin) -> None:
+        row = await self._row_at(begin)
+        if row is None:
+            if begin.position == begin.file.cut_position:
+                return  # nothing of the file is stored yet after the cut
+            raise self.session.purged()
+        if self._filtered is not None and (
+            start := await start_around(self._relay, begin.file, row, begin.position)
+        ):
+            # The filter has to see all of a transaction to judge its rest.
+            self._index, self._packet, self.session.position = start
+            return
+        self._index, self._packet = row.index, row.row.packets
+        if begin.position > row.row.end_position:
+            return  # after a gap, and nothing after that is visible yet
+        packet = (await self._batch(row)).packet_at(begin.position)
+        if packet is not None:
+            self._packet = packet
+        elif begin.position < row.row.end_position:
+            raise self.session.inside_event()
+
+    async def _row_at(self, begin: Begin) -> Row | None:
+        """The row to start in. Finding it can take long, so heartbeats are sent meanwhile."""
+        found: Row | None = None
+        failure: Exception | None = None
+        ended = trio.Event()
+
+        async def find() -> None:
+            nonlocal found, failure
+            try:
+                found = await self._relay.find_row(begin.file, begin.position)
+            except KingbusError as error:
+                failure = error
+            ended.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(find)
+            while not ended.is_set():
+                with trio.move_on_at(self.beats_at):
+                    await ended.wait()
+                if ended.is_set():
+                    break
+                try:
+                    await self._out.send([self.session.heartbeat()])
+                except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
+                    failure = error
+                    nursery.cancel_scope.cancel()
+                    break
+        if failure is not None:
+            raise failure
+        return found
+
+    # -- the stream -------------------------------------------------------------------------
+
+    async def follow(self) -> None:
+        """Sends row after row and waits for more at the end of the log."""
+        is_bounded = self._request.until is not None
+        while True:
+            visible = self._relay.state.visible
+            join_after = max(self._index, self._alone_until)
+            rows = await self._relay.read_rows(self._index - 1, ROWS, join_after=join_after)
+            self.session.leave_out(self._relay.state.given_up)
+            moved = False
+            for row in rows:
+                if is_bounded and row.index > self._index and not row.row.begins_in_transaction:
+                    last = self.session.last_of_all()
+                    if last is not None:
+                        await self._out.send([last])
+                        return
+                if row.joined_from and self.session.may_end_in(row, is_new=self._is_new(row)):
+                    # Read entry by entry, so that the replica gets all up to that very transaction.
+                    self._alone_until, moved = row.index, True
+                    break
+                moved |= await self._pass(row)
+            await self._out.flush()
+            if moved:
+                await self._keep_alive()
+                continue
+            self._read = None
+            self._check_held()
+            last = self.session.last_of_all()
+            if last is not None:
+                await self._out.send([last])
+                return
+            await self._out.send(self.session.at_end(visible))
+            self._progress.state, self._progress.unsent_time = ALL_SENT, 0
+            if self._request.non_blocking:
+                return
+            await self._wait_beyond(visible)
+            self._progress.state = SENDING
+
+    def _check_held(self) -> None:
+        """Raise if something that the dump has yet to send is purged."""
+        if not self.session.is_held_in(self._relay.state):
+            raise self.session.purged()
+
+    def _is_new(self, row: Row) -> bool:
+        """Whether the row ends with an entry that came after the start of the dump."""
+        return (row.row.file, row.index) > self._newest
+
+    async def _pass(self, row: Row) -> bool:
+        """Sends what the replica needs of a row; False if the row was done before."""
+        first = self._packet if row.index == self._index else 0
+        if first >= row.row.packets:
+            return False
+        session, state = self.session, self._relay.state
+        file = state.file(row.row.file)
+        if file is None or not session.is_held_in(state):
+            raise session.purged()
+        if file.ordinal != session.file:
+            await self._enter(file, state.file(session.file), row)
+        self._progress.state = SENDING
+        while (domain := session.unknown_domain_in(row)) is not None:
+            await self._out.flush()
+            session.check_domain(domain, ends_of(domain, self._relay.state.executed))
+        refusal = session.skipping_refusal(row, is_new=self._is_new(row))
+        if refusal is not None:
+            await self._out.flush()
+            raise refusal
+        if session.needs_order(row):
+            session.note_order(row, await self._batch(row))
+        if not session.skips(row, first, file):
+            await self._pace.give_way(row.row.bytes)
+            if self._out.takes_files and session.is_whole(row, first, file):
+                await self._pass_whole(row, file)
+            else:
+                batch = await self._batch(row)
+                try:
+                    await self._send(session.pieces(row, batch, first, file, state), batch, row)
+                except UnfilterableError as error:
+                    raise await self._unfilterable(error, row, batch) from None
+        self._index, self._packet = row.index, row.row.packets
+        self._progress.file, self._progress.position = file.served_name, session.position
+        return True
+
+    async def _unfilterable(
+        self, error: UnfilterableError, row: Row, batch: ServedBatch
+    ) -> DumpRefusedError:
+        """The error for the transaction at which the filter has stopped."""
+        assert self._filtered is not None
+        await self._out.flush()
+        packet = self._filtered.stream.packet
+        return unfilterable(
+            error,
+            batch.transaction_before(packet + 1) or self._progress.last_transaction,
+            self._filtered.file_name,
+            await end_after(self._relay, row, packet),
+            by_gtid=self._request.kind == "gtid",
+        )
+
+    async def _enter(self, file: FileRow, left: FileRow | None, row: Row) -> None:
+        """The dump continues in a file that starts with this row."""
+        session = self.session
+        self._progress.state = FINISHED_FILE
+        session.note_file(file, self._relay.state)
+        refusal = session.gap_refusal(file, is_new=file.ordinal > self._newest[0])
+        if refusal is not None:
+            await self._out.flush()
+            raise refusal
+        description = (await self._batch(row)).event(0)
+        self._out.add(session.enter(file, left=left, format_description=description))
+        if self._filtered is not None:
+            self._filtered.note_file()
+        refusal = session.checksum_refusal(file, len(description))
+        if refusal is not None:
+            await self._out.flush()
+            raise refusal
+
+    async def _pass_whole(self, row: Row, file: FileRow) -> None:
+        """Sends a complete row, from the log's file if possible.
+
+        Heartbeats make the stored sequence numbers the right ones. That pays even if the row has to
+        be read.
+        """
+        session, out = self.session, self._out
+        self._progress.unsent_time = row.row.last_time or self._progress.unsent_time
+        beats = session.beats_to_phase(row, file, out.next_sequence)
+        if beats and not row.row.begins_in_transaction:
+            out.add(session.beats(beats))
+            beats = 0
+        packets: PacketFile | None = None
+        if out.next_sequence == row.row.first_sequence and not self._has_read(row):
+            packets = self._relay.stored(row)
+        if packets is None or not await out.send_unread(
+            packets, row.row.packets, self._relay.in_thread
+        ):
+            batch = await self._batch(row)
+            await self._send(session.pieces_with_beats(row, batch, beats), batch, row)
+            return
+        session.pass_whole(row)
+        if row.row.HasField("last_gtid"):
+            gtid = row.row.last_gtid
+            self._progress.last_transaction = gtid.uuid, gtid.tag, gtid.last
+
+    async def _send(self, pieces: Sequence[Piece], batch: ServedBatch, row: Row) -> None:
+        """Sends pieces of a batch, which ends with this row."""
+        # The first events of a batch may have been sent before a quiet time, and a file's first
+        # event is as old as the file.
+        is_whole = row.index != self._index and not batch.meta.HasField("file_start")
+        oldest = batch.meta.first_time if is_whole else batch.meta.last_time
+        self._progress.unsent_time = oldest or self._progress.unsent_time
+        asked = self._asked(batch, row) if self._out.marks else 0
+        for piece in pieces:
+            if isinstance(piece, Made):
+                self._out.add([piece])
+            else:
+                first = piece.first
+                if first < asked <= piece.last:
+                    await self._out.send_stored(batch, first, asked, ask=True)
+                    first = asked
+                await self._out.send_stored(batch, first, piece.last)
+        transaction = batch.transaction_before(row.row.packets)
+        if transaction is not None:
+            self._progress.last_transaction = transaction
+
+    def _asked(self, batch: ServedBatch, row: Row) -> int:
+        """After which packet to request an acknowledgement from a semi-sync replica; 0: none.
+
+        At the end of the log, and sometimes before it. An acknowledgement covers everything before
+        it, so not every transaction needs one.
+        """
+        out, meta = self._out, batch.meta
+        is_last = row.index >= self._relay.state.visible.index
+        if not (is_last or out.unasked_bytes >= ASK_BYTES):
+            return 0
+        ends_transaction = bool(meta.visible_transactions) or meta.closes_transaction
+        return meta.visible_packets if ends_transaction else 0
+
+    def _has_read(self, row: Row) -> bool:
+        return self._read is not None and self._read[0] == (row.first, row.index)
+
+    async def _batch(self, row: Row) -> ServedBatch:
+        if self._read is None or not self._has_read(row):
+            self._read = None  # a dump holds one batch
+            self._read = (row.first, row.index), await self._relay.read_batch(row)
+        return self._read[1]
+
+    # -- waiting ----------------------------------------------------------------------------
+
+    @property
+    def beat_period(self) -> float:
+        """See `shared_sender.WaitingDump`."""
+        period = self._request.heartbeat_period_s
+        return max(period, HEARTBEAT_SECONDS_MIN) if period else math.inf
+
+    @property
+    def beats_at(self) -> float:
+        """When the next heartbeat is due: the period starts with the last packet."""
+        return self._out.sent_at + self.beat_period if self.session.may_beat else math.inf
+
+    async def _keep_alive(self) -> None:
+        """Send a heartbeat while many events are skipped, so that the source does not seem dead."""
+        if self.session.is_skipping and trio.current_time() >= self.beats_at:
+            await self._out.send([self.session.heartbeat()])
+
+    async def _wait_beyond(self, visible: VisibleEnd) -> None:
+        """Wait for more than that, or until the shared sender leaves the rest to this dump."""
+        if self._sender is not None and self._is_like_others(visible):
+            self.place = visible
+            await self._sender.wait(self)
+            await self._out.finish()
+            return
+        while True:
+            with trio.move_on_at(self.beats_at) as until_heartbeat:
+                await self._relay.wait_beyond(visible)
+            if not until_heartbeat.cancelled_caught:
+                return
+            await self._out.send([self.session.heartbeat()])
+
+    # -- served by the shared sender ----------------------------------------------------------
+
+    def _is_like_others(self, visible: VisibleEnd) -> bool:
+        """Whether the shared sender can send what follows this visible end, the present one."""
+        if self._relay.state.visible is not visible or not self._out.sends_at_once:
+            return False
+        has_all = (self._index, self._packet) == (visible.index, visible.packets)
+        return has_all and self.session.takes_all_after(visible)
+
+    def beat(self) -> bool:
+        """See `shared_sender.WaitingDump`."""
+        return self._out.beat_at_once(self.session.heartbeat())
+
+    def take(self, packets: NextPackets) -> bool:
+        """See `shared_sender.WaitingDump`."""
+        end, progress = packets.end, self._progress
+        if not self.session.takes(packets):
+            return False
+        self.place = end
+        self._index, self._packet = end.index, end.packets
+        progress.position = end.position
+        progress.last_transaction = packets.last_transaction or progress.last_transaction
+        if not self._out.send_at_once(packets):
+            progress.state, progress.unsent_time = SENDING, packets.last_event_time
+            return False
+        return True

@@ -1,0 +1,198 @@
+"""The output of a dump whose user may see only some tables.
+
+It offers no way to send stored packets but through `filtering`: none from a file, and none from the
+shared sender.
+"""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from copy import copy
+from functools import partial
+from typing import Final
+
+import numpy as np
+import trio
+
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
+from kingbus.binlog.header import EVENT_TYPE_AT, FIRST_POSITION, EventHeader
+from kingbus.filtering.outbox import Overrun, Packets, filler
+from kingbus.filtering.row_runs import EVENT_AT
+from kingbus.filtering.stream import FilteredStream, Pause, UnknownXid
+from kingbus.pb.command_pb2 import EventBatch
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_rows import Readable
+from kingbus.replicas.dump.adapter import Adapter
+from kingbus.replicas.dump.made_events import Made, Piece, Stored
+from kingbus.replicas.dump.output import DumpSink, Output
+from kingbus.replicas.dump.prepared_search import PreparedSearch
+from kingbus.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.replicas.dump.session import DumpSession
+
+MARK_BYTES: Final = 64 << 20
+"""Inside a transaction, clients other than servers get heartbeats only at multiples of this
+position. Debezium resumes by a count of events, heartbeats included, so all dumps must be equal."""
+
+
+class FilteredOutput(Output):
+    """Call `note_file` whenever the session begins a file."""
+
+    def __init__(
+        self,
+        sink: DumpSink,
+        progress: DumpProgress,
+        *,
+        gather_bytes: int,
+        request: DumpRequest,
+        session: DumpSession,
+        relay: Readable,
+    ) -> None:
+        super().__init__(sink, progress, gather_bytes=gather_bytes, marks=request.semi_sync)
+        assert request.tables is not None
+        self._file_sink = self._direct_sink = None
+        self.stream = FilteredStream(request.tables)
+        self._request = request
+        self._session = session
+        self._names = session.made
+        self._tables = request.tables
+        self._relay = relay
+        self._adapter = Adapter(request)
+        self._position = FIRST_POSITION  # the client's
+        self._is_in_event = False
+
+    @property
+    def file_name(self) -> str:
+        """The client's name for the file that is being sent."""
+        return self._names.file_name
+
+    def start_at(self, position: int) -> None:
+        """Nothing before this position of the current file is sent, although it may be read."""
+        self._position = self.stream.out.start = position
+
+    def add(self, events: Sequence[Made]) -> None:
+        """A replica stops at a heartbeat behind what it has counted, so it is corrected first."""
+        out = self.stream.out
+        for made in events:
+            if out.has_grown and made.event[EVENT_TYPE_AT] in HEARTBEAT_TYPES:
+                self._correct(self._position)
+                out.has_grown = False
+            elif made.event[EVENT_TYPE_AT] == EventType.ROTATE:
+                out.has_grown = False
+            super().add([made])
+
+    def _correct(self, position: int) -> None:
+        if self._request.is_server:
+            super().add(self._names.start_again(position))
+
+    def note_file(self) -> None:
+        """The following packets are of the file that the session has just begun."""
+        # The session is ahead of what is sent: it has the next file's name before the last batch.
+        self._names = copy(self._session.made)
+        out, request = self.stream.out, self._request
+        file = self._relay.state.file(self._session.file)
+        out.server_version = file.start.server_version if file is not None else ""
+        out.crc_bytes = CRC_BYTES if self._names.crc else 0
+        out.is_for_mysql = request.is_server and not self._names.is_mariadb
+        out.stamps = request.is_server and request.kind == "position"
+        out.pads = out.is_for_mysql and request.counts_lengths
+        self.start_at(FIRST_POSITION)
+
+    async def send_stored(
+        self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
+    ) -> None:
+        """Sends what the user may see of them. Raises the errors of `FilteredStream.take`."""
+        mark = None
+        if self._request.heartbeat_period_s and not self._request.is_server:
+            mark = _marked_event(batch, first, last)
+        if mark is not None:
+            await self._filter(batch, first, mark, ask=False)
+            first, is_sent = mark, self.stream.position > self.stream.out.start
+            if is_sent and self.stream.is_in_transaction and self._names.may_beat(self._position):
+                await self.send([self._names.heartbeat(self._position)])
+        await self._filter(batch, first, last, ask=ask)
+
+    async def _filter(self, batch: ServedBatch, first: int, last: int, *, ask: bool) -> None:
+        if first == last:
+            return
+        stream = self.stream
+        if batch.begins_event[first] and (start := batch.position_of(first)) != stream.position:
+            stream.move_to(start)
+            self._position = max(start, stream.out.start)
+        asked = None
+        if ask:
+            asked = batch.position_of(last) if last < batch.count else batch.meta.end_position
+        steps = stream.take(batch.packets, batch.offsets, first, last)
+        advance = partial(next, steps, None)
+        step = advance()
+        while step is not None:
+            if isinstance(step, Packets):
+                await self._send_packets(step, ask=step.end == asked)
+            elif isinstance(step, Overrun):
+                self._correct(step.position)
+            elif isinstance(step, UnknownXid):
+                await self._look_up(step)
+            else:
+                await self._pause()
+            step = await self._relay.in_thread(advance) if step is Pause.LONG else advance()
+        if batch.event_type(last - 1) == EventType.ROTATE:
+            stream.out.has_grown = False
+        else:
+            await self._keep_alive()
+
+    async def _pause(self) -> None:
+        await self._keep_alive()
+        await trio.lowlevel.checkpoint()
+
+    async def _look_up(self, unknown: UnknownXid) -> None:
+        second = self._request.second_reader
+        log = self._relay if second is None else second()
+        search = PreparedSearch(log, self._tables, unknown.xid, self._pause)
+        emptied = await search.was_emptied(self._session.file, unknown.position)
+        self.stream.emptied[unknown.xid] = emptied
+
+    async def _send_packets(self, packets: Packets, *, ask: bool) -> None:
+        meta = EventBatch(
+            packet_offsets=packets.offsets.astype("<u4").tobytes(),
+            begins_in_event=packets.begins_in_event,
+        )
+        batch = ServedBatch.of(b"", meta, packets.data)
+        pieces: list[Piece] = [Stored(first=0, last=batch.count)]
+        if self._names.is_mariadb and self._adapter.is_needed:
+            pieces = self._adapter.adapted(pieces, batch, crc=self._names.crc)
+        for piece in pieces:
+            if isinstance(piece, Made):
+                super().add([piece])
+            else:
+                asks = ask and piece.last == batch.count
+                await super().send_stored(batch, piece.first, piece.last, ask=asks)
+        self._position, self._is_in_event = packets.end, batch.goes_on_behind(batch.count - 1)
+
+    async def _keep_alive(self) -> None:
+        """Send something if a heartbeat is due while a long transaction is left out."""
+        request, made, out = self._request, self._names, self.stream.out
+        period = request.heartbeat_period_s
+        if not period or self._is_in_event or trio.current_time() < self.sent_at + period:
+            return
+        if request.is_server and not self._gathered and self.stream.is_in_transaction:
+            if out.is_for_mysql and not out.stamps:
+                # MySQL would turn a heartbeat into a ROTATE, in the middle of the transaction.
+                event = filler(0, self._position, server_id=self._session.server_id, crc=made.crc)
+                super().add([Made(event=event)])
+                out.has_grown = True
+            elif made.may_beat(self._position) and not out.has_grown:
+                super().add([made.heartbeat(self._position)])
+        elif self.stream.is_before_transaction and made.may_beat(self._position):
+            self.add([made.heartbeat(self._position)])
+        await self.flush()
+
+
+def _marked_event(batch: ServedBatch, first: int, last: int) -> int | None:
+    """The one of these packets that begins an event with a multiple of MARK_BYTES inside."""
+    packets = (first + np.flatnonzero(batch.begins_event[first:last])).data
+    if not len(packets):
+        return None
+    start = batch.position_of(packets[0])
+    mark = start + -start % MARK_BYTES
+    packet = packets[bisect_right(packets, mark, key=batch.position_of) - 1]
+    size = EventHeader.decode(batch.packets[int(batch.offsets[packet]) + EVENT_AT :]).size
+    return packet if batch.position_of(packet) + size > mark else None

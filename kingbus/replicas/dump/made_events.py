@@ -1,0 +1,149 @@
+"""The artificial events of a dump: ROTATE, FORMAT_DESCRIPTION, heartbeats, MariaDB's GTID_LIST.
+
+They depend on what was last sent to the client: the file's name, whether events end with a
+checksum, and which event types the last FORMAT_DESCRIPTION lists.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus.binlog.artificial import (
+    build_event,
+    fake_rotate,
+    format_description_for_dump,
+    heartbeat_v1,
+    heartbeat_v2,
+)
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.event_types import MARIADB_EVENT_TYPES_MIN, EventType
+from kingbus.binlog.events import Rotate
+from kingbus.binlog.header import FIRST_POSITION, BytesLike, EventHeader
+from kingbus.binlog.mariadb import fake_gtid_list
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.pb.command_pb2 import FileStart
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.replicas.dump.request import DumpRequest
+
+HEARTBEAT_V2_TYPES: Final = 41
+"""After a FORMAT_DESCRIPTION with fewer event types a replica does not accept type 41."""
+
+HEARTBEAT_V1_POSITION_MAX: Final = 0xFFFF_FFFF
+"""A heartbeat of version 1 has 32 bits for the position."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Made:
+    """An artificial event, or a changed one."""
+
+    event: bytes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stored:
+    """Packets `first` to `last` - 1 of the current batch, as they are stored."""
+
+    first: int
+    last: int
+
+
+Piece = Made | Stored
+
+
+class MadeEvents:
+    """Makes the artificial events of one dump."""
+
+    def __init__(self, request: DumpRequest, *, server_id: int) -> None:
+        self._server_id = server_id
+        self._accepts_v2 = request.heartbeat_v2_accepted
+        self._rising_names = request.rising_names
+        self._event_types = 0
+        self._description = b""
+        self.crc = request.checksum == "CRC32"
+        self.is_mariadb = False
+        """Whether MariaDB wrote the current file."""
+        self.file_name = ""
+        """The name in the last ROTATE."""
+        self.has_rotated = False
+        """The stored ROTATE at the end of a file was sent, and nothing of the next file yet."""
+
+    def rotate_to(self, file: FileRow, position: int) -> Made:
+        """The ROTATE that a dump sends at the start of each file."""
+        names = self._rising_names
+        self.file_name = file.served_name if names is None else names().of(file)
+        self.has_rotated = False
+        return self._rotate(position)
+
+    def announced(self, file: FileRow, served_name: str) -> str:
+        """This client's name for the file that the ROTATE at the end of `file` announces."""
+        if self._rising_names is None:
+            return served_name
+        return self._rising_names().after(file, served_name)
+
+    def describe(self, start: FileStart, format_description: BytesLike) -> None:
+        """Use this file's FORMAT_DESCRIPTION from now on."""
+        self._description = bytes(format_description)
+        self.crc = bool(start.checksum_algorithm)
+        self._event_types = start.event_types
+        self.is_mariadb = self._event_types >= MARIADB_EVENT_TYPES_MIN
+
+    def start_again(self, position: int) -> list[Made]:
+        """The first events of a dump from here. Only a ROTATE moves a replica that counts lengths.
+
+        The replica then starts a new relay log, which needs a FORMAT_DESCRIPTION.
+        """
+        described = format_description_for_dump(self._description, from_start=False)
+        return [self._rotate(position), Made(event=described)]
+
+    def _rotate(self, position: int) -> Made:
+        event = fake_rotate(self.file_name, position, server_id=self._server_id, crc=self.crc)
+        return Made(event=event)
+
+    def gtid_list(self, gtids: Position, position: int, flags: int = 0) -> Made:
+        """The event that tells a MariaDB replica which GTIDs it has at this position."""
+        event = fake_gtid_list(
+            gtids, position, server_id=self._server_id, crc=self.crc, flags=flags
+        )
+        return Made(event=event)
+
+    @property
+    def beats_v2(self) -> bool:
+        """Whether the client accepts heartbeats of version 2, with 64 bits for the position."""
+        knows_v2 = self._event_types >= HEARTBEAT_V2_TYPES and not self.is_mariadb
+        return self._accepts_v2 and knows_v2
+
+    def may_beat(self, position: int) -> bool:
+        """Whether a heartbeat can express this position.
+
+        Version 1 has 32 bits. Past 4 GiB a truncated position looks as if the source had gone back,
+        and the replica would stop for good. Without heartbeats it only reconnects.
+        """
+        return self.beats_v2 or self._shown_position(position) <= HEARTBEAT_V1_POSITION_MAX
+
+    def heartbeat(self, position: int) -> Made:
+        """A heartbeat with this position, in the file of the last ROTATE. Only if it `may_beat`."""
+        make = heartbeat_v2 if self.beats_v2 else heartbeat_v1
+        event = make(
+            self.file_name, self._shown_position(position), server_id=self._server_id, crc=self.crc
+        )
+        return Made(event=event)
+
+    def _shown_position(self, position: int) -> int:
+        return FIRST_POSITION if self.has_rotated else position
+
+
+def renamed_rotate(event: BytesLike, file_name: str, *, crc: bool) -> bytes:
+    """A stored ROTATE with another file name and the log_pos that follows from its length."""
+    header = EventHeader.decode(event)
+    rotate = Rotate.decode(event, crc_bytes=CRC_BYTES if crc else 0)
+    name, old_name = (
+        each.encode("utf-8", "surrogateescape") for each in (file_name, rotate.file_name)
+    )
+    return build_event(
+        EventType.ROTATE,
+        rotate.position.to_bytes(8, "little") + name,
+        server_id=header.server_id,
+        crc=crc,
+        timestamp=header.timestamp,
+        log_pos=header.log_pos + len(name) - len(old_name),
+        flags=header.flags,
+    )

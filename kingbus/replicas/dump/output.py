@@ -1,0 +1,297 @@
+"""Makes packets of what a dump sends: frames, sequence numbers, semi-sync headers.
+
+Owns a dump's only output buffer. Must not know what is sent, or why.
+"""
+
+from collections.abc import Sequence
+from typing import Final, Protocol, runtime_checkable
+
+import numpy as np
+import trio
+
+from kingbus import metrics
+from kingbus.binlog.semi_sync import MARK, MARK_BYTES
+from kingbus.errors import KingbusError
+from kingbus.relay.served_batch import (
+    PACKET_HEADER,
+    PACKET_PAYLOAD_MAX,
+    LargeMarked,
+    ServedBatch,
+    marked,
+    renumbered,
+)
+from kingbus.relay.served_rows import PacketFile
+from kingbus.replicas.dump.made_events import Made
+from kingbus.replicas.dump.next_packets import NextPackets
+from kingbus.replicas.dump.request import DumpProgress
+from kingbus.replicas.wire.streams import FileNotSendableError, InThread
+
+SLICE_BYTES: Final = 576 << 10
+"""Bytes copied and sent at once. Large enough that a span takes two sends, and small enough that a
+thousand stalled replicas hold little more than half a gigabyte."""
+UNASKED: Final = bytes((MARK, 0))
+"""The semi-sync header of an event that needs no acknowledgement."""
+
+
+class DumpSink(Protocol):
+    """Receives the packets, numbered from 1. Each call has complete packets.
+
+    Only a packet larger than SLICE_BYTES takes two calls, header and payload, and no cancellation
+    comes between them.
+    """
+
+    async def send(self, buffers: bytes | bytearray | memoryview) -> None: ...
+
+
+@runtime_checkable
+class FileSink(DumpSink, Protocol):
+    """A sink that can also send packets directly from a file; see `streams.SendingSink`."""
+
+    @property
+    def takes_files(self) -> bool:
+        """False if this connection needs whole packets in memory."""
+        ...
+
+    async def send_file(self, packets: PacketFile, in_thread: InThread) -> None: ...
+
+
+@runtime_checkable
+class SinkAtOnce(DumpSink, Protocol):
+    """A sink that can also send without waiting; see `streams.SendingSink`."""
+
+    @property
+    def sends_at_once(self) -> bool:
+        """Whether that is possible on this connection."""
+        ...
+
+    def send_at_once(self, buffer: bytes | bytearray | memoryview) -> bool: ...
+    async def send_rest(self) -> None: ...
+
+
+class Output:
+    """Frames and numbers packets. Small ones are buffered, so `flush` before any wait."""
+
+    def __init__(
+        self, sink: DumpSink, progress: DumpProgress, *, gather_bytes: int, marks: bool
+    ) -> None:
+        """Small batches are sent together up to `gather_bytes`.
+
+        `marks` adds the semi-sync header to each event, so nothing can be sent as it is stored.
+        """
+        self._gather_bytes = gather_bytes
+        self.sent_at = trio.current_time()
+        self.unasked_bytes = 0
+        """Bytes of stored packets since the last requested acknowledgement."""
+        self._sink = sink
+        self._file_sink: FileSink | None = None
+        if isinstance(sink, FileSink) and sink.takes_files and not marks:
+            self._file_sink = sink
+        self._direct_sink: SinkAtOnce | None = None
+        if isinstance(sink, SinkAtOnce) and sink.sends_at_once and not marks:
+            self._direct_sink = sink
+        self._unfinished = 0  # the size of a buffer that did not leave at once
+        self.marks = marks
+        self._large: LargeMarked | None = None
+        self._progress = progress
+        self._sequence = progress.next_sequence
+        self._gathered = bytearray()
+
+    @property
+    def takes_files(self) -> bool:
+        """Whether `send_unread` may work."""
+        return self._file_sink is not None
+
+    @property
+    def next_sequence(self) -> int:
+        """The number of the next packet, 0 to 255."""
+        return self._sequence & 0xFF
+
+    def add(self, events: Sequence[Made]) -> None:
+        """Adds artificial events, which are far smaller than the largest packet."""
+        for made in events:
+            size = 1 + len(made.event) + (MARK_BYTES if self.marks else 0)
+            assert size < PACKET_PAYLOAD_MAX
+            self._gathered += size.to_bytes(3, "little")
+            self._gathered.append(self._sequence & 0xFF)
+            self._gathered.append(0)
+            if self.marks:
+                self._gathered += UNASKED
+            self._gathered += made.event
+            self._sequence += 1
+
+    async def send(self, events: Sequence[Made]) -> None:
+        """Sends artificial events at once, after everything that is buffered."""
+        self.add(events)
+        await self.flush()
+
+    async def flush(self) -> None:
+        """Sends everything that is buffered."""
+        if self._gathered:
+            gathered, self._gathered = self._gathered, bytearray()
+            await self._put(gathered)
+
+    async def send_stored(
+        self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
+    ) -> None:
+        """Sends packets `first` to `last` - 1 of a batch; small ones wait for the next `flush`.
+
+        `ask` requests an acknowledgement of the last one from a semi-sync replica.
+        """
+        offsets = batch.offsets
+        if self.marks:
+            self.unasked_bytes += int(offsets[last] - offsets[first])
+            await self._send_marked(batch, first, last, ask=ask)
+            return
+        if len(self._gathered) + int(offsets[last] - offsets[first]) <= self._gather_bytes:
+            # A single transaction: the usual case for a dump that waits for more.
+            self._gathered += renumbered(batch, first, last, self._sequence).data
+            self._sequence += last - first
+            return
+        while first < last:
+            start = int(offsets[first])
+            stop = int(np.searchsorted(offsets, start + SLICE_BYTES, side="right")) - 1
+            stop = min(stop, last)
+            if stop == first:
+                await self._send_large(batch, first)
+                first += 1
+                continue
+            size = int(offsets[stop]) - start
+            if len(self._gathered) + size > self._gather_bytes:
+                await self.flush()
+            if size > self._gather_bytes and batch.sequence_of(first) == self.next_sequence:
+                self._sequence += stop - first
+                await self._put(batch.packets[start : start + size])
+                first = stop
+                continue
+            packets = renumbered(batch, first, stop, self._sequence)
+            self._sequence += stop - first
+            if size > self._gather_bytes:
+                await self._put(packets.data)
+            else:
+                self._gathered += packets.data
+            first = stop
+
+    async def _send_marked(self, batch: ServedBatch, first: int, last: int, *, ask: bool) -> None:
+        """Like `send_stored`, with semi-sync headers."""
+        offsets = batch.offsets
+        while first < last:
+            if not batch.fits_marked(first):
+                await self._send_large_marked(batch, first)
+                first += 1
+                continue
+            start = int(offsets[first])
+            stop = int(np.searchsorted(offsets, start + SLICE_BYTES, side="right")) - 1
+            stop = min(max(stop, first + 1), last)
+            asks = ask and stop == last
+            packets = marked(batch, first, stop, self._sequence, ask=asks)
+            self._sequence += stop - first
+            if asks:
+                # Both sides restart the sequence numbers after an event that requests an
+                # acknowledgement.
+                self._sequence, self.unasked_bytes = 1, 0
+            if len(self._gathered) + len(packets) > self._gather_bytes:
+                await self.flush()
+            self._gathered += packets.data
+            first = stop
+        if len(self._gathered) > self._gather_bytes:
+            await self.flush()
+
+    async def _send_large_marked(self, batch: ServedBatch, packet: int) -> None:
+        """Sends a packet of an event that spans several, with or without a header."""
+        await self.flush()
+        start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
+        payload = batch.packets[start + PACKET_HEADER : end]
+        if self._large is None:
+            if not batch.begins_event[packet]:
+                return  # empty: it only ends an event of full packets, and that was sent before
+            self._large = LargeMarked(payload)
+            payload = payload[1:]
+        for part in self._large.take(payload):
+            part[3] = self._sequence & 0xFF
+            self._sequence += 1
+            await self._put(part)
+        if self._large.is_done:
+            self._large = None
+
+    async def _send_large(self, batch: ServedBatch, packet: int) -> None:
+        """Sends one packet of up to 16 MiB without copying it."""
+        await self.flush()
+        start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
+        header = bytearray(batch.packets[start : start + PACKET_HEADER])
+        header[3] = self._sequence & 0xFF
+        self._sequence += 1
+        with trio.CancelScope(shield=True):
+            await self._put(header)
+            await self._put(batch.packets[start + PACKET_HEADER : end])
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    async def send_unread(self, packets: PacketFile, count: int, in_thread: InThread) -> bool:
+        """Sends `count` packets from a file. Their stored numbers must be the next ones.
+
+        False if this sink cannot do that at all; then nothing was sent.
+        """
+        assert self._file_sink is not None
+        await self.flush()
+        before = self._sequence
+        self._sequence += count
+        self._progress.next_sequence = self.next_sequence
+        try:
+            await self._file_sink.send_file(packets, in_thread)
+        except KingbusError as error:
+            self._sequence = before  # nothing of it was sent
+            self._progress.next_sequence = self.next_sequence
+            if isinstance(error, FileNotSendableError):
+                self._file_sink = None
+                return False
+            raise
+        self._sent(packets.length)
+        self._progress.file_bytes_sent += packets.length
+        metrics.DUMP_FILE_BYTES.inc(packets.length)
+        return True
+
+    @property
+    def sends_at_once(self) -> bool:
+        """Whether `send_at_once` and `beat_at_once` may be called."""
+        return self._direct_sink is not None
+
+    def send_at_once(self, packets: NextPackets) -> bool:
+        """Send packets without waiting. If False, `finish` has to come next."""
+        data = packets.numbered(self._sequence & 0xFF)
+        self._sequence += packets.count
+        return self._put_at_once(data, packets.size)
+
+    def beat_at_once(self, heartbeat: Made) -> bool:
+        """The same with a heartbeat."""
+        self.add([heartbeat])
+        gathered, self._gathered = self._gathered, bytearray()
+        return self._put_at_once(gathered, len(gathered))
+
+    def _put_at_once(self, data: bytearray | memoryview, size: int) -> bool:
+        assert self._direct_sink is not None
+        assert not self._gathered
+        self._progress.next_sequence = self._sequence & 0xFF
+        if self._direct_sink.send_at_once(data):
+            self._sent(size)
+            return True
+        self._unfinished = size
+        return False
+
+    async def finish(self) -> None:
+        """Send what did not leave at once."""
+        if self._unfinished:
+            assert self._direct_sink is not None
+            size, self._unfinished = self._unfinished, 0
+            await self._direct_sink.send_rest()
+            self._sent(size)
+
+    async def _put(self, data: bytearray | memoryview) -> None:
+        # Cleared before it is sent: a cancelled sink has sent the whole buffer, or cannot be used
+        # again.
+        self._progress.next_sequence = self.next_sequence
+        await self._sink.send(data)
+        self._sent(len(data))
+
+    def _sent(self, size: int) -> None:
+        self.sent_at = self._progress.last_send_time = trio.current_time()
+        self._progress.bytes_sent += size
+        metrics.DUMP_BYTES.total += size

@@ -1,0 +1,88 @@
+"""Refuses a replica that the source would refuse because of its server id or uuid.
+
+A server skips events with its own server id, because it takes them for its own. That is why a
+replica compares server id and uuid with those of its source when it connects, and stops if one is
+equal. Behind a relay it only sees the relay's, so the relay compares them with the source's.
+Otherwise the replica would lose every transaction without an error.
+"""
+
+from typing import Protocol
+from uuid import UUID
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import EventHeader
+from kingbus.binlog.mariadb_gtid import is_key
+from kingbus.mysql import errors
+from kingbus.mysql.errors import MySQLError
+from kingbus.pb.record_pb2 import BatchRow, FileRow
+from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, gtids_of
+from kingbus.replicas.dump.request import DumpRequest
+from kingbus.sql.replica_status import ReceiverRow
+
+
+class Receiver(Protocol):
+    """Returns the status of the leader's receiver."""
+
+    async def __call__(self) -> ReceiverRow | None: ...
+
+
+async def refusal_at_start(
+    relay: Readable, request: DumpRequest, receiver: Receiver | None
+) -> MySQLError | None:
+    """The error for a replica that has the server id or uuid of the present source."""
+    if not request.is_server:
+        return None
+    state = relay.state
+    if request.replica_uuid in state.source_uuids:
+        # A former source that has come back as a replica, or a copy of the present one.
+        status = await receiver() if receiver is not None else None
+        if (
+            status is None
+            or status.state != "running"
+            or status.source_uuid != request.replica_uuid
+        ):
+            return None
+        return errors.equal_server_uuids(request.replica_uuid)
+    newest = state.files[-1]
+    if await _writer_of(relay, newest) != request.server_id:
+        return None
+    return errors.equal_server_ids(request.server_id, newest.served_name)
+
+
+async def _writer_of(relay: Readable, file: FileRow) -> int:
+    """The server id of the server that wrote the file; 0 if the file was purged meanwhile."""
+    description: bytes | memoryview = file.description
+    if not description:
+        try:
+            description = (await relay.read_start(file)).event(0)
+        except PurgedWhileReadingError:
+            return 0
+    return EventHeader.decode(description).server_id
+
+
+def would_skip(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:
+    """Whether a replica would skip transactions of this row that it lacks.
+
+    Call it for files that were written by a server with the replica's server id. `is_new`: the row
+    came after the dump began, so transactions under the replica's own uuid were just written there.
+    """
+    if row.first_transaction >= row.packets:
+        return False
+    gtids, had = gtids_of(row.gtids), request.gtid_set
+    if any(map(is_key, gtids.uuids())):
+        # MariaDB has no uuids, and a former source may ask for all that it wrote itself.
+        return is_new and (had is None or not had.contains(gtids))
+    if isinstance(had, GtidSet):
+        gtids = gtids.subtract(had)
+    elif not gtids:
+        return True  # anonymous transactions
+    if is_new or had is None:
+        return bool(gtids.uuids() - _own(request))
+    return bool(gtids)
+
+
+def _own(request: DumpRequest) -> set[bytes]:
+    try:
+        return {UUID(request.replica_uuid).bytes}
+    except ValueError:
+        return set()

@@ -1,0 +1,554 @@
+"""Decides what a replica gets next.
+
+Decides which of a file's events are sent or skipped, and every refusal after the start. Pure: rows,
+state and events go in, events and packet ranges come out; `dump` sends them. It follows MySQL's
+Binlog_sender, as observed on the wire. `dump_start` decides where a dump starts, and `made_events`
+makes the artificial events.
+
+Four things need care:
+
+* **Skipped events**, which the replica has or which are in a gap of the relay: one heartbeat with
+  their end position is sent right before the next event, and at the end of the log.
+* **Replicas that count lengths** take no position from a heartbeat, only from a ROTATE.
+* After a skipped transaction, everything up to the next GTID is skipped too, except a ROTATE, as by
+  a MySQL source.
+* **File names**: a stored ROTATE has the source's name for the next file. If clients see that file
+  under another name, the event is sent with that name. Its length changes and so does its log_pos,
+  so that it still starts at the stored position.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from kingbus.binlog.artificial import format_description_for_dump
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.events import Rotate
+from kingbus.binlog.gtid import GtidSet, GtidsLeftOut
+from kingbus.binlog.header import FIRST_POSITION, BytesLike, EventHeader
+from kingbus.binlog.mariadb import UNTIL_REACHED, decode_gtid_list
+from kingbus.binlog.mariadb_gtid import Position, Window, is_key, split_key
+from kingbus.binlog.mariadb_order import position_of
+from kingbus.mysql import errors
+from kingbus.pb.command_pb2 import FileStart
+from kingbus.pb.record_pb2 import BatchRow, FileRow
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_rows import Row, ServedState, gtids_of
+from kingbus.replicas.dump.adapter import Adapter
+from kingbus.replicas.dump.gap_stops import refusal_before
+from kingbus.replicas.dump.made_events import (
+    HEARTBEAT_V1_POSITION_MAX,
+    Made,
+    MadeEvents,
+    Piece,
+    Stored,
+    renamed_rotate,
+)
+from kingbus.replicas.dump.mariadb_start import refusal_of_domain
+from kingbus.replicas.dump.next_packets import NextPackets
+from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
+from kingbus.replicas.dump.same_server import would_skip
+from kingbus.replicas.dump.start import Begin, Behind, Hold, where_to_begin
+from kingbus.state.changes import VisibleEnd
+
+PHASE_BYTES_MIN: Final = 8 << 20
+"""Up to 255 heartbeats, about 20 kB and a millisecond, are only worth sending if this many bytes of
+the file follow, and at most once per this many bytes."""
+
+
+class DumpSession:
+    """One dump. Call `start` until it returns `Begin`, then `open`, then pass rows in log order."""
+
+    def __init__(self, request: DumpRequest, *, server_id: int) -> None:
+        self._request = request
+        self._made = MadeEvents(request, server_id=server_id)
+        self.server_id = server_id
+        self._adapter = Adapter(request)
+        self._excluded: GtidsLeftOut | None = request.gtid_set
+        self._given_up = GtidSet()
+        self._window: Window | None = None
+        if isinstance(request.gtid_set, Position):
+            self._excluded = self._window = Window(request.gtid_set, request.until)
+        self._first_file = ""  # for error messages
+        self._first_position = 0
+        self._adapts = False  # the file may have events that this client does not know
+        self._shares_id = False  # the file was written by a server with the replica's server id
+        self._has_position = isinstance(request.gtid_set, Position)
+        # The dump's place in the relay's log.
+        self.file = 0
+        self.position = 0
+        self._skipping = False
+        self._owes_heartbeat = False
+        self._was_here = False  # the client has received this file's FORMAT_DESCRIPTION before
+        self._unknown_domains: dict[int, tuple[int, int]] = {}  # see `mariadb_start`
+        self._phased = 0, 0  # file and position of the last `beats`
+        self._inspected: Row | None = None
+        self._met = False  # the result of `_meets` for that row
+
+    @property
+    def made(self) -> MadeEvents:
+        """What makes the artificial events of the current file."""
+        return self._made
+
+    def start(self, state: ServedState, *, caught_up: bool = False) -> Begin | Behind | Hold:
+        """Where to start; see `dump_start`. Raises DumpRefusedError."""
+        return where_to_begin(self._request, state, caught_up=caught_up)
+
+    def leave_out(self, given_up: GtidSet) -> None:
+        """From the next transaction on, these are not sent to a replica that uses GTIDs."""
+        if given_up == self._given_up:
+            return
+        self._given_up, self._inspected = given_up, None
+        if self._window is not None:
+            self._window.given_up = given_up
+        else:
+            self._excluded = self._request.not_needed(given_up)
+
+    def hold(
+        self, name: str, position: int, file: FileRow, format_description: BytesLike
+    ) -> list[Made]:
+        """The events after which a client that waits for its start accepts heartbeats.
+
+        They put it at this name and position, and describe events as in `file`. `open` may follow.
+        """
+        rotate = self._made.rotate_to(FileRow(served_name=name), position)
+        self._made.describe(file.start, format_description)
+        self.position = position
+        described = format_description_for_dump(format_description, from_start=False, log_pos=0)
+        return [rotate, Made(event=described)]
+
+    # -- files ------------------------------------------------------------------------------
+
+    def open(self, begin: Begin, format_description: BytesLike) -> list[Made]:
+        """The first events. They include a FORMAT_DESCRIPTION only if the dump starts after it.
+
+        `format_description` is the file's, as stored.
+        """
+        file, position = begin.file, begin.position
+        self._first_file, self._first_position = file.served_name, position
+        self.file, self.position = file.ordinal, position
+        events = [self._made.rotate_to(file, position)]
+        self._describe(file.start, format_description)
+        if isinstance(self._request.gtid_set, Position):
+            had = self._request.gtid_set.last
+            self._unknown_domains = {domain: had[domain] for domain in begin.unknown_domains}
+            self._was_here = self._is_before_position()
+        if position == FIRST_POSITION:
+            return events
+        stored_log_pos = EventHeader.decode(format_description).log_pos
+        described = format_description_for_dump(
+            format_description,
+            from_start=False,
+            # With a dump by position this event must not change the replica's position.
+            log_pos=0 if self._excluded is None or file.cut_position else stored_log_pos,
+        )
+        return [*events, Made(event=described)]
+
+    @property
+    def first_matters(self) -> bool:
+        """Whether `note_first` must be called after `open`."""
+        request = self._request
+        return isinstance(request.gtid_set, GtidSet) and not request.file_name
+
+    def note_first(self, transaction: tuple[bytes, str, int]) -> None:
+        """The first transaction of the file that the dump starts in.
+
+        A replica that has it has seen the file's start. If it were sent the start again, it would
+        drop temporary tables that are still in use.
+        """
+        excluded = self._excluded
+        self._was_here = excluded is not None and excluded.contains_gtid(*transaction)
+
+    def is_held_in(self, state: ServedState) -> bool:
+        """Whether the log has everything from the dump's place on."""
+        file = state.file(self.file)
+        if file is not None:
+            return file.cut_position <= self.position
+        following = state.file(self.file + 1)
+        return self._made.has_rotated and following is not None and not following.cut_position
+
+    def enter(
+        self, file: FileRow, *, left: FileRow | None, format_description: BytesLike = b""
+    ) -> list[Made]:
+        """The dump continues in the next file. The first events may still be about the one `left`.
+
+        That is None if it was purged after its ROTATE was sent. `format_description` is the file's,
+        as stored; it is needed if the replica counts lengths.
+        """
+        assert file.ordinal == self.file + 1
+        end_position = self.position if left is None else left.end_position
+        events = [] if self._request.counts_lengths else self._end_in(end_position)
+        self._owes_heartbeat, self._was_here = False, self._is_before_position()
+        self.file, self.position = file.ordinal, FIRST_POSITION
+        self._skipping = False
+        events.append(self._made.rotate_to(file, FIRST_POSITION))
+        self._describe(file.start, format_description)
+        return events
+
+    def gap_refusal(self, file: FileRow, *, is_new: bool) -> DumpRefusedError | None:
+        """The error in place of this file, if a gap comes first. It `is_new` since the start."""
+        request = self._request
+        may_be_stale = is_new and request.is_server and isinstance(request.gtid_set, GtidSet)
+        return refusal_before(file, self._excluded, may_be_stale=may_be_stale)
+
+    def checksum_refusal(self, file: FileRow, description_bytes: int) -> DumpRefusedError | None:
+        """The error to send after the ROTATE to this file, if the client does not know checksums.
+
+        Such a client would take a checksum for the end of an event's data.
+        """
+        if self._request.checksum is not None or not file.start.checksum_algorithm:
+            return None
+        end = FIRST_POSITION + description_bytes
+        return refused(errors.checksum_not_understood(file.served_name, self._first_position, end))
+
+    def inside_event(self) -> DumpRefusedError:
+        """No event starts at the requested position."""
+        return refused(
+            errors.position_inside_event(
+                self._first_file, self._first_position, self._first_position
+            )
+        )
+
+    def purged(self) -> DumpRefusedError:
+        """The current file was purged during the dump."""
+        return refused(
+            errors.next_log_not_found(
+                self._first_file, self._first_position, self._made.file_name, self.position
+            )
+        )
+
+    def _describe(self, start: FileStart, format_description: BytesLike) -> None:
+        self._made.describe(start, format_description)
+        self._adapts = self._made.is_mariadb and self._adapter.is_needed
+        self._adapts &= self._request.tables is None  # otherwise that is done after the filter
+        writer = EventHeader.decode(format_description).server_id if format_description else 0
+        self._shares_id = self._request.is_server and writer == self._request.server_id
+
+    def skipping_refusal(self, row: Row, *, is_new: bool) -> DumpRefusedError | None:
+        """The error if the replica would skip transactions of this row; see `same_server`."""
+        if not self._shares_id or not would_skip(row.row, self._request, is_new=is_new):
+            return None
+        return refused(errors.equal_server_ids(self._request.server_id, self._made.file_name))
+
+    def may_end_in(self, row: Row, *, is_new: bool) -> bool:
+        """Whether the dump may be refused in this row, or reach its position `until`."""
+        until = self._window.until if self._window is not None else None
+        return (
+            (until is not None and bool(until.ahead) and until.is_in(gtids_of(row.row.gtids)))
+            or self.unknown_domain_in(row) is not None
+            or self.skipping_refusal(row, is_new=is_new) is not None
+        )
+
+    # -- MariaDB positions ------------------------------------------------------------------
+
+    def note_file(self, file: FileRow, state: ServedState) -> None:
+        """The dump is about to start in this file, or to enter it."""
+        window = self._window
+        if window is not None and any(place.ahead for place in window.places):
+            before = gtids_of(state.previous_gtids(file))
+            for place in window.places:
+                place.begin_file(before, position_of(before, file.fallen))
+
+    def needs_order(self, row: Row) -> bool:
+        """Whether a position lies in this row. Then call `note_order` before passing it."""
+        window = self._window
+        return window is not None and any(
+            place.ahead and place.is_in(gtids_of(row.row.gtids)) for place in window.places
+        )
+
+    def note_order(self, row: Row, batch: ServedBatch) -> None:
+        """Find the positions among the row's visible transactions."""
+        assert self._window is not None
+        self._inspected = None
+        for place in self._window.places:
+            place.read(batch.runs_before(row.row.packets))
+
+    def _is_before_position(self) -> bool:
+        """Whether the dump has yet to come to the replica's position in a domain of the log."""
+        window = self._window
+        return window is not None and bool(window.had.ahead.keys() - self._unknown_domains.keys())
+
+    def unknown_domain_in(self, row: Row) -> int | None:
+        """A domain whose first transactions are in this row, while the replica has others of it."""
+        if self._unknown_domains:
+            for uuid in gtids_of(row.row.gtids).uuids():
+                if is_key(uuid) and split_key(uuid)[0] in self._unknown_domains:
+                    return split_key(uuid)[0]
+        return None
+
+    def check_domain(self, domain: int, ends: Mapping[int, int]) -> None:
+        """Check this domain now; `ends` as in `refusal_of_domain`. Raises DumpRefusedError."""
+        refusal = refusal_of_domain(domain, self._unknown_domains.pop(domain), ends)
+        if refusal is not None:
+            raise refused(refusal)
+
+    # -- rows -------------------------------------------------------------------------------
+
+    def skips(self, row: Row, first: int, file: FileRow) -> bool:
+        """Whether nothing of the row is sent from packet `first` on. Then it need not be read.
+
+        False for the last row of a file, because that may end with a ROTATE.
+        """
+        if self._excluded is None or row.index >= file.last_index:
+            return False
+        if not self._skipping and (first or row.row.first_transaction):
+            return False
+        gtids = gtids_of(row.row.gtids)
+        if gtids:
+            if not self._meets(row) or not self._excluded.contains(gtids):
+                return False
+        elif row.row.first_transaction < row.row.packets:
+            return False  # anonymous transactions are in no GTID set
+        self._join(row.row, first, file)
+        self._skipping = True
+        self._owes_heartbeat = True
+        self.position = row.row.end_position
+        return True
+
+    def pieces(
+        self, row: Row, batch: ServedBatch, first: int, file: FileRow, state: ServedState
+    ) -> list[Piece]:
+        """What to send of the row from packet `first` on, in order."""
+        last = row.row.packets
+        assert 0 <= first < last <= batch.count
+        assert row.row.file == self.file
+        self._join(row.row, first, file)
+        pieces: list[Piece] = []
+        for start, end, send in self._spans(row, batch, first, last):
+            if not send:
+                self._skipping = self._owes_heartbeat = True
+                continue
+            self._skipping = False
+            if self._owes_heartbeat:
+                self.position = batch.position_of(start)
+                pieces += self.end_of_stretch()
+            pieces.append(Stored(first=start, last=end))
+        self.position = row.row.end_position
+        if batch.event_type(last - 1) == EventType.ROTATE:
+            self._pass_rotate(pieces, batch, last - 1, file, state)
+        if row.row.start_position == FIRST_POSITION and not first and self._was_before(batch):
+            pieces = self._with_description(pieces, batch)
+        return self._adapter.adapted(pieces, batch, crc=self._made.crc) if self._adapts else pieces
+
+    def _was_before(self, batch: ServedBatch) -> bool:
+        """Whether the client has received the FORMAT_DESCRIPTION of this batch before.
+
+        With MariaDB the GTID_LIST shows it: that lists what was there when the file started.
+        """
+        had = self._request.gtid_set
+        if self._was_here or not isinstance(had, Position):
+            return self._was_here
+        if batch.count < 2 or batch.event_type(1) != EventType.GTID_LIST:
+            return False
+        before = decode_gtid_list(batch.event(1), crc_bytes=CRC_BYTES if self._made.crc else 0)
+        known = {each: end for each, end in had.last.items() if each not in self._unknown_domains}
+        return not Position.of(before).covers(Position(known))
+
+    def _with_description(self, pieces: list[Piece], batch: ServedBatch) -> list[Piece]:
+        """The pieces with a FORMAT_DESCRIPTION that does not indicate a restart of the source.
+
+        Otherwise the replica would drop temporary tables that it still needs. A MySQL source does
+        the same.
+        """
+        head = pieces[0]
+        assert isinstance(head, Stored) and not head.first, "a description is never left out"
+        description = batch.event(0)
+        log_pos = EventHeader.decode(description).log_pos
+        made = format_description_for_dump(description, from_start=False, log_pos=log_pos)
+        rest = [Stored(first=1, last=head.last)] if head.last > 1 else []
+        return [Made(event=made), *rest, *pieces[1:]]
+
+    def is_whole(self, row: Row, first: int, file: FileRow) -> bool:
+        """Whether the complete row is sent as it is stored.
+
+        Then its packets need not be read; call `pass_whole` after sending them that way. False for
+        the last row of a file, as in `skips`.
+        """
+        each = row.row
+        if first or not each.HasField("first_sequence") or row.index >= file.last_index:
+            return False
+        if self._adapts:
+            return False
+        if each.start_position == FIRST_POSITION and (self._has_position or self._was_here):
+            return False
+        if self._skipping or self._owes_heartbeat or each.start_position != self.position:
+            return False
+        return not self._meets(row)
+
+    def _meets(self, row: Row) -> bool:
+        """Whether any of the row's transactions is to be skipped. Cached for the current row."""
+        if self._inspected is not row:
+            self._inspected = row
+            excluded = self._excluded
+            self._met = excluded is not None and excluded.meets(gtids_of(row.row.gtids))
+        return self._met
+
+    def pass_whole(self, row: Row) -> None:
+        """The complete row was sent."""
+        self.position = row.row.end_position
+
+    def beats_to_phase(self, row: Row, file: FileRow, sequence: int) -> int:
+        """How many heartbeats make the stored sequence numbers of a complete row the right ones.
+
+        `sequence` is the number of the next packet. 0 if none are needed or allowed: only a replica
+        that asked for heartbeats gets them, and only if enough of the file follows.
+        """
+        missing = (row.row.first_sequence - sequence) & 0xFF
+        asked_for = bool(self._request.heartbeat_period_s)
+        fits_heartbeat = self._made.beats_v2 or file.end_position <= HEARTBEAT_V1_POSITION_MAX
+        if not (missing and asked_for and fits_heartbeat):
+            return 0
+        if self.position == FIRST_POSITION or file.end_position - self.position < PHASE_BYTES_MIN:
+            return 0
+        if self._phased[0] == self.file and self.position - self._phased[1] < PHASE_BYTES_MIN:
+            return 0
+        return missing
+
+    def beats(self, count: int) -> list[Made]:
+        """This many heartbeats before the next row, which starts outside a transaction."""
+        self._phased = self.file, self.position
+        return [self.heartbeat()] * count
+
+    def pieces_with_beats(self, row: Row, batch: ServedBatch, count: int) -> list[Piece]:
+        """The complete row, with this many heartbeats before the first transaction that starts in
+        it.
+        """
+        last, end = row.row.packets, row.row.end_position
+        starts = batch.transaction_packets
+        if not count or not len(starts):
+            self.position = end
+            return [Stored(first=0, last=last)]
+        start = int(starts[0])
+        self.position = batch.position_of(start)
+        beats = self.beats(count)
+        self.position = end
+        return [Stored(first=0, last=start), *beats, Stored(first=start, last=last)]
+
+    def takes_all_after(self, visible: VisibleEnd) -> bool:
+        """Whether the client is at this visible end and is sent the rest of the file as it is
+        stored, except for transactions that it has.
+        """
+        is_there = (self.file, self.position) == (visible.file, visible.position)
+        inspects = self._adapts or self._shares_id or self._unknown_domains or self._request.until
+        return is_there and not self._owes_heartbeat and not inspects
+
+    def takes(self, packets: NextPackets) -> bool:
+        """Whether these are sent as they are, after `takes_all_after`; then this goes on behind
+        them.
+        """
+        if self._skipping and not packets.begins_transaction:
+            return False
+        if self._excluded is not None:
+            for uuid, tag, first, last in packets.runs:
+                if uuid and self._excluded.overlaps_run(uuid, tag, first, last):
+                    return False
+        self._skipping = False
+        self.position = packets.end.position
+        return True
+
+    def _spans(
+        self, row: Row, batch: ServedBatch, first: int, last: int
+    ) -> list[tuple[int, int, bool]]:
+        excluded = self._excluded
+        if excluded is None:
+            return [(first, last, True)]
+        follows = self._skipping and (first or row.row.first_transaction)
+        if not follows and not self._meets(row):
+            return [(first, last, True)]
+        return batch.cut(first, last, excluded, skipping=self._skipping)
+
+    def _pass_rotate(
+        self,
+        pieces: list[Piece],
+        batch: ServedBatch,
+        packet: int,
+        file: FileRow,
+        state: ServedState,
+    ) -> None:
+        """Send a ROTATE even after skipped events, and with the file name that clients see."""
+        event = batch.event(packet)
+        crc_bytes = CRC_BYTES if self._made.crc else 0
+        rotate = Rotate.decode(event, crc_bytes=crc_bytes)
+        served_name = self._made.announced(file, state.served_name_after(file, rotate.file_name))
+        is_sent = bool(pieces) and isinstance(pieces[-1], Stored) and pieces[-1].last > packet
+        if is_sent:
+            sent = pieces.pop()
+            assert isinstance(sent, Stored)
+            if sent.first < packet:
+                pieces.append(Stored(first=sent.first, last=packet))
+        elif self._owes_heartbeat:
+            behind, self.position = self.position, batch.position_of(packet)
+            pieces += self.end_of_stretch()
+            self.position = behind
+        if served_name == rotate.file_name:
+            if pieces and isinstance(pieces[-1], Stored) and pieces[-1].last == packet:
+                pieces[-1] = Stored(first=pieces[-1].first, last=packet + 1)
+            else:
+                pieces.append(Stored(first=packet, last=packet + 1))
+        else:
+            pieces.append(Made(event=renamed_rotate(event, served_name, crc=self._made.crc)))
+        self._owes_heartbeat = False
+        self._made.file_name = served_name
+        self._made.has_rotated = True
+
+    def _join(self, row: BatchRow, first: int, file: FileRow) -> None:
+        """Continue at this row. Only a known gap may be between it and the current position."""
+        if first or row.start_position == self.position:
+            return
+        start, end = self.position, row.start_position
+        known = any(gap.start <= start and end <= gap.end for gap in file.gaps)
+        assert start < end and known, f"rows of {file.name} are not contiguous: {start} to {end}"
+        self.position = end
+        self._owes_heartbeat = True
+
+    @property
+    def is_skipping(self) -> bool:
+        """Whether the last event was skipped, so that a heartbeat may be sent now."""
+        return self._skipping
+
+    # -- heartbeats -------------------------------------------------------------------------
+
+    def at_end(self, visible: VisibleEnd) -> list[Made]:
+        """What to send at the end of the log: a heartbeat if the last events were skipped."""
+        return self._end_in(visible.position) if visible.file == self.file else []
+
+    def _end_in(self, end_position: int) -> list[Made]:
+        """What to send at the end of the file, which may end in a gap."""
+        if end_position > self.position:
+            self.position = end_position
+            self._owes_heartbeat = True
+        return self.end_of_stretch()
+
+    def end_of_stretch(self) -> list[Made]:
+        """The event with the replica's position if events were skipped since the last one sent."""
+        if not self._owes_heartbeat:
+            return []
+        self._owes_heartbeat = False
+        if isinstance(self._request.gtid_set, Position) and not self._made.has_rotated:
+            # After skipped events MariaDB sends the position and the replica's GTIDs there.
+            return [self._made.gtid_list(self._request.gtid_set, self.position)]
+        if self._request.counts_lengths and not self._made.has_rotated:
+            return self._made.start_again(self.position)
+        if self._made.is_mariadb and not self._request.heartbeat_period_s:
+            return []  # MariaDB sends none unasked, and mariadb-binlog fails on one
+        return [self.heartbeat()] if self.may_beat else []
+
+    def last_of_all(self) -> Made | None:
+        """The last event of a dump that has reached the position `until`; None before that.
+
+        Call it only outside a transaction, because the last transaction may continue over any
+        number of rows.
+        """
+        until, window = self._request.until, self._window
+        if until is None or window is None or window.until is None or window.until.ahead:
+            return None
+        return self._made.gtid_list(until, self.position, UNTIL_REACHED)
+
+    @property
+    def may_beat(self) -> bool:
+        """Whether a heartbeat can express the client's position."""
+        return self._made.may_beat(self.position)
+
+    def heartbeat(self) -> Made:
+        """A heartbeat with the client's position; only while it `may_beat`."""
+        return self._made.heartbeat(self.position)

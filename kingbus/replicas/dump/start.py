@@ -1,0 +1,199 @@
+"""Decides where a binlog dump starts, or why it is refused.
+
+Pure: a request and the state go in. It follows MySQL's `Binlog_sender::check_start_file`. MariaDB's
+rules for positions are in `mariadb_start`.
+"""
+
+from dataclasses import dataclass
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.mysql import errors
+from kingbus.mysql.errors import MySQLError
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.served_rows import ServedState
+from kingbus.replicas.dump.gap_stops import refusal_at_gap, refusal_of_announced
+from kingbus.replicas.dump.mariadb_start import fit
+from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, PerhapsBehindError, refused
+from kingbus.state.by_position import gtids_by_position
+from kingbus.state.gaps import before_files
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Hold:
+    """There is no file yet, so the dump waits for one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Behind:
+    """The client has more than this node, which may only lag. Check that first."""
+
+    refusal: DumpRefusedError
+    extra: GtidSet | None = None
+    """What it is ahead by; None if it names a file."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Begin:
+    """Start in this file, at this position."""
+
+    file: FileRow
+    position: int
+    counted: int = 0
+    """The replica's true position if no event starts at `position`; 0 if none. See `_counted`."""
+    unknown_domains: frozenset[int] = frozenset()
+    """Domains of a MariaDB replica's position that the log does not have yet."""
+    refusal: DumpRefusedError | None = None
+    """If set, only the file's FORMAT_DESCRIPTION is sent, and then this."""
+
+
+def where_to_begin(
+    request: DumpRequest, state: ServedState, *, caught_up: bool
+) -> Begin | Behind | Hold:
+    """Where to start. Raises DumpRefusedError.
+
+    `caught_up`: this node has all that there is.
+    """
+    if not state.files:
+        return Hold()
+    try:
+        return _begin(request, state)
+    except PerhapsBehindError as behind:
+        if caught_up:
+            raise behind.refusal from None
+        return Behind(refusal=behind.refusal, extra=behind.extra)
+
+
+def _begin(request: DumpRequest, state: ServedState) -> Begin:
+    file: FileRow | None = state.files[0]
+    unknown_domains: frozenset[int] = frozenset()
+    had = request.not_needed(state.given_up)
+    if request.file_name:
+        file = state.file_named(request.file_name)
+        if file and request.rising_names:
+            names = request.rising_names()
+            # A source that is itself a relay can have rising names too; the client means its own.
+            if own := names.ordinal(request.file_name):
+                file = state.file(own)
+            elif had is None and names.is_ambiguous(file):
+                raise refused(errors.ambiguous_file(file.served_name, names.of(file)))
+        if file is None and (at_gap := refusal_of_announced(request, state)):
+            raise at_gap
+    elif isinstance(request.gtid_set, Position):
+        fitting = fit(request.gtid_set, request, state)
+        file, unknown_domains = fitting.file, fitting.unknown_domains
+    elif isinstance(had, GtidSet):
+        _check_set(state, had)
+        file = state.file_before(had)
+    if file is None:
+        raise PerhapsBehindError(errors.unknown_dump_file())
+    if request.position < FIRST_POSITION:
+        raise refused(errors.position_before_first_event())
+    if at_gap := refusal_at_gap(request, had, file, state):
+        raise at_gap
+    if file.cut_position > request.position:
+        if request.gtid_set is None:
+            return _before_cut(request, file)
+        return Begin(file=file, position=file.cut_position, unknown_domains=unknown_domains)
+    if request.position > file.end_position:
+        error = errors.position_past_end()
+        raise refused(error) if file.closed else PerhapsBehindError(error)
+    counted = _counted(request, file)
+    # Only a relay uses this name, so no replica can have a valid position in a gap of that file.
+    certain = counted if file.served_name != file.name else 0
+    refusal = refusal_in_gap(file, request.position, counted)
+    if refusal is not None and not certain:
+        raise refusal
+    return Begin(
+        file=file, position=request.position, counted=certain, unknown_domains=unknown_domains
+    )
+
+
+def _before_cut(request: DumpRequest, file: FileRow) -> Begin:
+    """For a position in the purged beginning of the oldest file. Raises DumpRefusedError.
+
+    Connectors expect that every listed file can be opened, as with MySQL.
+    """
+    if request.rising_names is None or request.is_server:
+        raise refused(errors.unknown_dump_file())
+    text = (
+        f"{request.rising_names().of(file)} is purged up to position {file.cut_position}. "
+        "Take a new snapshot, or start at that position to go without the changes before it"
+    )
+    refusal = refused(errors.fatal_dump_error(text))
+    if request.position > FIRST_POSITION:
+        raise refusal
+    if not request.file_name:
+        return Begin(file=file, position=file.cut_position)  # it asks for the oldest that there is
+    # To find a time, Flink CDC reads the first event of listed files, and waits for it for ever.
+    return Begin(file=file, position=FIRST_POSITION, refusal=refusal)
+
+
+def _check_set(state: ServedState, gtids: GtidSet) -> None:
+    """Raise if the replica is ahead of this log, or lacks transactions that were purged.
+
+    Only the uuids of this log's sources are compared, since a replica also sends those of other
+    servers, such as its own.
+    """
+    config = state.source_config
+    if config is not None and config.mode == "position":
+        raise refused(errors.gtid_mode_not_on("OFF"))  # the caller's error names the mode
+    extra = gtids.only(source_uuids(state)).subtract(state.executed)
+    if extra:
+        raise PerhapsBehindError(errors.replica_has_more(str(extra)), extra)
+    missing = state.purged.subtract(gtids)
+    if missing and missing.overlaps(before_files(state)):  # a later gap stops it when it gets there
+        raise refused(errors.purged_required(str(gtids), str(missing)))
+    early = gtids_by_position(state.source).subtract(gtids)
+    if early:
+        raise refused(
+            errors.fatal_dump_error(
+                "The replica may lack transactions without GTIDs, from before this relay changed "
+                f"to GTIDs. Replicate by file and position until it has '{early}'"
+            )
+        )
+
+
+def source_uuids(state: ServedState) -> set[bytes]:
+    """The server uuids of all past and present sources of this log."""
+    found: set[bytes] = set()
+    for text in state.source_uuids:
+        digits = text.replace("-", "")
+        if len(digits) == 32:
+            found.add(bytes.fromhex(digits))
+    return found
+
+
+def _counted(request: DumpRequest, file: FileRow) -> int:
+    """The true position of a replica that counted lengths across a gap; 0 if there was no gap.
+
+    Earlier versions announced a gap by a heartbeat, which such a replica ignores.
+    """
+    if not request.counts_lengths:
+        return 0
+    position = request.position
+    for gap in file.gaps:
+        if position > gap.start:
+            position += gap.end - gap.start
+    return position if request.position < position <= file.end_position else 0
+
+
+def refusal_in_gap(file: FileRow, position: int, counted: int = 0) -> DumpRefusedError | None:
+    """Error 1236 for a position in a gap: a part of a file that the relay never received."""
+    for gap in file.gaps:
+        if gap.start < position < gap.end:
+            return refused(_position_in_gap(file, position, gap.start, gap.end, counted))
+    return None
+
+
+def _position_in_gap(
+    file: FileRow, position: int, start: int, end: int, counted: int
+) -> MySQLError:
+    text = (
+        f"Client requested source to start replication from position {position} of "
+        f"{file.served_name}, but this relay lacks the file from {start} to {end}"
+    )
+    if counted:
+        text += f"; a replica that followed the relay up to there is at {counted}"
+    return errors.fatal_dump_error(text)

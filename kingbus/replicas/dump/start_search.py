@@ -1,0 +1,366 @@
+"""Finds where a dump starts, and waits if this node may not have received that part yet.
+
+`dump_start` and `head_start` decide; this module gets their inputs from the relay, the cluster and
+the source. A replica that is ahead gets no transaction while it waits, so its start is judged
+against the log that contains what it has.
+"""
+
+import math
+import time
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, Protocol, runtime_checkable
+
+import trio
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import FIRST_POSITION, EventHeader
+from kingbus.binlog.mariadb_gtid import Position, key_of
+from kingbus.errors import KingbusError
+from kingbus.mysql import errors
+from kingbus.mysql.errors import MySQLError
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row, gtids_of
+from kingbus.replicas.dump.head_start import CLOCK_SECONDS, HeadStart, Prospect
+from kingbus.replicas.dump.output import DumpSink, Output
+from kingbus.replicas.dump.request import (
+    CATCHING_UP,
+    WAITING_FOR_FIRST_FILE,
+    WAITING_FOR_SOURCE,
+    DumpProgress,
+    DumpRequest,
+    refused,
+)
+from kingbus.replicas.dump.same_server import refusal_at_start
+from kingbus.replicas.dump.session import DumpSession
+from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
+from kingbus.replicas.dump.start import Begin, Behind, Hold, refusal_in_gap
+from kingbus.sql.replica_status import ReceiverRow
+from kingbus.state.changes import VisibleEnd
+
+CATCH_UP_SECONDS_MAX: Final = 30.0
+"""Default of `server.wait-for-catch-up`: how long a replica that is ahead of this node waits while
+nobody can say whether the source has its transactions."""
+RETRY_SECONDS: Final = 0.5
+"""Between retries while the cluster has no leader."""
+POLL_SECONDS: Final = (0.02, 1.0)
+REPORT_SECONDS: Final = (0.5, 5.0)
+"""The shortest and longest interval between checks of a waiting replica, and between its reports.
+Both grow with the time that it has waited."""
+ANSWER_SECONDS_MAX: Final = 1.0
+"""How long a dump that could start waits for what the source says."""
+ROWS: Final = 256
+
+
+class ServedIdentity(Protocol):
+    """The server id for artificial events."""
+
+    @property
+    def server_id(self) -> int: ...
+
+
+class ClusterReads(Protocol):
+    """What the node knows about the rest of the cluster."""
+
+    async def read_index(self) -> int:
+        """An index that includes everything committed before the call.
+
+        Raises a KingbusError if there is no leader.
+        """
+        ...
+
+    async def wait_applied(self, index: int) -> None:
+        """Wait until this node has applied that index."""
+        ...
+
+
+@runtime_checkable
+class KnowsReceiver(Protocol):
+    """An identity that also knows the receiver's status."""
+
+    async def receiver(self) -> ReceiverRow | None:
+        """The leader's receiver; None without a source."""
+        ...
+
+
+class StartSearch:
+    """Finds the start of one dump. Without `reports` the cluster has all that there is."""
+
+    def __init__(
+        self,
+        relay: Readable,
+        request: DumpRequest,
+        *,
+        identity: ServedIdentity,
+        progress: DumpProgress,
+        sink: DumpSink,
+        reports: SourceReports | None,
+    ) -> None:
+        self.session = DumpSession(request, server_id=identity.server_id)
+        self._identity = identity
+        self._relay = relay
+        self._request = request
+        self._progress = progress
+        self._out = Output(sink, progress, gather_bytes=0, marks=request.semi_sync)
+        self._reports = reports
+        self._arrived = trio.current_time()
+        self._own_clock = SourceReport(clock=int(time.time()), asked_at=self._arrived)
+        self._head_start: HeadStart | None = None
+        self._extra: GtidSet | None = None  # what the replica was last found to be ahead by,
+        self._seen_index = 0  # and where the log ended then
+        self._give_up_at = math.inf
+        self._is_held = False
+
+    async def wait(self, node: ClusterReads | None, seconds_max: float) -> Begin | None:
+        """Where to start; None for a non-blocking dump of an empty log.
+
+        Sends nothing until a heartbeat is due: a replica that gets an event before an error
+        reconnects at once, again and again.
+        """
+        is_current = False
+        while True:
+            visible = self._relay.state.visible
+            out_of_time = trio.current_time() >= self._give_up_at
+            match await self._start(caught_up=node is None):
+                case Begin() as begin:
+                    refusal = await self._equal_to_source()
+                    if refusal is None:
+                        await self._check_arrived(begin)
+                        if node is not None and self._request.non_blocking and not is_current:
+                            await _learn_last_commit(node)
+                        return await self._settled(begin)
+                    if node is None or out_of_time or (is_current and self._does_source_stay()):
+                        raise refused(refusal)
+                    if is_current:
+                        await self._hold(visible)
+                    else:
+                        # The cluster may have another source since then.
+                        is_current = await self._catch_up(node, seconds_max)
+                case Hold():
+                    if self._request.non_blocking:
+                        return None
+                    self._progress.state = WAITING_FOR_FIRST_FILE
+                    await self._relay.wait_beyond(visible)
+                case Behind() as behind if is_current:
+                    self._judge(behind, seconds_max)
+                    await self._hold(visible)
+                case Behind() if out_of_time:
+                    # After this error a replica reconnects; error 1236 would stop it for good.
+                    raise refused(errors.not_received_yet())
+                case Behind():
+                    assert node is not None
+                    self._progress.state = CATCHING_UP
+                    is_current = await self._catch_up(node, seconds_max)
+
+    # -- ahead of the whole cluster ---------------------------------------------------------
+
+    def _judge(self, behind: Behind, seconds_max: float) -> None:
+        """Raise DumpRefusedError unless the replica is to wait."""
+        if self._reports is None:
+            raise behind.refusal
+        state, now = self._relay.state, trio.current_time()
+        self._head_start = self._head_start or HeadStart(state, self._arrived)
+        self._extra, self._seen_index = behind.extra, state.visible.index
+        report = self._reports.since(self._arrived, age_max=self._pause(REPORT_SECONDS))
+        if report is None:
+            return
+        prospect = self._head_start.prospect(behind.extra, report, state)
+        if prospect is Prospect.NEVER:
+            raise behind.refusal
+        # A client that wants the log only up to its end is not kept for a stalled relay.
+        may_stay = prospect is Prospect.COMING and not self._request.non_blocking
+        if may_stay or prospect is Prospect.PENDING:
+            self._give_up_at = now + seconds_max
+        elif now >= self._give_up_at:
+            raise refused(errors.not_received_yet())
+
+    def _pause(self, limits: tuple[float, float]) -> float:
+        return min(max(limits[0], (trio.current_time() - self._arrived) / 4), limits[1])
+
+    @property
+    def _next_poll(self) -> float:
+        return trio.current_time() + self._pause(POLL_SECONDS)
+
+    @property
+    def _beats_at(self) -> float:
+        period = self._request.heartbeat_period_s
+        if not period or self._request.checksum is None or not self.session.may_beat:
+            return math.inf
+        return self._out.sent_at + max(period, POLL_SECONDS[0])
+
+    async def _hold(self, visible: VisibleEnd) -> None:
+        """Keep the replica until the log has grown or it is time for the next check."""
+        self._progress.state = WAITING_FOR_SOURCE
+        await self._keep_alive()
+        with trio.move_on_at(min(self._beats_at, self._next_poll)):
+            await self._relay.wait_beyond(visible)
+
+    async def _keep_alive(self) -> None:
+        """Send a heartbeat if one is due. Replicas accept it only after the start of a dump."""
+        if trio.current_time() < self._beats_at:
+            return
+        if not self._is_held:
+            request, file = self._request, self._relay.state.files[-1]
+            description: bytes | memoryview = file.description
+            if not description:
+                description = (await self._relay.read_start(file)).event(0)
+            names = request.rising_names
+            name = request.file_name or (file.served_name if names is None else names().of(file))
+            position = request.position if request.file_name else FIRST_POSITION
+            self._out.add(self.session.hold(name, position, file, description))
+            self._is_held = True
+        await self._out.send([self.session.heartbeat()] if self.session.may_beat else [])
+
+    async def _check_arrived(self, begin: Begin) -> None:
+        """Raise DumpRefusedError if what the replica waited for is not what it has.
+
+        Only its GTIDs or its position are known, but it cannot have had what was written later.
+        """
+        head_start, extra = self._head_start, self._extra
+        if head_start is None or head_start.is_assured(self._relay.state):
+            return
+        if extra is None:
+            what, written = f"file {begin.file.served_name}", begin.file.start.created
+            names_epoch = self._request.file_name != begin.file.served_name  # a rising name does
+            if not names_epoch and head_start.is_of_other_source(begin.file):
+                raise refused(errors.replaced_meanwhile(what))
+        else:
+            what, written = f"'{extra}'", await self._time_of(extra)
+        if trio.current_time() - self._arrived <= CLOCK_SECONDS:
+            return  # a later time could only come from another clock
+        if head_start.arrived_at_source is None:
+            head_start.note_clock(await self._answer() or self._own_clock)
+        if head_start.is_later(written):
+            raise refused(errors.replaced_meanwhile(what))
+
+    async def _answer(self) -> SourceReport | None:
+        """A report for which the source has answered, if there is one soon."""
+        assert self._reports is not None
+        with trio.move_on_after(ANSWER_SECONDS_MAX):
+            while True:
+                report = self._reports.since(self._arrived, age_max=self._pause(REPORT_SECONDS))
+                if report is not None and (report.coming is not None or not report.has_source):
+                    return report if report.has_source else None
+                await trio.sleep(POLL_SECONDS[0])
+        return None
+
+    async def _start(self, *, caught_up: bool) -> Begin | Behind | Hold:
+        """`DumpSession.start`. A MariaDB replica is also ahead in a domain that the log lacks
+        altogether, if the source has it.
+        """
+        found = self.session.start(self._relay.state, caught_up=caught_up)
+        had = self._request.gtid_set
+        if had is None and isinstance(found, Behind):
+            return self._before_skipped() or found
+        if self._reports is None or not isinstance(had, Position):
+            return found
+        if not isinstance(found, Begin) or not found.unknown_domains:
+            return found
+        report = await self._answer()
+        found = self.session.start(self._relay.state, caught_up=caught_up)
+        if report is not None and report.coming and isinstance(found, Begin):
+            for domain in sorted(found.unknown_domains):
+                gtid = str(Position({domain: had.last[domain]}))
+                server, sequence = had.last[domain]
+                extra = GtidSet()
+                extra.add(key_of(domain, server), "", sequence, sequence)
+                if report.coming.contains(extra):
+                    return Behind(refusal=refused(errors.mariadb_not_in_log(gtid)), extra=extra)
+        return found
+
+    def _before_skipped(self) -> Begin | None:
+        """The relay's end, if the client stands at the end of a new source that has written
+        nothing yet, as after a snapshot there.
+        """
+        file = self._relay.state.file_named(self._request.file_name)
+        if self._reports is None or file is None:
+            return None
+        report = self._reports.known_since(self._arrived)
+        if report and report.skipped == (file.ordinal, file.end_position, self._request.position):
+            return Begin(file=file, position=file.end_position)
+        return None
+
+    async def _time_of(self, gtids: GtidSet) -> int:
+        """The time of the last of these transactions, which have just arrived; 0 if unknown."""
+        last: Row | None = None
+        after, end = self._seen_index - 1, self._relay.state.visible.index
+        while after < end and (rows := await self._relay.read_rows(after, ROWS, join_after=after)):
+            last = next((row for row in rows[::-1] if gtids.meets(gtids_of(row.row.gtids))), last)
+            after = rows[-1].index
+        if last is None:
+            return 0
+        batch = await self._relay.read_batch(last)
+        for packet in map(int, batch.transaction_packets[::-1]):
+            transaction = batch.transaction_before(packet + 1)
+            if transaction is not None and gtids.contains_gtid(*transaction):
+                return EventHeader.decode(batch.event(packet)).timestamp
+        return 0
+
+    # -- the start --------------------------------------------------------------------------
+
+    async def _equal_to_source(self) -> MySQLError | None:
+        identity = self._identity
+        receiver = identity.receiver if isinstance(identity, KnowsReceiver) else None
+        return await refusal_at_start(self._relay, self._request, receiver)
+
+    def _does_source_stay(self) -> bool:
+        """Whether a replica with the source's identity is known not to be a former primary.
+
+        A failover tool attaches the old primary before the relay has noticed the switchover. By
+        then that server is read-only, or another one answers as the source.
+        """
+        if self._reports is None:
+            return True
+        report = self._reports.since(self._arrived, age_max=self._pause(REPORT_SECONDS))
+        return report is not None and (
+            not report.has_source
+            or report.primary_id == self._request.server_id
+            or report.primary_uuid == self._request.replica_uuid
+        )
+
+    async def _settled(self, begin: Begin) -> Begin:
+        """Choose between the two positions that a replica may really have."""
+        if not begin.counted or await self._begins_event(begin.file, begin.position):
+            return begin
+        if await self._begins_event(begin.file, begin.counted):
+            return replace(begin, position=begin.counted)
+        refusal = refusal_in_gap(begin.file, begin.position)
+        if refusal is not None:
+            raise refusal
+        return begin
+
+    async def _begins_event(self, file: FileRow, position: int) -> bool:
+        """Whether an event starts at this position, or the next one will."""
+        try:
+            row = await self._relay.find_row(file, position)
+            if row is None:
+                return False
+            if position >= row.row.end_position:
+                return position in {row.row.end_position, *(gap.end for gap in file.gaps)}
+            batch = await self._relay.read_batch(row)
+        except PurgedWhileReadingError:
+            return False  # the dump will notice that too
+        return batch.packet_at(position) is not None
+
+    async def _catch_up(self, node: ClusterReads, seconds_max: float) -> bool:
+        """Wait until this node has applied everything committed; False without a leader."""
+        visible = self._relay.state.visible
+        self._give_up_at = min(self._give_up_at, trio.current_time() + seconds_max)
+        with trio.move_on_at(self._give_up_at):
+            try:
+                await node.wait_applied(await node.read_index())
+            except KingbusError:
+                # Without a leader, what the replica needs may still arrive.
+                with trio.move_on_after(RETRY_SECONDS):
+                    await self._relay.wait_beyond(visible)
+            else:
+                return True
+        return False
+
+
+async def _learn_last_commit(node: ClusterReads) -> None:
+    """For a dump that ends where the log ends here: a follower that had no readers may not have
+    been told of the last commit yet. Without a leader, what it has is served.
+    """
+    with trio.move_on_after(RETRY_SECONDS), suppress(KingbusError):
+        await node.wait_applied(await node.read_index())

@@ -1,0 +1,92 @@
+"""Finds the start and the end of the transaction that a filtered dump is in."""
+
+from kingbus.binlog.gtid import format_gtid
+from kingbus.binlog.mariadb_gtid import is_key
+from kingbus.filtering import kinds
+from kingbus.filtering.outbox import NeedsGtidsError, UnfilterableError, WrongTablesError
+from kingbus.mysql import errors
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row
+from kingbus.replicas.dump.request import DumpRefusedError, refused
+
+_ROWS = 256
+
+
+async def start_around(
+    relay: Readable, file: FileRow, row: Row, position: int
+) -> tuple[int, int, int] | None:
+    """Entry, packet and position of the start of the transaction that has this position inside.
+
+    None if the position, which is in `row`, is between transactions.
+    """
+    batch = await relay.read_batch(row)
+    packet = batch.packet_at(position)
+    if packet is not None:
+        is_of_file = kinds.OF_TYPE[batch.event_type(packet)] == kinds.FILE
+        if is_of_file or packet in batch.transaction_packets:
+            return None
+    elif position >= row.row.end_position and not _goes_on(row, batch):
+        return None
+    while True:
+        if row.row.first_transaction < row.row.packets:
+            batch = await relay.read_batch(row)
+            for start in reversed(batch.transaction_packets.tolist()):
+                if start < row.row.packets and batch.position_of(start) <= position:
+                    return row.index, start, batch.position_of(start)
+        if not row.row.begins_in_transaction:
+            return None
+        row = await _row_before(relay, file, row)
+
+
+def _goes_on(row: Row, batch: ServedBatch) -> bool:
+    return row.row.packets == batch.count and batch.meta.ends_in_transaction
+
+
+async def _row_before(relay: Readable, file: FileRow, row: Row) -> Row:
+    found = await relay.find_row(file, row.row.start_position - 1)
+    if found is None or found.index >= row.index:
+        raise PurgedWhileReadingError("the start of a transaction is purged")
+    return found
+
+
+async def end_after(relay: Readable, row: Row, packet: int) -> int:
+    """The first position between transactions after this packet of a row."""
+    rows: list[Row] = []
+    while True:
+        batch = await relay.read_batch(row)
+        for start in batch.transaction_packets.tolist():
+            if packet < start < row.row.packets:
+                return batch.position_of(start)
+        if _goes_on(row, batch):
+            rows = rows or await relay.read_rows(row.index, _ROWS)
+        if not rows or not _goes_on(row, batch):
+            return row.row.end_position
+        row, rows, packet = rows[0], rows[1:], -1
+
+
+def unfilterable(
+    reason: UnfilterableError,
+    transaction: tuple[bytes, str, int] | None,
+    file: str,
+    end: int,
+    *,
+    by_gtid: bool,
+) -> DumpRefusedError:
+    """The error for a transaction that ends at `end`, with the way past it."""
+    name, way = f"before {file}:{end}", f"start at position {end} of {file}"
+    if transaction is not None and transaction[0]:
+        name = format_gtid(*transaction)
+        if by_gtid and is_key(transaction[0]):
+            way = "put its GTID into the client's position (gtid_slave_pos)"
+        elif by_gtid:
+            way = "add its GTID to yours (on a replica: commit an empty transaction)"
+    way = f"make its changes to your tables by hand, and {way}"
+    if isinstance(reason, NeedsGtidsError) and transaction is not None and transaction[0]:
+        option = "MASTER_USE_GTID=slave_pos" if is_key(transaction[0]) else "SOURCE_AUTO_POSITION=1"
+        way = f"and connect by GTID ({option})"
+    text = f"Transaction {name} cannot be filtered by --tables."
+    if not isinstance(reason, WrongTablesError):
+        text += f" Wait until all before it is applied, {way}."
+    text += f" Reason: {reason}"  # last, because MySQL 5.6 shows only 320 characters
+    return refused(errors.fatal_dump_error(text))

@@ -1,0 +1,91 @@
+"""Copies the source's answers to a client in blocks, without a look at their packets.
+
+So it does not know where an answer ends. That matters only before the relay answers something
+itself, since a client may send a command before it has read the last answer: see `settle`.
+"""
+
+import secrets
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from kingbus.mysql.answers import Marker, looks_complete
+from kingbus.mysql.errors import MySQLError
+from kingbus.replicas.wire.streams import Stream
+from kingbus.servers.server_info import SourceUnreachableError
+from kingbus.servers.statement_link import BLOCK_BYTES, StatementLink
+
+_UNREAD_SECONDS_MAX: Final = 28800.0
+"""The source's net_write_timeout decides how long a client may pause; this only frees its place."""
+_GATHER_SECONDS: Final = 0.004
+"""In a long result, waking for each of the source's writes would cost more than the copying."""
+
+
+class AnswerCopy:
+    """From the first command that is passed on, until `settle`. `rests` is called after answers."""
+
+    def __init__(self, link: StatementLink, client: Stream, rests: Callable[[], None]) -> None:
+        self._link = link
+        self._client = client
+        self._rests = rests
+        self._marker: Marker | None = None
+        self._ended = trio.Event()
+        self._is_whole = True
+        self._is_awaited = False
+        self._copied = 0  # since the last command
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the source seems to have answered everything."""
+        return self._is_whole and not self._is_awaited
+
+    @property
+    def takes_error(self) -> bool:
+        """Whether the client waits for the start of an answer. Elsewhere it could take the bytes
+        of an error for part of a row.
+        """
+        return self._is_whole and self._is_awaited
+
+    def expect_answer(self) -> None:
+        """The client has sent a command that has one."""
+        self._is_awaited, self._copied = True, 0
+
+    async def run(self) -> None:
+        """Raises SourceUnreachableError, and trio.BrokenResourceError for the client."""
+        while self._marker is None or not self._marker.answer:
+            block = await self._link.receive()
+            if self._marker is not None:
+                block = self._marker.earlier(block)
+            if block:
+                await self._copy(block)
+        self._ended.set()
+
+    async def _copy(self, block: bytes) -> None:
+        self._is_whole = self._is_awaited = False
+        self._copied += len(block)
+        with trio.move_on_after(_UNREAD_SECONDS_MAX) as limit:
+            await self._client.send_all(block)
+        if limit.cancelled_caught:
+            raise trio.BrokenResourceError("the client does not read")
+        self._is_whole = looks_complete(block)
+        if self.is_idle:
+            self._rests()
+        elif self._copied > BLOCK_BYTES and len(block) < BLOCK_BYTES:
+            await trio.sleep(_GATHER_SECONDS)
+
+    async def settle(self) -> None:
+        """Wait until the client has been sent every answer; `run` then returns."""
+        link, was_idle = self._link, self.is_idle
+        if self._marker is None:
+            self.expect_answer()
+            self._marker = Marker(secrets.token_hex(16))
+            await link.send(self._marker.command)
+        with trio.move_on_after(link.seconds if was_idle else _UNREAD_SECONDS_MAX):
+            await self._ended.wait()
+        if not self._ended.is_set():
+            raise link.too_slow()
+        try:
+            await link.answer(self._marker.answer)
+        except MySQLError as error:
+            raise SourceUnreachableError(f"{link.address}: {error}") from error

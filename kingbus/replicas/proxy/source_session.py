@@ -1,0 +1,242 @@
+"""The session at the source of a client whose statements pass through.
+
+It begins with the first statement that needs it, and is never replaced: the client would go on
+without its locks and its snapshot. So when it is lost, the client's connection ends too.
+"""
+
+import select
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final, TypeVar
+
+import trio
+
+from kingbus.accounts.users import SourceAccount
+from kingbus.errors import KingbusError
+from kingbus.mysql.constants import Command
+from kingbus.mysql.errors import MySQLError, source_session_ended
+from kingbus.replicas.connections import SLEEP, Connection
+from kingbus.replicas.proxy.answer_copy import AnswerCopy
+from kingbus.replicas.proxy.source_access import PROBE_SECONDS, SourceAccess, SourceServer
+from kingbus.replicas.wire.streams import Stream
+from kingbus.servers.server_info import SourceUnreachableError
+from kingbus.servers.statement_link import StatementLink, probe_often
+from kingbus.servers.wire.driver import ClientTraits
+
+_CHECK_SECONDS: Final = 1.0
+_KILL_SECONDS_MAX: Final = 2.0
+_SETTINGS_BYTES_MAX: Final = 16 << 10
+_HUNG_UP: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
+UNANSWERED: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
+
+_T = TypeVar("_T")
+
+
+class SourceSession:
+    """Use it inside `run`. Methods raise MySQLError if the client may go on after it."""
+
+    def __init__(
+        self,
+        access: SourceAccess,
+        account: Callable[[], SourceAccount],
+        connection: Connection,
+        *,
+        traits: ClientTraits,
+        client: Stream,
+        socket: trio.socket.SocketType,
+    ) -> None:
+        assert connection.session is not None
+        self._access = access
+        self._account = account
+        self._connection = connection
+        self._session = connection.session
+        self._traits = traits
+        self._client = client
+        self._socket = socket
+        self._settings: list[bytes] = []
+        self._server: SourceServer | None = None
+        self._copy: AnswerCopy | None = None
+        self._nursery: trio.Nursery | None = None
+        self._failure: Exception | None = None
+        self.link: StatementLink | None = None
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether all that the source sends goes to the client."""
+        return self._copy is not None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether an answer seems to be on its way."""
+        return self._copy is not None and not self._copy.is_idle
+
+    @property
+    def takes_error(self) -> bool:
+        """Whether an error can be sent to the client now."""
+        return self._copy is None or self._copy.takes_error
+
+    async def run(self, commands: Callable[[], Awaitable[_T]]) -> _T | None:
+        """Run the client's commands. Raises their error, or a MySQLError if the session is lost."""
+        self._connection.interrupt = self._interrupt
+        try:
+            async with trio.open_nursery() as self._nursery:
+                result = await self._guarded(commands)
+                self._nursery.cancel_scope.cancel()
+        finally:
+            self._connection.interrupt = None
+            await self._close()
+        if isinstance(self._failure, SourceUnreachableError):
+            raise source_session_ended(str(self._failure))
+        if self._failure is not None:
+            raise self._failure
+        return result
+
+    async def _guarded(self, task: Callable[[], Awaitable[_T]]) -> _T | None:
+        try:
+            return await task()
+        except Exception as error:  # noqa: BLE001 - `run` raises it, outside of the nursery
+            assert self._nursery is not None
+            self._failure = self._failure or error
+            self._nursery.cancel_scope.cancel()
+            return None
+
+    async def _close(self) -> None:
+        if self.link is None:
+            return
+        is_idle = not (self.is_busy or self.link.is_asking)
+        self.link.close(is_idle=is_idle)
+        if not self.is_busy:
+            self._copy = None
+        if not is_idle:
+            # A statement that sends nothing does not notice, and would keep its session's locks.
+            with trio.move_on_after(_KILL_SECONDS_MAX, shield=True), suppress(KingbusError):
+                await self._kill("CONNECTION")
+
+    async def _interrupt(self) -> None:
+        if self._copy is not None and self._connection.command != SLEEP:
+            await self._kill("QUERY")
+
+    async def _kill(self, what: str) -> None:
+        assert self._server is not None
+        assert self.link is not None
+        await self._access.kill(self._server, self._account(), self.link, what)
+
+    # Connecting ----------------------------------------------------------------------------------
+
+    def can_keep(self, setting: bytes) -> bool:
+        """Whether this command can wait until the session begins."""
+        size = sum(map(len, self._settings)) + len(setting)
+        return self.link is None and size <= _SETTINGS_BYTES_MAX
+
+    def keep(self, setting: bytes) -> None:
+        """Send this command first when the session begins."""
+        self._settings.append(setting)
+
+    def forget_settings(self) -> None:
+        """The client has reset its connection."""
+        self._settings.clear()
+
+    async def connected(self, seconds: float = 0) -> StatementLink:
+        """The connection, which is opened if there is none; `seconds` may limit that."""
+        if self.link is None:
+            server = self._access.present()
+            link = await self._access.open(server, self._account(), self._traits, seconds)
+            try:
+                await self._prepare(link)
+            except BaseException:
+                link.close()
+                raise
+            self._server, self.link = server, link
+            probe_often(self._socket)
+            assert self._nursery is not None
+            self._nursery.start_soon(self._guarded, self._watch)
+            self._nursery.start_soon(self._guarded, self._watch_silence)
+        self._check_source()
+        return self.link
+
+    async def _prepare(self, link: StatementLink) -> None:
+        await link.ask("SET autocommit = 1")  # as the client was told at its login
+        if self._session.database:
+            await link.ask(bytes((Command.INIT_DB,)) + self._session.database.encode())
+        try:
+            for setting in self._settings:
+                await link.ask(setting)
+        except MySQLError as error:
+            raise SourceUnreachableError(
+                f"{link.address} refuses an earlier SET of this connection: {error}"
+            ) from error
+        self._settings.clear()
+
+    def _check_source(self) -> None:
+        assert self._server is not None
+        if not self._access.is_present(self._server):
+            raise SourceUnreachableError(f"{self._server.address} is no longer the source")
+
+    async def _watch(self) -> None:
+        """Also looks at the client, which is not read while the relay waits for an answer."""
+        poll = select.poll()
+        poll.register(self._socket.fileno(), _HUNG_UP)
+        while True:
+            with trio.move_on_after(_CHECK_SECONDS):
+                await self._access.changed().wait()
+            self._check_source()
+            if self._copy is not None or self._connection.command == SLEEP:
+                self._session.check_login()  # not while the user changes their own password
+            if poll.poll(0):
+                raise trio.BrokenResourceError("the client has closed")
+
+    async def _watch_silence(self) -> None:
+        """A statement may take hours, so silence counts only if logins get no answer either."""
+        link, server = self.link, self._server
+        assert link is not None
+        assert server is not None
+
+        def is_overdue() -> bool:
+            return self.is_busy and link.silent_seconds >= PROBE_SECONDS
+
+        while True:
+            await trio.sleep(_CHECK_SECONDS)
+            is_frozen = is_overdue() and await self._access.is_frozen(server, self._account())
+            if is_frozen and is_overdue():  # the answer may have come meanwhile
+                raise SourceUnreachableError(
+                    f"{server.address} has sent nothing for {link.silent_seconds:.0f} s, "
+                    "and does not answer a new login"
+                )
+
+    # Commands ------------------------------------------------------------------------------------
+
+    async def pass_on(self, command: bytes) -> None:
+        """Send a command; its answer is copied to the client in the background."""
+        if self._copy is not None and command[0] not in UNANSWERED:
+            self._copy.expect_answer()
+        link = await self.connected()
+        if self._copy is None and command[0] not in UNANSWERED:
+            self._copy = AnswerCopy(link, self._client, self._rests)
+            self._copy.expect_answer()
+            assert self._nursery is not None
+            self._nursery.start_soon(self._guarded, self._copy.run)
+        await link.send(command)
+
+    def _rests(self) -> None:
+        self._connection.doing(SLEEP, now=self._session.clock())
+
+    async def finish(self) -> None:
+        """Before a dump, which must not wait for a source that has nothing more to send."""
+        if self._copy is not None and self._copy.is_idle:
+            with trio.move_on_after(_CHECK_SECONDS):
+                await self.settle()
+            if self.takes_error:
+                self._copy = None
+        if self._copy is not None:
+            await self.settle()
+
+    async def settle(self) -> None:
+        """Wait until the relay may send to the client, and ask the source, by itself."""
+        if self._copy is not None:
+            await self._copy.settle()
+            self._copy = None
+
+    async def served_names(self) -> Callable[[str], str]:
+        """What gives the relay's name for a file of this session's source."""
+        assert self._server is not None
+        return await self._access.served_names(self._server)

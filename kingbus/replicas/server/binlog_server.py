@@ -1,0 +1,335 @@
+"""The binlog server: listens for MySQL clients and runs one task for each connection.
+
+`client` answers them. Must not know Raft or storage.
+
+The tasks::
+
+    run
+     |- listen                one, between start and stop
+     |- client                one per connection, until it is closed
+         |- drain             during a dump: notices when the client closes
+         |- copy, watch       while it has a session at the source
+"""
+
+import secrets
+import ssl
+import time
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+
+import trio
+
+from kingbus import metrics
+from kingbus.accounts.users import FailedLogins, ServerUser, Users
+from kingbus.inputs.addresses import Address
+from kingbus.log import get_logger
+from kingbus.mysql import auth
+from kingbus.mysql.errors import MySQLError, too_many_connections
+from kingbus.mysql.messages import encode_err
+from kingbus.mysql.packet import encode_payload
+from kingbus.net.connection_limits import ConnectionLimiter, SharedLimits, Slot, part
+from kingbus.net.open_files import REPLICAS_MAX, PortLimits
+from kingbus.net.sockets import ListenError, open_listeners
+from kingbus.problems import Problem
+from kingbus.replicas.attempts import Attempts
+from kingbus.replicas.connections import Connection, ConnectionRegistry, ReplicaStatus
+from kingbus.replicas.proxy.source_access import SourceAccess
+from kingbus.replicas.server.client import Client
+from kingbus.replicas.server.client_wire import FAREWELL_SECONDS_MAX
+from kingbus.replicas.server.context import Dumper
+from kingbus.replicas.server.session_rights import refusal_of_dump
+from kingbus.retention.departures import Departure
+from kingbus.security.revocations import Revocations
+from kingbus.sql.queries import ServerProperties
+
+THREAD_ID_BITS = 26
+"""Each channel has its own range of thread ids of this size, because a connection keeps its id when
+it moves to another channel. If an id is in use there anyway, the login is refused; the next one
+gets another id."""
+
+CONNECTIONS_MAX = REPLICAS_MAX
+"""Lower if the limit of open files requires it."""
+
+BEGIN_SECONDS_MAX = 2.0
+"""How long to wait for `run`."""
+PASSWORD_CHECKS_MAX = 2
+"""Each takes 16 MiB and 50 ms of a core, so more at once would only use memory."""
+
+_log = get_logger("binlog_server")
+
+
+def first_thread_id(channel: int) -> int:
+    """The start of a channel's range.
+
+    Only the default channel, whose connections may move, needs one of its own.
+    """
+    ranges = 1 << (32 - THREAD_ID_BITS)
+    return (1 + (channel - 1) % (ranges - 1) if channel else 0) << THREAD_ID_BITS
+
+
+class ChannelLimiters:
+    """The limits of connections for all channels of a node.
+
+    The default channel has one limiter and the named channels share another, so that neither can
+    take all places while there are enough open files. With fewer files, the first to come gets a
+    place.
+    """
+
+    def __init__(self, limits: PortLimits) -> None:
+        shared = SharedLimits(limits.all_replicas)
+        self._default = ConnectionLimiter("replicas", limits.replicas, shared)
+        self._named = ConnectionLimiter("replicas", limits.replicas, shared)
+
+    def of(self, channel_name: str) -> ConnectionLimiter:
+        """The limiter of a channel; the name of the default channel is empty."""
+        return self._named if channel_name else self._default
+
+
+class BinlogServer:
+    """One channel's binlog server. `run` it in a nursery; then `start` and `stop` it at any time.
+
+    Statements are answered from `properties`, and `dumper` performs dumps. `ssl_context` is set if
+    TLS is offered, `fingerprint` is the SHA-256 of its certificate, and `require_tls` refuses
+    logins without TLS. `asking_context` also verifies certificates of clients.
+    """
+
+    def __init__(
+        self,
+        *,
+        properties: ServerProperties,
+        dumper: Dumper,
+        rsa_key: auth.RsaKey,
+        ssl_context: ssl.SSLContext | None = None,
+        asking_context: ssl.SSLContext | None = None,
+        fingerprint: bytes = b"",
+        require_tls: bool = False,
+        clock: Callable[[], float] = time.time,
+        limiter: ConnectionLimiter | None = None,
+        channel: int = 0,
+        server_of: "Callable[[int], BinlogServer | None]" = lambda _number: None,
+        has_identity: Callable[[], Awaitable[bool]] | None = None,
+        gone: Callable[[], MySQLError | None] = lambda: None,
+        tell_members: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        source_access: SourceAccess | None = None,
+    ) -> None:
+        """`channel` is the number of the channel that `properties` and `dumper` belong to. Servers
+        that share a `limiter` share its limits on connections.
+        """
+        self.channel = channel
+        self.server_of = server_of
+        """Returns the server of another channel, for users that are bound to that channel."""
+        self.has_identity = has_identity
+        """Waits a moment for the server id and uuid of a new cluster."""
+        self.gone = gone
+        """Returns the error for replicas when there is nothing to read any more."""
+        self.tell_members = tell_members
+        """Tells the other members what `take_left` has."""
+        self.source_access = source_access
+        self.passes_through = False
+        """Whether any user's statements go to the source."""
+        self._handed_over: set[Connection] = set()
+        self.recovered: set[str] = set()
+        """Users of recoveries whose server has left with everything, until a caller takes note."""
+        self.properties = properties
+        self.dumper = dumper
+        self.rsa_key = rsa_key
+        self.ssl_context = ssl_context
+        self.asking_context = asking_context
+        self.fingerprint = fingerprint
+        self.require_tls = require_tls
+        self.clock = clock
+        self._limiter = (
+            ConnectionLimiter("replicas", PortLimits.now().replicas) if limiter is None else limiter
+        )
+        self.users = Users()
+        self.revoked = Revocations()
+        """Revoked client certificates."""
+        self.failed_logins = FailedLogins()
+        self.attempts = Attempts()
+        self.connections = ConnectionRegistry(
+            properties, clock=clock, first_thread_id=first_thread_id(channel)
+        )
+        self.semi_sync = metrics.SemiSyncMetrics(properties.channel_name)
+        self.password_limiter = trio.CapacityLimiter(PASSWORD_CHECKS_MAX)
+        self._nursery: trio.Nursery | None = None
+        self._listening: trio.CancelScope | None = None
+        self._address: Address | None = None
+        self._changing = trio.Lock()
+        self._begun = trio.Event()
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run the tasks of the listener and of every connection until cancelled."""
+        try:
+            async with trio.open_nursery() as nursery:
+                self._nursery = nursery
+                self._begun.set()
+                task_status.started()
+                try:
+                    await trio.sleep_forever()
+                finally:
+                    self._end_connections()
+        finally:
+            self._nursery = self._listening = self._address = None
+            self._begun = trio.Event()
+
+    # Listening ---------------------------------------------------------------------------------
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it listens."""
+        return self._listening is not None
+
+    @property
+    def address(self) -> Address | None:
+        """The address it listens on, with the real port."""
+        return self._address
+
+    def problems(self) -> Iterator[Problem]:
+        """What an operator should know."""
+        return self._limiter.problems()
+
+    async def start(self, address: Address) -> Address:
+        """Listen on this address instead of the earlier one; open connections stay.
+
+        Returns the address with the real port. After a ListenError nothing has changed.
+        """
+        async with self._changing:
+            with trio.move_on_after(BEGIN_SECONDS_MAX):  # the channel may have just been added
+                await self._begun.wait()
+            if self._nursery is None:
+                raise ListenError(f"not listening on {address} yet", hint="repeating is safe")
+            if self._address is not None and address == self._address:
+                return self._address
+            listeners = await open_listeners(address)
+            if self._listening is not None:
+                self._listening.cancel()
+            self._listening = await self._nursery.start(self._listen, listeners)
+            port = listeners[0].socket.getsockname()[1]
+            self._address = Address(host=address.host, port=port)
+            _log.info("listening for replicas", address=str(self._address))
+            return self._address
+
+    async def stop(self) -> None:
+        """Stop listening, end every connection, and wait until they are closed."""
+        async with self._changing:
+            if self._listening is not None:
+                self._listening.cancel()
+                self._listening = self._address = None
+                _log.info("no longer listening for replicas")
+            self._end_connections()
+            with trio.move_on_after(2 * FAREWELL_SECONDS_MAX):
+                await self.connections.wait_empty()
+
+    async def _listen(
+        self,
+        listeners: list[trio.SocketListener],
+        *,
+        task_status: trio.TaskStatus[trio.CancelScope],
+    ) -> None:
+        with trio.CancelScope() as scope:
+            task_status.started(scope)
+            assert self._nursery is not None, "it runs"
+            await self._limiter.serve(
+                listeners, self._serve, refuse=self._refuse, nursery=self._nursery
+            )
+
+    def _end_connections(self) -> None:
+        is_gone = self.gone() is not None
+        if is_gone:
+            self._end_refused()
+        for connection in (*self.connections, *self._handed_over):
+            if is_gone and connection.dump is not None:
+                continue  # it ends as soon as the replica has received the error
+            connection.stopping = True
+            connection.scope.cancel()
+
+    def _end_refused(self) -> None:
+        gone = self.gone()
+        self.connections.end_refused(lambda connection: gone or refusal_of_dump(connection, self))
+
+    # What the node sets and shows ----------------------------------------------------------------
+
+    @property
+    def login_context(self) -> ssl.SSLContext | None:
+        """The TLS context for the next login.
+
+        Certificates are requested from clients only once an account needs one. From then on,
+        clients with a certificate of another authority are refused, as by MySQL.
+        """
+        is_asking = self.users.need_certificates and self.asking_context is not None
+        return self.asking_context if is_asking else self.ssl_context
+
+    def set_users(self, users: Collection[ServerUser]) -> None:
+        """Replace the users. `standing` describes the effect on those that are logged in."""
+        self.users.replace(users)
+        before, self.passes_through = self.passes_through, any(user.queries for user in users)
+        if self.passes_through and not before:
+            # Drivers send KILL on a new connection, which may reach another node. The id must not
+            # be that of a snapshot there.
+            self.connections.skip_thread_ids(secrets.randbits(THREAD_ID_BITS - 2))
+        self._end_refused()
+
+    def revoke(self, revoked: Revocations) -> None:
+        """Refuse these certificates from now on, with the same effect as `set_users`."""
+        if revoked != self.revoked:
+            self.revoked = revoked
+            self._end_refused()
+
+    def note_handed_over(self, connection: Connection) -> None:
+        """Another channel's server has taken over this connection; it ends when either server
+        stops.
+        """
+        self._handed_over.add(connection)
+
+    def end_overtaken(self, is_held: Callable[[str], bool]) -> None:
+        """End dumps that are reading purged files; see `ConnectionRegistry`."""
+        self.connections.end_overtaken(is_held)
+
+    def reading(self) -> Iterator[tuple[str, str]]:
+        """Replica uuid and current file of every running dump."""
+        return self.connections.reading()
+
+    def take_left(self) -> list[Departure]:
+        """The last dump of each replica that has ended since the last call."""
+        return self.connections.take_left()
+
+    def replicas(self) -> Collection[ReplicaStatus]:
+        """Every replica with a running dump."""
+        return self.connections.replicas()
+
+    def attached(self) -> Sequence[str]:
+        """Every replica with a running dump, as `Session.replica` has it."""
+        return [session.replica for session in self.connections.reading_sessions()]
+
+    def has_followers(self) -> bool:
+        """Whether a replica is attached that keeps a list of the nodes."""
+        return any(session.keeps_list for session in self.connections.reading_sessions())
+
+    def can_send_away(self) -> bool:
+        """Whether another node accepts replicas."""
+        nodes = self.properties.source_nodes()
+        return any(node.takes_replicas and not node.is_asked for node in nodes)
+
+    # Connections ---------------------------------------------------------------------------------
+
+    async def _serve(self, stream: trio.SocketStream, slot: Slot) -> None:
+        """Handle one connection from accept to close. The caller handles errors and closes it."""
+        stream.socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_KEEPALIVE, 1)
+        connection = self._connection(stream)
+        metrics.SERVER_CONNECTIONS.inc()
+        client = Client(self, connection, stream, slot)
+        try:
+            await client.run()
+        finally:
+            client.server.connections.remove(connection)
+            self._handed_over.discard(connection)
+            metrics.SERVER_CONNECTIONS.dec()
+
+    async def _refuse(self, stream: trio.SocketStream) -> None:
+        """Too many connections: MySQL sends this error in place of a greeting."""
+        error = encode_err(too_many_connections(), with_sqlstate=False)
+        await stream.send_all(encode_payload(error, 0)[0])
+        await part(stream)
+
+    def _connection(self, stream: trio.SocketStream) -> Connection:
+        host, port = stream.socket.getpeername()[:2]
+        return self.connections.add(str(host).removeprefix("::ffff:"), port)

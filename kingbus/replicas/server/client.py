@@ -1,0 +1,330 @@
+"""One client of the binlog server: its commands, from the login (`client_login`) to a dump.
+
+Statements go to `sql.queries` or `pass_through`, and a dump to `client_dump`. An error ends only
+this connection.
+"""
+
+import math
+from dataclasses import replace
+
+import trio
+
+from kingbus.accounts.users import REPLICATION, SourceAccount
+from kingbus.log import get_logger
+from kingbus.mysql.commands import (
+    BinlogDump,
+    BinlogDumpGtid,
+    CloseStatement,
+    Execute,
+    InitDb,
+    Ping,
+    Prepare,
+    Query,
+    Quit,
+    RegisterReplica,
+    ResetConnection,
+    ResetStatement,
+    SetOption,
+    Statistics,
+    UnknownCommand,
+)
+from kingbus.mysql.constants import (
+    SESSION_CAPABILITIES,
+)
+from kingbus.mysql.errors import (
+    MySQLError,
+    ProtocolError,
+    access_denied,
+    server_shutdown,
+    unknown_command,
+)
+from kingbus.mysql.resultset import ResultSet
+from kingbus.mysql.server import (
+    Event,
+    Phase,
+    Send,
+)
+from kingbus.net.connection_limits import Slot
+from kingbus.replicas.connections import INFO_CHARACTERS_MAX, QUERY, SLEEP, Connection
+from kingbus.replicas.proxy.pass_through import PassThrough
+from kingbus.replicas.proxy.source_session import SourceSession
+from kingbus.replicas.server.client_dump import ClientDump
+from kingbus.replicas.server.client_login import ClientLogin
+from kingbus.replicas.server.client_wire import ClientGoneError, ClientWire
+from kingbus.replicas.server.context import ServerContext
+from kingbus.replicas.server.dump_command import request_of, sender_of
+from kingbus.retention.departures import refusal_of
+from kingbus.servers.wire.driver import ClientTraits
+from kingbus.sql.audit_text import kill_of
+from kingbus.sql.prepared import PreparedStatements
+from kingbus.sql.queries import Session, answer
+
+IDLE_SECONDS_MAX = 28800.0
+"""MySQL's wait_timeout: an idle connection is closed after this time."""
+REASON_SECONDS_MAX = 30.0
+"""How long an idle client can still learn why its session at the source has ended."""
+TELL_SECONDS_MAX = 2.0
+"""The limit for telling the other members of a refusal."""
+
+_log = get_logger("binlog_server")
+
+
+class Client:
+    """Runs one connection."""
+
+    def __init__(
+        self,
+        server: ServerContext,
+        connection: Connection,
+        stream: trio.SocketStream,
+        slot: Slot,
+    ) -> None:
+        self._connection = connection
+        self._wire = ClientWire(server, connection, stream)
+        self._protocol = self._wire.protocol
+        self._login = ClientLogin(server, connection, self._wire, slot)
+        self._passing: PassThrough | None = None
+        self._prepared = PreparedStatements()
+
+    @property
+    def server(self) -> ServerContext:
+        """The server that has the connection now; a login may pass it to another channel."""
+        return self._login.server
+
+    async def run(self) -> None:
+        """The whole life of the connection; the caller closes the socket."""
+        try:
+            with self._connection.scope:
+                await self._live()
+            if self._connection.stopping and self._connection.command == SLEEP:
+                # An idle client gets the error, because no packet is partly sent. A dump just ends.
+                await self._farewell(server_shutdown())
+        except (ClientGoneError, trio.BrokenResourceError, trio.ClosedResourceError):
+            return
+
+    async def _live(self) -> None:
+        try:
+            await self._wire.send(self._protocol.greeting())
+            if await self._login.run() and (command := await self._until_dump()):
+                await self._dump(command)
+        except ProtocolError as error:
+            _log.info(
+                "a client violated the protocol",
+                host=self._connection.host,
+                error=error.message,
+            )
+            if self._wire.compressed is not None:
+                self._wire.compressed.answer_follows()
+            await self._farewell(error)
+
+    async def _farewell(self, error: MySQLError) -> None:
+        """Send the last packet, unless it would become part of an answer of the source."""
+        if self._passing is None or self._passing.source.takes_error:
+            await self._wire.farewell(error)
+
+    # Commands ------------------------------------------------------------------------------------
+
+    @property
+    def _session(self) -> Session:
+        assert self._connection.session is not None
+        return self._connection.session
+
+    async def _until_dump(self) -> BinlogDump | BinlogDumpGtid | None:
+        """Answer commands until one asks for a dump; None if the connection is to be closed."""
+        source = self._source_session()
+        try:
+            if source is None:
+                return await self._commands()
+            self._passing = PassThrough(source, self._protocol, self._session, self._ask_relay)
+            return await source.run(self._commands)
+        except ProtocolError:
+            raise
+        except MySQLError as error:
+            _log.info("a session was ended", user=self._login.user, reason=error.message)
+            if (source is not None and source.is_busy) or await self._is_asked():
+                await self._farewell(error)
+            return None
+
+    async def _is_asked(self) -> bool:
+        """Wait a little for a command: clients show an error only if it is the answer to one."""
+        with trio.move_on_after(REASON_SECONDS_MAX):
+            if self._protocol.phase is Phase.COMMAND and not self._wire.is_sending:
+                await self._command()
+        return self._protocol.phase is Phase.ANSWER
+
+    async def _command(self) -> Event:
+        while isinstance(event := await self._wire.event(), Send):
+            await self._wire.send(event.data)
+        if self._wire.compressed is not None:
+            self._wire.compressed.answer_follows()
+        return event
+
+    def _source_session(self) -> SourceSession | None:
+        login, access = self._connection.login, self.server.source_access
+        if login is None or login.queries is None or access is None:
+            return None
+        at_login = login.queries
+
+        def account() -> SourceAccount:
+            """A new cluster key seals the password again."""
+            now = self.server.users.since(login)
+            return now.queries if now and now.queries and now.queries == at_login else at_login
+
+        traits = ClientTraits(
+            capabilities=self._protocol.capabilities & SESSION_CAPABILITIES,
+            charset=self._protocol.charset,
+        )
+        return SourceSession(
+            access,
+            account,
+            self._connection,
+            traits=traits,
+            client=self._wire.stream,
+            socket=self._wire.socket,
+        )
+
+    async def _commands(self) -> BinlogDump | BinlogDumpGtid | None:
+        passing = self._passing
+        while True:
+            if passing is None or not passing.source.is_busy:
+                self._connection.doing(SLEEP, now=self.server.clock())
+            event: Event | None = None
+            # A result may take longer, and the source's own wait_timeout ends the copying.
+            is_copying = passing is not None and passing.source.is_copying
+            with trio.move_on_after(math.inf if is_copying else IDLE_SECONDS_MAX):
+                event = await self._command()
+            if event is None or isinstance(event, Quit):
+                return None
+            self._login.check()
+            if isinstance(event, BinlogDump | BinlogDumpGtid):
+                if passing is not None:
+                    await passing.source.finish()
+                return event
+            await self._respond(event)
+
+    async def _respond(self, event: Event) -> None:
+        data = None
+        if self._passing is not None:
+            info = _shown(event.sql) if isinstance(event, Query) else ""
+            self._connection.doing(QUERY, now=self.server.clock(), info=info)
+            data = await self._passing.answer(event)
+        if data is None:
+            data = await self._answer(event)
+        if data:
+            await self._wire.send(data)
+
+    async def _answer(self, event: Event) -> bytes:
+        protocol = self._protocol
+        try:
+            match event:
+                case Query(sql=sql):
+                    return await self._result(sql)
+                case Prepare(sql=sql):
+                    return protocol.send_prepared(self._prepared.prepare(sql))
+                case Execute(statement_id=statement_id):
+                    return await self._result(self._prepared.text(statement_id), binary=True)
+                case CloseStatement(statement_id=statement_id):
+                    self._prepared.close(statement_id)
+                    return protocol.send_nothing()
+                case ResetStatement(statement_id=statement_id):
+                    self._prepared.text(statement_id)
+                    return protocol.send_ok()
+                case Ping():
+                    return protocol.send_ok()
+                case InitDb(name=name):
+                    self._session.use(name)
+                    return protocol.send_ok()
+                case ResetConnection():
+                    self._session.reset()
+                    self._prepared.clear()
+                    protocol.status = self._session.status
+                    return protocol.send_ok()
+                case SetOption():
+                    return protocol.send_eof()
+                case Statistics():
+                    return protocol.send_text(self._statistics())
+                case RegisterReplica():
+                    return self._register(event)
+                case UnknownCommand():
+                    raise unknown_command()
+                case _:
+                    raise AssertionError(event)
+        except MySQLError as error:
+            return protocol.send_error(error)
+
+    async def _ask_relay(self, sql: str) -> ResultSet | None:
+        self._connection.doing(QUERY, now=self.server.clock(), info=_shown(sql))
+        result = await answer(sql, session=self._session, connections=self.server.connections)
+        await self._note_kill()
+        other, self._connection.interrupting = self._connection.interrupting, None
+        if other is not None and other.interrupt is not None:
+            await other.interrupt()
+        return result
+
+    async def _result(self, sql: str, *, binary: bool = False) -> bytes:
+        result = await self._ask_relay(sql)
+        self._protocol.status = self._session.status
+        if result is not None:
+            return self._protocol.send_result_set(result, binary=binary)
+        return self._protocol.send_ok(warnings=len(self._session.notes))
+
+    async def _note_kill(self) -> None:
+        killed, self._connection.killed = self._connection.killed, None
+        if killed is not None:
+            change = kill_of(killed.thread_id, killed.user, killed.host)
+            await self._session.properties.administration.note(change, by=self._session, refusal="")
+
+    def _statistics(self) -> str:
+        connections = self.server.connections
+        return f"Uptime: {connections.uptime_seconds()}  Threads: {len(connections)}"
+
+    def _register(self, event: RegisterReplica) -> bytes:
+        session = self._session
+        if REPLICATION not in session.rights:
+            # A source answers 1045 here, and 1227 to a dump command.
+            self._login.note_attempt(is_refused=True)
+            raise access_denied(session.user, session.host, using_password=True)
+        self._connection.registered = event
+        return self._protocol.send_ok()
+
+    async def _dump(self, command: BinlogDump | BinlogDumpGtid) -> None:
+        """Serve a dump command to its end. The connection is closed after it in any case."""
+        # Other programs with the same attributes do not register.
+        is_server = self._login.is_server and self._connection.registered is not None
+        try:
+            self._session.require(REPLICATION, privilege="REPLICATION SLAVE")
+            request = request_of(command, self._session, is_server=is_server)
+            request = replace(request, end=self._connection.end)
+        except MySQLError as error:
+            sender = sender_of(command, self._session, is_server=is_server)
+            self.server.connections.refuse_dump(self._connection, sender, error)
+            await self._refuse_dump(error)
+            return
+        self._login.note_attempt(is_refused=False)
+        self._protocol.begin_dump(command)
+        dump = ClientDump(self.server, self._connection, self._wire.stream, request)
+        try:
+            with dump.registered():
+                if await dump.run():
+                    self._protocol.continue_at(dump.next_sequence)
+                    await self._wire.send(self._protocol.end_dump())
+        except MySQLError as error:
+            self._protocol.continue_at(dump.next_sequence)
+            await self._refuse_dump(error)
+
+    async def _refuse_dump(self, error: MySQLError) -> None:
+        """Send the error. If it stops a replica for good, the other members are notified first:
+        this node could die, and nobody would know that the replica has stopped.
+        """
+        try:
+            if refusal_of(error):
+                with trio.move_on_after(TELL_SECONDS_MAX):
+                    await self.server.tell_members()
+        finally:
+            await self._farewell(error)
+
+
+def _shown(sql: str) -> str:
+    """A statement's text for SHOW PROCESSLIST; empty if it may contain a password."""
+    first = sql.lstrip()[:6].upper()
+    return sql[: INFO_CHARACTERS_MAX + 1] if first.startswith(("SHOW", "SELECT")) else ""

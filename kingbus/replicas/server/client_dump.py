@@ -1,0 +1,165 @@
+"""A dump on a client's connection: its stream, the client's acknowledgements, and how it ends."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+
+import trio
+
+from kingbus import metrics
+from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.log import get_logger
+from kingbus.mysql.errors import (
+    MySQLError,
+    ProtocolError,
+    internal_error,
+    mariadb_replaced,
+    next_log_not_found,
+    replaced_by_same_replica,
+)
+from kingbus.replicas.connections import Connection, RunningDump
+from kingbus.replicas.dump.request import ALL_SENT, DumpProgress, DumpRequest
+from kingbus.replicas.server.context import ServerContext
+from kingbus.replicas.server.filter_record import record_filter
+from kingbus.replicas.wire.streams import SendingSink, Stream, socket_of
+
+RECEIVE_BYTES = 64 * 1024
+
+_log = get_logger("binlog_server")
+
+
+class ClientDump:
+    """One dump, up to the last event. `Client` then ends the stream."""
+
+    def __init__(
+        self,
+        server: ServerContext,
+        connection: Connection,
+        stream: Stream,
+        request: DumpRequest,
+    ) -> None:
+        self._server = server
+        self._connection = connection
+        self._stream = stream
+        if connection.login is not None and connection.login.tables:
+            folds = server.properties.variable("lower_case_table_names") not in {None, "0"}
+            tables = TablePatterns.of(connection.login.tables, ignore_case=folds)
+            request = replace(request, tables=tables)
+        self._dump = RunningDump(request=request, progress=DumpProgress())
+
+    @property
+    def next_sequence(self) -> int:
+        """The number of the packet that ends the stream."""
+        return self._dump.progress.next_sequence
+
+    @contextmanager
+    def registered(self) -> Iterator[None]:
+        """Register the dump in metrics and status, and end an older dump of the same replica."""
+        dump, request, thread_id = self._dump, self._dump.request, self._connection.thread_id
+        self._server.connections.begin_dump(self._connection, dump)
+        metrics.DUMP_CLIENTS.inc()
+        self._measure_acks()
+        _log.info(
+            "dump begins",
+            thread_id=thread_id,
+            host=self._connection.host,
+            replica_uuid=request.replica_uuid,
+            server_id=request.server_id,
+        )
+        try:
+            yield
+        finally:
+            metrics.DUMP_CLIENTS.dec()
+            self._server.connections.end_dump(self._connection)
+            if request.end is not None and dump.progress.state == ALL_SENT:
+                self._server.recovered.add(self._connection.user)
+            self._measure_acks()
+            _log.info("dump ends", thread_id=thread_id)
+
+    def _measure_acks(self) -> None:
+        """Update the semi-sync metrics when a dump starts or ends; one replica may have two."""
+        dump = self._dump
+        if not dump.request.semi_sync:
+            return
+        connections, measured = self._server.connections, self._server.semi_sync
+        measured.clients(connections.semi_sync_clients())
+        if dump.label in connections.acknowledging():
+            measured.measure(dump.label, partial(connections.unacknowledged_bytes, dump.label))
+        else:
+            measured.forget(dump.label)
+
+    async def run(self) -> bool:
+        """Send events until the dump ends. Raises the MySQLError for the client.
+
+        False if nothing may follow, because the client has disconnected or received half a packet.
+        """
+        dump, sink = self._dump, SendingSink(self._stream)
+        failure: MySQLError | None = None
+        finished = False
+        with dump.scope:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._drain, sink, nursery.cancel_scope)
+                try:
+                    await record_filter(self._connection, dump.request, nursery)
+                    await self._server.dumper(dump.request, sink=sink, progress=dump.progress)
+                    finished = True
+                except MySQLError as error:
+                    failure = error
+                except (trio.BrokenResourceError, trio.ClosedResourceError):
+                    pass
+                except Exception:  # noqa: BLE001 - the replica is told, the others are not touched
+                    _log.exception("a dump failed", thread_id=self._connection.thread_id)
+                    failure = internal_error("the dump failed; the relay's log says why")
+                nursery.cancel_scope.cancel()
+        if dump.replaced:
+            at, request = dump.progress, dump.request
+            is_mariadb = self._server.properties.flavor == MARIADB
+            replaced = mariadb_replaced if is_mariadb else replaced_by_same_replica
+            failure = replaced(request.file_name, request.position, at.file, at.position)
+        elif dump.overtaken:
+            failure = self._overtaken()
+        elif dump.refused is not None:
+            failure = dump.refused
+        if sink.is_broken:
+            return False
+        if failure is not None:
+            dump.failure = failure
+            metrics.DUMP_REFUSED.inc()
+            _log.warning(
+                "a dump was refused",
+                thread_id=self._connection.thread_id,
+                host=self._connection.host,
+                replica_uuid=dump.request.replica_uuid,
+                server_id=dump.request.server_id,
+                reason=failure.message,
+            )
+            raise failure
+        return finished
+
+    def _overtaken(self) -> MySQLError:
+        """Error 1236 stops a replica for good, so it is only sent if the file is really purged."""
+        at, request = self._dump.progress, self._dump.request
+        if any(name == at.file for name, _ in self._server.properties.binlog_files()):
+            return internal_error("the log was purged during the dump; try again later")
+        return next_log_not_found(request.file_name, request.position, at.file, at.position)
+
+    async def _drain(self, sink: SendingSink, gone: trio.CancelScope) -> None:
+        """Read what the client sends during a dump, until it closes or the dump ends.
+
+        Semi-sync acknowledgements are recorded. Anything else is ignored, as by a source.
+        """
+        dump = self._dump
+        try:
+            if (plain := socket_of(self._stream)) is not None:
+                # Most replicas never send anything, and waiting in `receive_some` takes 2 kB more.
+                await trio.lowlevel.wait_readable(plain)
+            while data := await self._stream.receive_some(RECEIVE_BYTES):
+                if dump.request.semi_sync:
+                    dump.acks.receive(data)
+        except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError):
+            pass
+        finally:
+            sink.hurry()
+        gone.cancel()

@@ -1,0 +1,266 @@
+"""A client's login: TLS, its password, the delay after failures, and the start of its session."""
+
+import ssl
+
+import trio
+
+from kingbus import metrics
+from kingbus.accounts.users import ServerUser
+from kingbus.log import get_logger
+from kingbus.mysql import programs
+from kingbus.mysql.constants import (
+    NEWER_FORMS,
+)
+from kingbus.mysql.errors import (
+    MySQLError,
+    access_denied,
+    internal_error,
+)
+from kingbus.mysql.server import (
+    CheckPassword,
+    Event,
+    LoginAccepted,
+    LoginRefused,
+    LoginRequest,
+    Phase,
+    Send,
+    TlsRequested,
+)
+from kingbus.net.connection_limits import Slot
+from kingbus.replicas.connections import Connection
+from kingbus.replicas.server.client_wire import ClientWire
+from kingbus.replicas.server.context import ServerContext
+from kingbus.replicas.server.session_rights import check_login
+from kingbus.replicas.wire.compressed_stream import CompressedStream
+from kingbus.replicas.wire.secure_stream import accept_tls
+from kingbus.security.requirement import Secured, secured
+from kingbus.sql.queries import Session
+
+LOGIN_SECONDS_MAX = 10.0
+"""MySQL's connect_timeout."""
+
+
+_log = get_logger("binlog_server")
+
+
+class ClientLogin:
+    """The login of one connection. `server` is the one that has it now; see `_hand_over`."""
+
+    def __init__(
+        self, server: ServerContext, connection: Connection, wire: ClientWire, slot: Slot
+    ) -> None:
+        self.server = server
+        self._connection = connection
+        self._wire = wire
+        self._protocol = wire.protocol
+        self._slot = slot
+        self.is_server = False  # by its attributes, it may be one
+        self._is_prompt = False
+        self._replica = ""
+        self.user = ""
+        self._owes_password = False  # its scramble was not accepted
+        self._delayed_seconds = 0.0
+
+    async def run(self) -> bool:
+        """Whether the client is logged in. Raises ClientGoneError and ProtocolError."""
+        try:
+            with trio.move_on_after(LOGIN_SECONDS_MAX):
+                return await self._authenticate()
+        finally:
+            if self._owes_password and not self._connection.stopping:
+                self._count_failure(self.user, reason="the client did not complete the login")
+        _log.info("a client took too long to log in", host=self._connection.host)
+        return False
+
+    async def _authenticate(self) -> bool:
+        users, connection = self.server.users, self._connection
+        found: ServerUser | None = None
+        account = users.account("", None)
+        while True:
+            match await self._event():
+                case TlsRequested(unread=unread):
+                    context, fingerprint = self.server.login_context, self.server.fingerprint
+                    assert context is not None
+                    connection.secured = await self._secure(context, unread)
+                    self._protocol.tls_started(fingerprint)
+                case LoginRequest(user=user, attributes=attributes):
+                    self.user = user
+                    self.is_server = programs.is_server(attributes)
+                    self._is_prompt = programs.is_prompt(attributes)
+                    self._replica = programs.replica_of(attributes, self._connection.host)
+                    found = users.find(user, self._connection.host)
+                    account = users.account(user, found)
+                    passes_through = found is not None and found.queries is not None
+                    self._protocol.set_account(account, passes_through=passes_through)
+                case CheckPassword(password=password):
+                    self._slot.mark_active()
+                    matches = await trio.to_thread.run_sync(
+                        users.check_password,
+                        account,
+                        password,
+                        limiter=self.server.password_limiter,
+                    )
+                    if matches and found is not None:
+                        users.remember(found, password)
+                    self._slot.mark_idle()
+                    self._protocol.password_checked(matches=matches)
+                case LoginAccepted(database=database):
+                    assert found is not None, "it has a password"
+                    self._owes_password = False
+                    return await self._accept(found, database)
+                case LoginRefused() as refused:
+                    self._owes_password = False
+                    return await self._refuse(refused)
+                case event:
+                    raise AssertionError(event)
+
+    async def _secure(self, context: ssl.SSLContext, unread: bytes) -> Secured:
+        """Begin TLS. Raises trio.BrokenResourceError."""
+        try:
+            self._wire.stream, negotiated = await accept_tls(
+                self._wire.stream, context, unread=unread
+            )
+        except trio.BrokenResourceError as error:
+            if isinstance(error.__cause__, ssl.SSLCertVerificationError):
+                _log.warning(
+                    "a client's certificate was refused",
+                    host=self._connection.host,
+                    reason=error.__cause__.verify_message,
+                    hint="`kingbus ca issue` makes a new one, unless tls.server.ca names others",
+                )
+            elif isinstance(error.__cause__, ssl.SSLError):
+                _log.info(
+                    "a client's TLS handshake failed",
+                    host=self._connection.host,
+                    reason=error.__cause__.reason or str(error.__cause__),
+                )
+            raise
+        return secured(*negotiated)
+
+    async def _accept(self, login: ServerUser, database: str) -> bool:
+        connection = self._connection
+        reason = ""
+        if self.server.revoked.include(connection.secured):
+            reason = f"the certificate {connection.secured.subject} was revoked"
+        elif not login.require.is_met(connection.secured):
+            reason = f"it requires {login.require}, the client has {connection.secured}"
+        if reason:
+            refused = LoginRefused(user=login.name, using_password=True, error=None)
+            return await self._refuse(refused, reason=reason)
+        connection.login, connection.end = login, login.end
+        await self._delay(self.server.failed_logins.succeeded(connection.host))
+        if not self._hand_over(login):
+            await self._wire.farewell(
+                access_denied(login.name, connection.host, using_password=True)
+            )
+            return False
+        server = self.server
+        if server.has_identity and not await server.has_identity() and self.is_server:
+            # A replica would remember a server uuid that is about to change.
+            await self._wire.farewell(
+                internal_error("this node is still starting; try again later")
+            )
+            return False
+        codec = self._protocol.compression()
+        properties = (
+            server.properties if connection.end is None else server.properties.as_of(connection.end)
+        )
+        if connection.end is None and (login.queries is not None or login.tables):
+            properties = properties.with_rising_names()
+        session = Session(
+            thread_id=connection.thread_id,
+            user=login.name,
+            host=connection.host,
+            rights=login.rights,
+            account_host=login.host.text,
+            requirement=login.require,
+            bound_to=login.channel,
+            is_filtered=bool(login.tables),
+            properties=properties,
+            # Both restart the packet numbers; see the decision on compression.
+            offers_semi_sync=properties.semi_sync and codec is None,
+            offers_tls=server.ssl_context is not None,
+            tls=(connection.secured.protocol, connection.secured.cipher),
+            is_server=self.is_server,
+            may_be_connector=not self._is_prompt,
+            replica=self._replica,
+            clock=server.clock,
+            check_login=self.check,
+        )
+        try:
+            self._begin(session, login, database)
+        except MySQLError as error:
+            await self._wire.farewell(error)
+            return False
+        connection.session = session
+        self._slot.mark_authenticated()
+        await self._wire.send(self._protocol.accept_login())
+        if codec is not None:
+            self._wire.stream = self._wire.compressed = CompressedStream(self._wire.stream, codec)
+        return True
+
+    def _begin(self, session: Session, login: ServerUser, database: str) -> None:
+        if login.queries is None:
+            session.use(database)
+        elif self._protocol.capabilities & NEWER_FORMS:
+            raise internal_error(f"user {login.name} has changed during the login; connect again")
+        else:
+            session.database = database  # the source judges it, if it is ever needed
+
+    async def _delay(self, seconds: float) -> None:
+        """Wait until this login has been delayed by `seconds` in all."""
+        before = self._delayed_seconds
+        if seconds > before:
+            if not before:
+                metrics.SERVER_LOGINS_DELAYED.inc()
+            self._delayed_seconds = seconds
+            await trio.sleep(seconds - before)
+
+    def note_attempt(self, *, is_refused: bool) -> None:
+        if self.is_server:  # a person's typing error is no fault of the cluster
+            host = self._connection.host
+            self.server.attempts.note(host, is_refused=is_refused, now=trio.current_time())
+
+    def _count_failure(self, user: str, **more: str) -> float:
+        """Returns the seconds by which the answer is to be delayed."""
+        host = self._connection.host
+        metrics.SERVER_LOGIN_FAILURES.inc()
+        self.note_attempt(is_refused=True)
+        _log.warning("a login was refused", user=user[:64], host=host, **more)
+        return self.server.failed_logins.failed(host)
+
+    async def _refuse(self, refused: LoginRefused, **more: str) -> bool:
+        host = self._connection.host
+        await self._delay(self._count_failure(refused.user, **more))
+        error = refused.error or access_denied(
+            refused.user, host, using_password=refused.using_password
+        )
+        await self._wire.farewell(error)
+        return False
+
+    async def _event(self) -> Event:
+        while isinstance(event := await self._wire.event(), Send):
+            if self._protocol.phase is Phase.FULL_AUTH:
+                # This request already tells a client that its guess was wrong.
+                self._owes_password = True
+                await self._delay(self.server.failed_logins.penalty(self._connection.host))
+            await self._wire.send(event.data)
+        return event
+
+    def _hand_over(self, login: ServerUser) -> bool:
+        """Pass the connection to the channel that the user is bound to; False without one."""
+        server, connection = self.server, self._connection
+        bound = login.channel
+        if bound == server.channel or (not bound and connection.end is None):
+            return True
+        other = server.server_of(bound)
+        if other is None or not other.connections.take(connection):
+            return False
+        server.connections.remove(connection)
+        server.note_handed_over(connection)
+        self.server = other
+        return True
+
+    def check(self) -> None:
+        """Raises MySQLError if the login is no longer valid."""
+        check_login(self._connection, self.server)

@@ -1,0 +1,99 @@
+"""Moves bytes between a client's socket and the protocol, with deadlines for sending."""
+
+import secrets
+
+import trio
+
+from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.mysql import auth
+from kingbus.mysql.constants import (
+    CACHING_SHA2_PASSWORD,
+    MYSQL_NATIVE_PASSWORD,
+    SALT_SIZE,
+)
+from kingbus.mysql.errors import (
+    MySQLError,
+)
+from kingbus.mysql.server import (
+    NEED_DATA,
+    Event,
+    ServerConnection,
+    Wait,
+)
+from kingbus.replicas.connections import Connection
+from kingbus.replicas.server.client_dump import RECEIVE_BYTES
+from kingbus.replicas.server.context import ServerContext
+from kingbus.replicas.wire.compressed_stream import CompressedStream
+from kingbus.replicas.wire.streams import Stream
+from kingbus.texts import plain
+
+VERSION_CHARACTERS_MAX = 60
+"""MySQL's limit for the version string."""
+
+ANSWER_SECONDS_MAX = 60.0
+"""MySQL's net_write_timeout, for answers; dumps have a longer one, see `streams`."""
+
+FAREWELL_SECONDS_MAX = 1.0
+"""The limit for sending the last packet of a connection that is being closed."""
+
+
+class ClientGoneError(Exception):
+    """The client closed, or stopped reading."""
+
+
+class ClientWire:
+    """The login replaces `stream` when TLS or compression begins."""
+
+    def __init__(
+        self, server: ServerContext, connection: Connection, stream: trio.SocketStream
+    ) -> None:
+        self.stream: Stream = stream
+        self.socket = stream.socket
+        self.compressed: CompressedStream | None = None
+        self.is_sending = False
+        self.protocol = ServerConnection(
+            server_version=greeted_version(server.properties.version),
+            thread_id=connection.thread_id,
+            salt=auth.make_salt(secrets.token_bytes(SALT_SIZE)),
+            rsa_key=server.rsa_key,
+            offer_tls=server.ssl_context is not None,
+            require_tls=server.require_tls,
+            auth_plugin=greeted_plugin(server.properties.flavor),
+            offer_newer_forms=not server.passes_through,
+        )
+
+    async def send(self, data: bytes) -> None:
+        with trio.move_on_after(ANSWER_SECONDS_MAX) as deadline:
+            self.is_sending = True
+            await self.stream.send_all(data)
+            self.is_sending = False
+        if deadline.cancelled_caught:
+            raise ClientGoneError
+
+    async def farewell(self, error: MySQLError) -> None:
+        """Send the last packet of a connection, if the client still reads."""
+        if self.is_sending:
+            return  # it would become part of an answer
+        with trio.move_on_after(FAREWELL_SECONDS_MAX, shield=True):
+            await self.stream.send_all(self.protocol.send_error(error))
+
+    async def event(self) -> Event:
+        """The next event; the caller has to perform a `Send`. Raises ClientGoneError."""
+        while isinstance(event := self.protocol.next_event(), Wait):
+            assert event is NEED_DATA, "an answer is owed"
+            data = await self.stream.receive_some(RECEIVE_BYTES)
+            if not data:
+                raise ClientGoneError
+            self.protocol.receive_data(data)
+        return event
+
+
+def greeted_plugin(flavor: str) -> str:
+    """The login plugin in the greeting: MariaDB's clients may not have MySQL's default."""
+    return MYSQL_NATIVE_PASSWORD if flavor == MARIADB else CACHING_SHA2_PASSWORD
+
+
+def greeted_version(version: str) -> str:
+    """The version in the greeting: MariaDB 10 adds a prefix that old replicas can read."""
+    version = plain(version, VERSION_CHARACTERS_MAX)
+    return f"5.5.5-{version}" if version.startswith("10.") and "MariaDB" in version else version

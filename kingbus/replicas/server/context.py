@@ -1,0 +1,65 @@
+"""What a connection uses of the binlog server that accepted it. `BinlogServer` implements it."""
+
+import ssl
+from collections.abc import Awaitable, Callable
+from typing import Protocol
+
+import trio
+
+from kingbus import metrics
+from kingbus.accounts.users import FailedLogins, Users
+from kingbus.mysql import auth
+from kingbus.replicas.attempts import Attempts
+from kingbus.replicas.connections import Connection, ConnectionRegistry
+from kingbus.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.replicas.proxy.source_access import SourceAccess
+from kingbus.replicas.wire.streams import SendingSink
+from kingbus.security.revocations import Revocations
+from kingbus.sql.queries import ServerProperties
+
+
+class Dumper(Protocol):
+    """Sends what a dump request asks for, until its end, an error, or cancellation.
+
+    Raises DumpRefusedError to end the stream with an ERR packet. `sink` gets complete packets,
+    numbered from 1; `progress.next_sequence` is always the number of the next one.
+    """
+
+    async def __call__(
+        self, request: DumpRequest, *, sink: SendingSink, progress: DumpProgress
+    ) -> None: ...
+
+
+class ServerContext(Protocol):
+    """What all connections of one channel share. `BinlogServer` documents the attributes."""
+
+    channel: int
+    properties: ServerProperties
+    dumper: Dumper
+    clock: Callable[[], float]
+    connections: ConnectionRegistry
+    semi_sync: metrics.SemiSyncMetrics
+    recovered: set[str]
+    has_identity: Callable[[], Awaitable[bool]] | None
+    tell_members: Callable[[], Awaitable[None]]
+    source_access: SourceAccess | None
+
+    # Logins
+    passes_through: bool
+    users: Users
+    revoked: Revocations
+    failed_logins: FailedLogins
+    attempts: Attempts
+    password_limiter: trio.CapacityLimiter
+    rsa_key: auth.RsaKey
+    ssl_context: ssl.SSLContext | None
+    fingerprint: bytes
+    require_tls: bool
+
+    @property
+    def login_context(self) -> ssl.SSLContext | None: ...
+
+    # Handing a connection over to another channel
+    @property
+    def server_of(self) -> "Callable[[int], ServerContext | None]": ...
+    def note_handed_over(self, connection: Connection) -> None: ...

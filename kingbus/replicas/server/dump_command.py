@@ -1,0 +1,80 @@
+"""Makes a dump request of a client's dump command and the user variables it has set."""
+
+from kingbus.binlog.gtid import GtidsHad
+from kingbus.binlog.header import FIRST_POSITION
+from kingbus.binlog.mariadb_gtid import MARIADB, Position
+from kingbus.mysql.commands import BinlogDump, BinlogDumpGtid
+from kingbus.mysql.constants import MARIADB_SEND_ANNOTATE_ROWS, DumpFlag
+from kingbus.mysql.errors import gtid_mode_not_on, unknown_command
+from kingbus.replicas.dump.request import DumpRequest, decode_gtid_set, parse_position
+from kingbus.replicas.server.served_properties import ServedProperties
+from kingbus.sql.queries import Session
+from kingbus.texts import plain
+
+
+def sender_of(
+    command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool
+) -> DumpRequest:
+    """Who asks, without what is asked for: all that is known if `request_of` fails."""
+    return DumpRequest(
+        kind="position",
+        non_blocking=_is_non_blocking(command),
+        server_id=command.server_id,
+        replica_uuid=plain(session.user_variables.replica_uuid),
+        is_server=is_server,
+    )
+
+
+def _is_non_blocking(command: BinlogDump | BinlogDumpGtid) -> bool:
+    """Without a server id a dump never waits for more, whatever the flag says."""
+    return bool(command.flags & DumpFlag.NON_BLOCK) or command.server_id == 0
+
+
+def request_of(
+    command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool = False
+) -> DumpRequest:
+    """What the command asks for; `is_server` as in DumpRequest. Raises MySQLError if that cannot be
+    served.
+    """
+    properties = session.properties
+    variables = session.user_variables
+    gtid_set: GtidsHad | None = None
+    until: Position | None = None
+    is_mariadb = properties.flavor == MARIADB
+    if is_mariadb and isinstance(command, BinlogDumpGtid):
+        raise unknown_command()
+    if is_mariadb and variables.mariadb_position is not None:
+        gtid_set = parse_position(variables.mariadb_position)
+        if variables.mariadb_until is not None:
+            until = parse_position(variables.mariadb_until)
+    elif isinstance(command, BinlogDumpGtid):
+        if properties.gtid_mode != "ON":
+            raise gtid_mode_not_on(properties.gtid_mode)
+        gtid_set = decode_gtid_set(command.gtid_set)
+    flags = command.flags
+    return DumpRequest(
+        kind="position" if gtid_set is None else "gtid",
+        # A MariaDB replica that reconnects also sends file and position, which are to be ignored.
+        file_name="" if isinstance(gtid_set, Position) else command.file,
+        position=FIRST_POSITION if isinstance(gtid_set, Position) else command.position,
+        gtid_set=gtid_set,
+        mariadb_capability=variables.mariadb_capability,
+        until=until,
+        strict=str(variables.get("slave_gtid_strict_mode") or 0) not in {"0", "OFF"},
+        ignores_duplicates=str(variables.get("slave_gtid_ignore_duplicates") or 0)
+        not in {"0", "OFF"},
+        wants_annotations=is_mariadb and bool(flags & MARIADB_SEND_ANNOTATE_ROWS),
+        non_blocking=_is_non_blocking(command),
+        # This bit has another meaning for MariaDB's clients.
+        heartbeat_v2_accepted=bool(flags & DumpFlag.USE_HEARTBEAT_EVENT_V2)
+        and not variables.speaks_mariadb
+        and not is_mariadb,
+        heartbeat_period_s=variables.heartbeat_period_s,
+        checksum=variables.checksum,
+        server_id=command.server_id,
+        replica_uuid=plain(variables.replica_uuid),
+        is_server=is_server,
+        rising_names=properties.rising_names if isinstance(properties, ServedProperties) else None,
+        # If semi-sync is not offered, the request is ignored, as by a source without the plugin.
+        semi_sync=variables.wants_semi_sync and session.offers_semi_sync,
+    )

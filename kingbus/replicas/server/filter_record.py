@@ -1,0 +1,36 @@
+"""Keeps a server that reads with a filter on record, so that it never becomes the source."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import trio
+
+from kingbus.mysql.errors import MySQLError
+from kingbus.replicas.connections import Connection
+from kingbus.replicas.dump.request import DumpRequest
+from kingbus.state.filtered_replicas import replica_key
+
+RENEW_SECONDS: Final = 1.0
+
+
+async def record_filter(
+    connection: Connection, request: DumpRequest, nursery: trio.Nursery
+) -> None:
+    """Returns once the dump may begin. `nursery` must end with it. Raises MySQLError."""
+    login, session = connection.login, connection.session
+    if login is None or session is None or not (login.tables and request.is_server):
+        return
+    key = replica_key(request.replica_uuid, request.server_id)
+    note = partial(session.properties.administration.note_filtered, key, login.name)
+    await note()
+    nursery.start_soon(_renew, note)
+
+
+async def _renew(note: Callable[[], Awaitable[None]]) -> None:
+    """An operator may declare the server reseeded although it still reads with the filter."""
+    while True:
+        await trio.sleep(RENEW_SECONDS)
+        with suppress(MySQLError):
+            await note()

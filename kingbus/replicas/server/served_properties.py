@@ -1,0 +1,461 @@
+"""The properties that this node reports as a source: identity, version, GTID sets, files, receiver.
+
+The cluster's server id and server uuid are derived from a number in the log or the cluster id,
+so every node computes the same ones. `sql.queries` answers statements from them. Values that
+replicas read are never None.
+"""
+
+import hashlib
+import socket
+import uuid
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from copy import copy
+from dataclasses import replace
+from functools import cache
+from typing import Protocol
+
+import trio
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MYSQL, Position, is_key, split_key
+from kingbus.binlog.mariadb_order import state_text
+from kingbus.inputs.addresses import Address
+from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
+from kingbus.pb.record_pb2 import FileRow
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.relay.ended_log import EndedLog, files_until
+from kingbus.relay.gtid_position import position_before
+from kingbus.relay.log_end import LogEnd
+from kingbus.relay.served_rows import PurgedWhileReadingError
+from kingbus.replicas.nodes.distribution import Spreading
+from kingbus.servers.server_info import POSITION, mariadb_uuid, reported_address
+from kingbus.sql.administration import Administration, Note
+from kingbus.sql.binlog_events import read_binlog_events
+from kingbus.sql.queries import BinlogEventRow
+from kingbus.sql.replica_status import ReceiverRow
+from kingbus.sql.source_list import SourceNode
+from kingbus.state.contents import FIRST_POSITION
+from kingbus.state.relay_state import RelayState
+from kingbus.state.rising_names import RisingNames
+
+UNKNOWN_VERSION = "8.4.0-kingbus"
+"""In the greeting while no source is known. Replicas of all versions accept it."""
+
+
+@cache
+def derive_server_id(cluster_id: int) -> int:
+    """A cluster's server id, between 2^30 and 2^31: operators rarely choose ids in that range."""
+    digest = hashlib.sha1(b"kingbus server id" + cluster_id.to_bytes(8, "big"))  # noqa: S324
+    return int.from_bytes(digest.digest()[:4], "big") & 0x3FFFFFFF | 0x40000000
+
+
+@cache
+def derive_server_uuid(cluster_id: int) -> str:
+    """A cluster's server uuid."""
+    digest = hashlib.sha1(b"kingbus server uuid" + cluster_id.to_bytes(8, "big"))  # noqa: S324
+    return str(uuid.UUID(bytes=digest.digest()[:16], version=5))
+
+
+class ClusterIdentity:
+    """The cluster's server id and uuid, as the source and replicas see them, equal on every node.
+
+    The source's configuration can override the derived ones. `drawn` returns the number that
+    replaces the cluster id, or 0; see `daemon.identity`.
+    """
+
+    def __init__(
+        self, cluster_id: int, state: Callable[[], RelayState], drawn: Callable[[], int] = int
+    ) -> None:
+        self._cluster_id = cluster_id
+        self._state = state
+        self._drawn = drawn
+
+    @property
+    def _derived_id(self) -> int:
+        return derive_server_id(self._drawn() or self._cluster_id)
+
+    @property
+    def _derived_uuid(self) -> str:
+        return derive_server_uuid(self._drawn() or self._cluster_id)
+
+    @property
+    def server_id(self) -> int:
+        """The cluster's server id."""
+        return self.server_id_of(self._state().source_config)
+
+    @property
+    def server_uuid(self) -> str:
+        """The cluster's server uuid."""
+        return self.server_uuid_of(self._state().source_config)
+
+    def reported(self, source: str) -> tuple[str, int]:
+        """The host and port that are reported to this source; see `reported_address`."""
+        return reported_address(
+            self._state().servers, 0, hostname=socket.gethostname(), source=source
+        )
+
+    @property
+    def group_name(self) -> str:
+        """The name of the group of nodes for MySQL's managed source list; it never changes."""
+        return self._derived_uuid
+
+    def server_id_of(self, config: SourceConfig | None) -> int:
+        """The server id with a configuration, which need not be the current one."""
+        return (config.server_id if config is not None else 0) or self._derived_id
+
+    def server_uuid_of(self, config: SourceConfig | None) -> str:
+        """The server uuid with a configuration."""
+        return (config.server_uuid if config is not None else "") or self._derived_uuid
+
+
+class ReceiverStatus(Protocol):
+    """The status of the receiver."""
+
+    @property
+    def status(self) -> str: ...
+    @property
+    def error(self) -> str: ...
+    @property
+    def address(self) -> str: ...
+    @property
+    def seconds_behind_source(self) -> int | None: ...
+
+
+class Purge(Protocol):
+    """Makes the cluster purge files; returns notes, raises MySQLError."""
+
+    async def __call__(self, *, to: str, before: float | None) -> Sequence[Note]: ...
+
+
+class ServedBefore(Protocol):
+    """Files that are served from the archive after they were purged from the log."""
+
+    def files(self) -> Sequence[FileRow]:
+        """The files before the log's oldest, oldest first."""
+        ...
+
+    def purged(self) -> GtidSet:
+        """The transactions before all of them."""
+        ...
+
+
+def _error_number(status: ReceiverStatus) -> int:
+    """A replica's error number: 2003 while it retries, 13117 if it needs an operator."""
+    if not status.error:
+        return 0
+    return 13117 if status.status == "error" else 2003
+
+
+class ServedProperties(ClusterIdentity):
+    """Implements `ServerProperties` from the applied state.
+
+    `receiver` returns the status of the leader's receiver. `version` overrides the source's
+    version. `listening` returns the address for replicas, and `purge` purges files. With
+    `semi_sync` replicas may use it. `until_purge` returns the bytes that can still be written
+    before the file with this first index is purged.
+    """
+
+    def __init__(
+        self,
+        *,
+        cluster_id: int,
+        relay: ChannelLog,
+        receiver: Callable[[], Awaitable[ReceiverStatus]],
+        listening: Callable[[], Address | None],
+        hostname: str,
+        purge: Purge,
+        administration: Administration,
+        until_purge: Callable[[int], int],
+        version: str = "",
+        semi_sync: bool = False,
+        channel_name: str = "",
+        others: Callable[[], Mapping[str, "ServedProperties"]] = dict,
+        source_nodes: Callable[[], Sequence[SourceNode]] = tuple,
+        advertised: Callable[[], Address | None] = lambda: None,
+        drawn: Callable[[], int] = int,
+    ) -> None:
+        """`others` returns the properties of the other visible channels, by name, `source_nodes`
+        the nodes that serve this channel's replicas, and `advertised` where replicas reach this
+        one's listener, if that is configured.
+        """
+        self._advertised = advertised
+        self.channel_name = channel_name
+        self.source_nodes = source_nodes
+        self._spreading = Spreading()
+        self._others = others
+        super().__init__(cluster_id, lambda: relay.state, drawn)
+        self._relay = relay
+        self._receiver = receiver
+        self._listening = listening
+        self._version = version
+        self._purge = purge
+        self.administration = administration
+        self._until_purge = until_purge
+        self.semi_sync = semi_sync
+        self.before: ServedBefore | None = None
+        """Set if there is an archive."""
+        self.hostname = hostname
+        self.rising_names: Callable[[], RisingNames] | None = None
+        """Set for a client that is shown these in place of the served names."""
+
+    def with_rising_names(self) -> "ServedProperties":
+        """The properties for a connector, whose dumps then have these names too."""
+        shown = copy(self)
+        shown.rising_names = lambda: self._state().rising_names
+        return shown
+
+    def name_of_source_file(self, name: str) -> str:
+        """The rising name of a file of the newest session's source; it need not have arrived."""
+        state = self._state()
+        return state.rising_names.at_source(state.epoch, name)
+
+    def _name_of(self, file: FileRow) -> str:
+        return file.served_name if self.rising_names is None else self.rising_names().of(file)
+
+    def _own_address(self) -> Address | None:
+        own, advertised = self._listening(), self._advertised()
+        if own is None or advertised is None:
+            return own
+        return Address(host=advertised.host, port=advertised.port or own.port)
+
+    @property
+    def reached_at(self) -> tuple[str, int]:
+        """Host and port of this node's listener, by which failover tools name it."""
+        own = self._own_address()
+        if own is None:
+            return self.hostname, 0
+        return self.hostname if own.is_wildcard else own.host, own.port
+
+    def reported(self, source: str) -> tuple[str, int]:
+        """The cluster's listeners, this node's first."""
+        own, servers = self._own_address(), dict(self._state().servers)
+        if own is not None:
+            servers[0] = ServerConfig(started=True, address=str(own))  # not the id of any member
+        return reported_address(servers, 0, hostname=self.hostname, source=source)
+
+    def node_for(self, replica: str) -> str:
+        """The node that a replica should move to."""
+        return self._spreading.node_for(replica, self.source_nodes())
+
+    @property
+    def channels(self) -> Mapping[str, "ServedProperties"]:
+        """The properties of all channels that are shown here, by name, this one first."""
+        return {self.channel_name: self, **self._others()}
+
+    @property
+    def version(self) -> str:
+        """The version in the greeting, on which replicas' behaviour depends."""
+        source = self._state().source
+        own = source.source_version if source is not None else ""
+        return self._version or own or UNKNOWN_VERSION
+
+    @property
+    def gtid_mode(self) -> str:
+        """ON if the relay uses GTIDs, otherwise the source's value, which replicas must match."""
+        source, config = self._state().source, self._state().source_config
+        if source is None:
+            return "OFF" if config is not None and config.mode == POSITION else "ON"
+        if source.mode != POSITION:
+            return "ON"
+        # ON would promise dumps by GTID set. Each step towards ON starts a new file, whose
+        # transactions show the mode before the source is queried again.
+        has_gtids = source.gtid_mode == "ON" or self._has_gtids()
+        return "ON_PERMISSIVE" if has_gtids else source.gtid_mode or "OFF"
+
+    def _has_gtids(self) -> bool:
+        """Whether the newest file has transactions with GTIDs."""
+        state = self._state()
+        if not state.files:
+            return False
+        return state.executed != GtidSet.decode(state.previous_gtids(state.files[-1]))
+
+    @property
+    def flavor(self) -> str:
+        """`mysql` or `mariadb`: the source's, or the configured one before a source is known."""
+        state = self._state()
+        config = state.source_config
+        return state.flavor or (config.flavor if config is not None else "") or MYSQL
+
+    @property
+    def binlog_checksum(self) -> str:
+        """CRC32 or NONE, as in the newest file."""
+        files = self._state().files
+        return "NONE" if files and files[-1].start.checksum_algorithm == 0 else "CRC32"
+
+    @property
+    def port(self) -> int:
+        """The listener's port; 0 without a listener."""
+        address = self._listening()
+        return address.port if address is not None else 0
+
+    def gtid_executed(self) -> str:
+        """The visible transactions, on one line."""
+        return str(self._state().executed)
+
+    def gtid_binlog_pos(self) -> str:
+        """The last visible transaction of each MariaDB domain."""
+        return str(self._state().mariadb_position)
+
+    def gtid_binlog_state(self) -> str:
+        """The last visible transaction of each server in each MariaDB domain."""
+        return state_text(self._state().executed, self._state().mariadb_position)
+
+    def primary_ids(self) -> list[int]:
+        """The ids of the MariaDB servers that have been a source, or have written a transaction."""
+        state = self._state()
+        found = {split_key(key)[1] for key in state.executed.uuids() if is_key(key)}
+        ids = (each.rpartition("-")[2] for each in state.source_uuids)
+        named = {int(each) for each in ids if each.isdecimal()}
+        return sorted(found | {each for each in named if mariadb_uuid(each) in state.source_uuids})
+
+    async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
+        """The transactions before a position; None if no event of the log begins there."""
+        state = self._state()
+        row = state.file_named(file) if file else next(iter(state.files), None)
+        if row is None or position > row.end_position:
+            return None
+        try:
+            found = await position_before(self._relay, row, max(position, FIRST_POSITION))
+        except PurgedWhileReadingError:
+            return None
+        return None if found is None else str(found)
+
+    def gtid_purged(self) -> str:
+        """The transactions that a replica needs and that cannot be served, on one line."""
+        return str(self._purged())
+
+    def _purged(self) -> GtidSet:
+        state = self._state()
+        purged = self.before.purged() if self.before is not None else state.purged
+        return purged.subtract(given_up) if (given_up := state.given_up) else purged
+
+    def variable(self, name: str) -> str | None:
+        """The source's value of a variable."""
+        source = self._state().source
+        return source.variables.get(name) if source is not None else None
+
+    def binlog_files(self) -> Sequence[tuple[str, int]]:
+        """File names as clients see them, with visible sizes, oldest first."""
+        before = self.before.files() if self.before is not None else ()
+        return [(self._name_of(row), row.end_position) for row in (*before, *self._state().files)]
+
+    def visible_position(self) -> tuple[str, int] | None:
+        """File and position of the visible end."""
+        state = self._state()
+        return (self._name_of(state.files[-1]), state.visible.position) if state.files else None
+
+    def bytes_until_purge(self, file: str) -> int | None:
+        """Bytes that can still be written before this file is purged; None if it is not stored."""
+        row = self._state().file_named(file)
+        return None if row is None else self._until_purge(row.first_index)
+
+    async def receiver(self) -> ReceiverRow | None:
+        """The receiver's status for SHOW REPLICA STATUS."""
+        status = await self._receiver()
+        state = self._state()
+        config, source = state.source_config, state.source
+        if config is None or not config.addresses:
+            return None
+        host, _, port = (status.address or config.addresses[0]).rpartition(":")
+        return ReceiverRow(
+            state=status.status,
+            host=host.strip("[]"),
+            port=int(port),
+            user=config.user,
+            file=state.visible.file_name,
+            position=state.visible.position,
+            source_id=source.source_id if source is not None else 0,
+            source_uuid=source.source_uuid if source is not None else "",
+            executed=str(state.executed),
+            auto_position=config.mode != POSITION,
+            seconds_behind=status.seconds_behind_source,
+            error=status.error,
+            error_code=_error_number(status),
+            tls_mode=config.tls.mode,
+            tls_ca=config.tls.ca,
+            tls_cert=config.tls.cert,
+            tls_key=config.tls.key,
+            channel=self.channel_name,
+        )
+
+    def as_of(self, end: LogEnd) -> "ServedProperties":
+        """The properties as if the newest transaction were the one at `end`."""
+        return _PropertiesAsOf(self, end)
+
+    async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[Note]:
+        """PURGE BINARY LOGS."""
+        return await self._purge(to=to, before=before)
+
+    async def binlog_events(
+        self, file: str, position: int, offset: int, limit: int
+    ) -> Sequence[BinlogEventRow] | None:
+        """Events for SHOW BINLOG EVENTS."""
+        events = await read_binlog_events(self._relay, file, position, offset, limit)
+        if not events or self.rising_names is None:
+            return events
+        row = self._state().file_named(events[0].file)
+        return None if row is None else [self._renamed(event, row) for event in events]
+
+    def _renamed(self, event: BinlogEventRow, file: FileRow) -> BinlogEventRow:
+        state, info = self._state(), event.info
+        if event.event_type == "Rotate" and info:
+            name, _, position = info.rpartition(";")
+            info = (
+                f"{state.rising_names.after(file, state.served_name_after(file, name))};{position}"
+            )
+        return replace(event, file=self._name_of(file), info=info)
+
+
+class _PropertiesAsOf(ServedProperties):
+    """For a client that sees the log as it was at `end`; everything else comes from `live`.
+
+    Semi-sync is not offered, because nobody at the source may wait for a server that is being
+    recovered.
+    """
+
+    def __init__(self, live: ServedProperties, end: LogEnd) -> None:
+        vars(self).update(vars(live))
+        self.semi_sync = False
+        self.source_nodes = tuple
+        self._end = end
+
+    @property
+    def channels(self) -> Mapping[str, ServedProperties]:
+        return {self.channel_name: self}
+
+    def gtid_executed(self) -> str:
+        return str(self._end.executed)
+
+    def gtid_binlog_pos(self) -> str:
+        return str(Position.of(self._end.executed))
+
+    def gtid_binlog_state(self) -> str:
+        return state_text(self._end.executed, Position.of(self._end.executed))
+
+    async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
+        row = self._state().file_named(file) if file else None
+        end = self._end.ordinal, self._end.position
+        if row is not None and (row.ordinal, position) > end:
+            return None
+        return await super().binlog_gtid_pos(file, position)
+
+    def gtid_purged(self) -> str:
+        return str(self._purged().intersect(self._end.executed))
+
+    def binlog_files(self) -> Sequence[tuple[str, int]]:
+        before = self.before.files() if self.before is not None else ()
+        files = files_until((*before, *self._state().files), self._end)
+        return [(row.served_name, row.end_position) for row in files]
+
+    def visible_position(self) -> tuple[str, int] | None:
+        return self._end.file, self._end.position
+
+    async def receiver(self) -> ReceiverRow | None:
+        await trio.lowlevel.checkpoint()
+        return None
+
+    async def binlog_events(
+        self, file: str, position: int, offset: int, limit: int
+    ) -> Sequence[BinlogEventRow] | None:
+        log = EndedLog(self._relay, self._end)
+        return await read_binlog_events(log, file, position, offset, limit)

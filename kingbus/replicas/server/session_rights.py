@@ -1,0 +1,56 @@
+"""The effect of changed users and revoked certificates on clients that are logged in.
+
+Rights apply from the next statement on. A client whose user was dropped, or whose password has
+changed since the login, is refused then. A dump continues after a change of the password, so that
+this does not interrupt replicas; it ends if its user may no longer replicate. A client whose
+certificate was revoked is treated like one whose user was dropped.
+
+A session keeps the tables and the source account of its login, and is refused once they change. A
+dump whose tables change ends in a way that makes a replica connect again.
+"""
+
+from kingbus.accounts.users import REPLICATION, ServerUser
+from kingbus.mysql.errors import MySQLError, access_denied, internal_error, privilege_required
+from kingbus.replicas.connections import Connection
+from kingbus.replicas.server.context import ServerContext
+
+
+def check_login(connection: Connection, server: ServerContext) -> None:
+    """Before a statement: update the user's rights. Raises if the login is no longer valid."""
+    session, login = connection.session, connection.login
+    assert session is not None
+    assert login is not None
+    user = _user_now(connection, login, server)
+    has_password = user is not None and (session.changed_password or user.has_password_of(login))
+    if user is None or not has_password:
+        raise access_denied(session.user, session.host, using_password=True)
+    if (user.tables, user.queries) != (login.tables, login.queries):
+        raise _changed(user, "--tables" if user.tables != login.tables else "--queries-as")
+    if session.changed_password:
+        connection.login, session.changed_password = user, False
+    session.rights, session.bound_to = user.rights, user.channel
+
+
+def refusal_of_dump(connection: Connection, server: ServerContext) -> MySQLError | None:
+    """Why the connection's user may no longer read this channel; None if they may."""
+    assert connection.login is not None
+    user = _user_now(connection, connection.login, server)
+    if user is None:
+        return access_denied(connection.user, connection.host, using_password=True)
+    if REPLICATION not in user.rights:
+        return privilege_required("REPLICATION SLAVE")
+    return _changed(user, "--tables") if user.tables != connection.login.tables else None
+
+
+def _changed(user: ServerUser, option: str) -> MySQLError:
+    return internal_error(f"{option} of user {user.name} has changed; connect again")
+
+
+def _user_now(
+    connection: Connection, login: ServerUser, server: ServerContext
+) -> ServerUser | None:
+    """The user's present state; None if the connection may no longer belong to them."""
+    user = server.users.since(login)
+    if user is None or user.channel not in {0, server.channel}:
+        return None
+    return None if server.revoked.include(connection.secured) else user

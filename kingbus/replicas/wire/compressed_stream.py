@@ -1,0 +1,64 @@
+"""A connection with compressed frames, after both sides have agreed on them.
+
+Small frames are compressed on the event loop, large ones in a thread, since compressing releases
+the interpreter lock. Must not know packets.
+"""
+
+from typing import Final
+
+import trio
+
+from kingbus.mysql.compression import BytesLike, Codec, FrameReader, encode_frame, pieces
+from kingbus.replicas.wire.streams import Stream
+
+AT_ONCE_BYTES: Final = 16 << 10
+"""Compressed on the event loop: about 0.03 ms, less than the switch to a thread takes."""
+
+COMPRESSING_MAX: Final = 4
+"""Threads for all connections together; more would only compete for the cores."""
+
+_threads = trio.CapacityLimiter(COMPRESSING_MAX)
+
+
+class CompressedStream:
+    """Implements `streams.Stream`. One task may send while another one receives."""
+
+    def __init__(self, stream: Stream, codec: Codec) -> None:
+        self._stream = stream
+        self._codec = codec
+        self._reader = FrameReader(codec)
+        self._sequence = 0
+
+    def answer_follows(self) -> None:
+        """The next data sent is an answer, so its frames are numbered after the received ones."""
+        self._sequence = self._reader.next_sequence
+
+    async def send_all(self, data: BytesLike) -> None:
+        """Send complete frames, so that the client can read them without waiting for more."""
+        for piece in pieces(data):
+            if len(piece) <= AT_ONCE_BYTES:
+                frame = encode_frame(self._codec, piece, self._sequence)
+            else:
+                frame = await trio.to_thread.run_sync(
+                    encode_frame, self._codec, piece, self._sequence, limiter=_threads
+                )
+            self._sequence = (self._sequence + 1) & 0xFF
+            await self._stream.send_all(frame)
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
+        """The content of the next frame, of any size; empty at the end of the stream.
+
+        Raises ProtocolError for a malformed frame.
+        """
+        while True:
+            piece = self._reader.next_piece()
+            if piece:
+                return piece
+            if piece is None:
+                data = await self._stream.receive_some(max_bytes)
+                if not data:
+                    return b""
+                self._reader.feed(data)
+
+    async def aclose(self) -> None:
+        await self._stream.aclose()

@@ -1,0 +1,132 @@
+"""TLS on a replica's connection, on the server's side.
+
+trio's own TLS has to wait even where the socket has room. This one can also send at once, which is
+what counts where a thousand replicas get the same transaction. Nothing is sent while something is
+received: replies of TLS 1.3 are queued, and sent before the next data.
+"""
+
+import ssl
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from kingbus.replicas.wire.streams import FINISH_SECONDS_MAX, Stream, socket_of, taken_at_once
+
+TLS_BYTES: Final = 512 << 10
+"""Encrypted at once. Covers everything that a dump sends at once except the largest packets, of
+which each connection would hold two copies, one of them until it is closed.
+"""
+
+RECEIVED_BYTES: Final = 16 << 10
+"""Decrypted at once: a whole record."""
+
+
+class SecureStream:
+    """Implements `streams.Stream` and `streams.SendsAtOnce`, over another stream.
+
+    One task may send while another one receives.
+    """
+
+    def __init__(self, stream: Stream, context: ssl.SSLContext, *, unread: bytes) -> None:
+        """`unread` is what has already been read of the client's hello."""
+        self._stream = stream
+        self._socket = socket_of(stream)
+        self._came, self._leaves = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._came.write(unread)
+        self.tls = context.wrap_bio(self._came, self._leaves, server_side=True)
+
+    async def shake_hands(self) -> None:
+        """Raises trio.BrokenResourceError, after OpenSSL's alert has told a client why."""
+        while True:
+            try:
+                self.tls.do_handshake()
+            except ssl.SSLWantReadError:
+                await self.send_rest()
+                await self._take()
+            except ssl.SSLError as error:
+                with suppress(trio.BrokenResourceError), trio.move_on_after(FINISH_SECONDS_MAX):
+                    await self.send_rest()
+                raise trio.BrokenResourceError(f"TLS: {error}") from error
+            else:
+                break
+        if self.tls.version() != "TLSv1.3":
+            await self.send_rest()
+        # Otherwise these are session tickets. They go with the first answer, because not every
+        # client reads before it has asked for something.
+
+    async def _take(self) -> None:
+        data = await self._stream.receive_some(RECEIVED_BYTES)
+        if data:
+            self._came.write(data)
+        else:
+            self._came.write_eof()
+
+    @property
+    def sends_at_once(self) -> bool:
+        """Whether there is a socket below."""
+        return self._socket is not None
+
+    def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
+        """See `streams.SendsAtOnce`."""
+        self._encrypt(data)
+        if self._socket is None:
+            return False
+        leaves = self._leaves.read()
+        sent = taken_at_once(self._socket, leaves)
+        if sent == len(leaves):
+            return True
+        self._leaves.write(leaves[sent:])
+        return False
+
+    async def send_rest(self) -> None:
+        """Send what is encrypted and has not left yet."""
+        if leaves := self._leaves.read():
+            await self._stream.send_all(leaves)
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        """After a cancellation nothing more can be sent."""
+        view = memoryview(data)
+        for start in range(0, len(view), TLS_BYTES):
+            self._encrypt(view[start : start + TLS_BYTES])
+            await self.send_rest()
+
+    def _encrypt(self, data: bytes | bytearray | memoryview) -> None:
+        view = memoryview(data)
+        try:
+            while view:
+                view = view[self.tls.write(view) :]
+        except ssl.SSLError as error:
+            raise trio.BrokenResourceError(f"TLS: {error}") from error
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        """Empty at the end of the stream, whether or not the client has announced it."""
+        await trio.lowlevel.checkpoint()
+        while True:
+            try:
+                return self.tls.read(max_bytes or RECEIVED_BYTES)
+            except ssl.SSLWantReadError:
+                await self._take()
+            except ssl.SSLEOFError:
+                return b""
+            except ssl.SSLError as error:
+                raise trio.BrokenResourceError(f"TLS: {error}") from error
+
+    async def aclose(self) -> None:
+        """Close at once, as MySQL does."""
+        await self._stream.aclose()
+
+
+async def accept_tls(
+    stream: Stream, context: ssl.SSLContext, *, unread: bytes
+) -> tuple[SecureStream, tuple[str, str, Mapping[str, Any] | None]]:
+    """TLS over a stream, with the protocol, the cipher and what `SSLSocket.getpeercert` says.
+
+    Raises trio.BrokenResourceError if the handshake fails.
+    """
+    secure = SecureStream(stream, context, unread=unread)
+    await secure.shake_hands()
+    cipher = secure.tls.cipher()
+    negotiated = secure.tls.version() or "", cipher[0] if cipher else "", secure.tls.getpeercert()
+    return secure, negotiated
