@@ -23,7 +23,8 @@ BASE = (
 LAYERS = (  # lowest first
     BASE,
     "raft mysql binlog membership",
-    "net security rows statements",
+    "net security statements",
+    "rows",
     "state storage filtering",
     "config health",
     "transport",
@@ -34,6 +35,7 @@ LAYERS = (  # lowest first
     "servers",
     "source replicas",
     "archive",
+    "search",
     "recovery",
     "admin undo",
     "daemon",
@@ -88,7 +90,7 @@ BOUNDED = {  # docs/decisions/0053-evaluator-and-row-decoder.md
         2450,
         "sql/select*.py sql/expression*.py sql/evaluation.py sql/conditions.py sql/*functions.py",
     ),
-    "the row decoder": (1900, "rows/*.py"),
+    "the row decoder": (2250, "rows/*.py"),
 }
 
 

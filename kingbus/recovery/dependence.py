@@ -17,8 +17,8 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.recovery.descriptions import TEXTS, Tables, rows_query_of
-from kingbus.recovery.row_counts import ROW_EVENTS, Form, Images, TableRows
+from kingbus.rows.row_counts import ROW_EVENTS, Form, Images, TableRows
+from kingbus.search.descriptions import TEXTS, Tables, rows_query_of
 from kingbus.statements.statement import (
     ALL_TABLES,
     DDL,

@@ -19,16 +19,16 @@ from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.payload import is_whole as is_whole_inside
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.commit_times import commit_times
-from kingbus.recovery.criteria import Criteria
 from kingbus.recovery.dependence import Dependence, Finding, Tracer
-from kingbus.recovery.prefilter import Relevant, may_match
-from kingbus.recovery.scanner import TURN, events_in
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.relay.walk import Needs, Steps
+from kingbus.search.commit_times import commit_times
+from kingbus.search.criteria import Criteria
+from kingbus.search.prefilter import Relevant, may_match
+from kingbus.search.scanner import TURN, events_in
 from kingbus.statements.statement import ALL_TABLES, Table
 
 TABLES_MAX: Final = 20

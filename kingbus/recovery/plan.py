@@ -14,9 +14,9 @@ from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, key_of
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.question import transactions
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import INDEX_BASE
+from kingbus.search.question import transactions
 from kingbus.state.by_position import gtids_by_position
 from kingbus.state.gaps import before_files
 from kingbus.texts import plain

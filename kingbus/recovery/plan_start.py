@@ -7,10 +7,10 @@ import numpy as np
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.file_scan import FileScan, begins_transaction
 from kingbus.recovery.plan import PlanError
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import Readable
+from kingbus.search.file_scan import FileScan, begins_transaction
 from kingbus.texts import plain
 
 _OF_ANOTHER: Final = (

@@ -12,6 +12,7 @@ import numpy as np
 import numpy.typing as npt
 from google.protobuf.message import DecodeError
 
+from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import ALL_ROWS_TYPES, EventType
 from kingbus.binlog.events import (
@@ -25,7 +26,7 @@ from kingbus.binlog.header import HEADER_BYTES
 from kingbus.binlog.packet_layout import EVENT_AT
 from kingbus.binlog.table_map import BODY_AT
 from kingbus.pb import record_pb2
-from kingbus.relay.served_batch import Numbers, ServedBatch
+from kingbus.relay.served_batch import ServedBatch
 
 NAMES_BYTES_MAX: Final = 32 << 10
 """The most that is kept of the names of tables."""

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.gtid import GtidSet, GtidsLeftOut
 from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT
 from kingbus.binlog.semi_sync import MARK, MARK_BYTES
@@ -23,7 +24,6 @@ from kingbus.state.command import LENGTH_BYTES, decode
 PACKET_HEADER: Final = 4
 PACKET_PAYLOAD_MAX: Final = 0xFFFFFF
 
-Numbers = npt.NDArray[np.int64]
 Span = tuple[int, int, bool]
 """First packet, the packet after the last one, and whether they are sent."""
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.recovery.row_counts import ROW_EVENTS
+from kingbus.rows.row_counts import ROW_EVENTS
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DDL, INSERT, QUERIES, Statement, Table, statement_of
 from kingbus.undo.event_cutter import EventCutter

@@ -9,7 +9,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.binlog.table_map import BODY_AT
-from kingbus.recovery.row_counts import ROW_EVENTS
+from kingbus.rows.row_counts import ROW_EVENTS
 from kingbus.statements.statement import DDL, QUERIES, Statement, Table, statement_of
 from kingbus.texts import plain
 from kingbus.undo.errors import RefusedError

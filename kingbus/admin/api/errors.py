@@ -27,10 +27,7 @@ from kingbus.node.errors import (
     ProposalLostError,
     TransferError,
 )
-from kingbus.recovery.ends import EndError
 from kingbus.recovery.plan import PlanError
-from kingbus.recovery.question import QuestionError
-from kingbus.recovery.times import TimeError
 from kingbus.relay.file_content import PastEndError
 from kingbus.relay.served_rows import (
     ChannelRemovedError,
@@ -38,6 +35,9 @@ from kingbus.relay.served_rows import (
     PurgedWhileReadingError,
 )
 from kingbus.retention.purger import AttachedError, UnknownFileError, UnknownReplicaError
+from kingbus.search.ends import EndError
+from kingbus.search.question import QuestionError
+from kingbus.search.times import TimeError
 from kingbus.security.secrets import KeyNotKeptError
 
 

@@ -28,11 +28,11 @@ from kingbus.admin.service.operations import Operations
 from kingbus.archive.errors import ArchiveKeyError, StoreError
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
-from kingbus.recovery.commit_times import MICROSECONDS
-from kingbus.recovery.question import FOUND_MAX, Question, answer
-from kingbus.recovery.search_limits import not_received
-from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.served_rows import Readable
+from kingbus.search.commit_times import MICROSECONDS
+from kingbus.search.limits import not_received
+from kingbus.search.question import FOUND_MAX, Question, answer
+from kingbus.search.whole_log import whole_log
 from kingbus.state.gaps import before_files
 
 SEARCHES_MAX: Final = 2

@@ -22,10 +22,10 @@ from kingbus.admin.service.operations import Operations
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.ranges import read_ranges
-from kingbus.recovery.table_log import Part, read_table_log
-from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.served_rows import Readable
+from kingbus.search.ranges import read_ranges
+from kingbus.search.table_log import Part, read_table_log
+from kingbus.search.whole_log import whole_log
 from kingbus.statements.statement import ALL_TABLES, Table
 
 READERS_MAX: Final = 2

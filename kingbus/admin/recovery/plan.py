@@ -24,15 +24,15 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_time
-from kingbus.recovery.commit_times import MICROSECONDS
 from kingbus.recovery.dependence import Dependence
 from kingbus.recovery.dependents import Dependents, Later, find_dependents
-from kingbus.recovery.ends import FoundEnd, NothingBeforeError, find_end, find_moment
 from kingbus.recovery.plan import lacking, one_transaction, plan_recovery, text_of
 from kingbus.recovery.plan_start import contained_at
-from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.ended_log import EndedState
 from kingbus.relay.served_rows import Readable, ServedState
+from kingbus.search.commit_times import MICROSECONDS
+from kingbus.search.ends import FoundEnd, NothingBeforeError, find_end, find_moment
+from kingbus.search.whole_log import whole_log
 from kingbus.servers.dialect import LEFT_OUT_MAX, Dialect, by_hand, each_gtid
 from kingbus.state.choice import decoded, written_by
 from kingbus.state.gaps import before_files

@@ -42,13 +42,13 @@ from kingbus.inputs.units import parse_time
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, User, UserChanges
-from kingbus.recovery.ends import FoundEnd, find_end, find_moment
-from kingbus.recovery.question import transactions
-from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.log_end import last_commit_second
 from kingbus.relay.relays import Relays
 from kingbus.relay.served_rows import gtids_of
 from kingbus.replicas.nodes.source_nodes import listening
+from kingbus.search.ends import FoundEnd, find_end, find_moment
+from kingbus.search.question import transactions
+from kingbus.search.whole_log import whole_log
 from kingbus.servers.dialect import each_gtid
 from kingbus.state.contents import copy_of
 from kingbus.state.recoveries import recoveries

@@ -15,11 +15,11 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import User
-from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.search import Search
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.served_rows import Readable
 from kingbus.replicas.proxy.source_access import SourceAccess, source_of
+from kingbus.search.criteria import Criteria
+from kingbus.search.search import Search
 from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.servers.server_info import SourceUnreachableError
 from kingbus.servers.statement_link import StatementLink

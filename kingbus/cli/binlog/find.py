@@ -178,7 +178,7 @@ def _search_directory(
     import trio
 
     from kingbus.cli.binlog.file_sources import DirectoryFiles
-    from kingbus.recovery.question import Question, QuestionError, answer
+    from kingbus.search.question import Question, QuestionError, answer
 
     async def take_all(lines: Sequence[Mapping[str, Any]]) -> None:
         for line in lines:

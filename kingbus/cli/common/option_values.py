@@ -64,7 +64,7 @@ def read_token(token_file: Path | None) -> "Secret | None":
 
 def moment_of(option: str, text: str, zone: "tzinfo | None" = None) -> "datetime":
     """The time given for an option, in `zone` (default: this machine's) if it names none."""
-    from kingbus.recovery.times import LocalZone, TimeError, parse_time
+    from kingbus.search.times import LocalZone, TimeError, parse_time
 
     try:
         return parse_time(text, zone=zone or LocalZone())

@@ -15,7 +15,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.crc import crc32
 from kingbus.mysql.constants import DumpFlag
 from kingbus.recovery.dump_contents import SYSTEM_SCHEMAS
-from kingbus.recovery.row_counts import TableRows
+from kingbus.rows.row_counts import TableRows
 from kingbus.servers.wire.commands import by_set
 from kingbus.servers.wire.driver import Parts
 from kingbus.statements.statement import QUERIES, statement_of

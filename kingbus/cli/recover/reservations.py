@@ -15,7 +15,7 @@ from kingbus.inputs.units import parse_time
 from kingbus.recovery.dependence import ANY
 from kingbus.recovery.plan import text_of
 from kingbus.recovery.plan_backup import BackupState
-from kingbus.recovery.question import transactions
+from kingbus.search.question import transactions
 from kingbus.servers.dialect import LEFT_OUT_MAX, each_gtid
 from kingbus.statements.statement import Table
 from kingbus.texts import plain

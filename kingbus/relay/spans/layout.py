@@ -11,11 +11,12 @@ import numpy as np
 import zstandard
 from google.protobuf.message import DecodeError
 
+from kingbus.binlog.arrays import Numbers
 from kingbus.crc import crc32
 from kingbus.pb.command_pb2 import Command, EventBatch
 from kingbus.pb.record_pb2 import SpanLayout
 from kingbus.raft.types import Entry
-from kingbus.relay.served_batch import Numbers, Receipts, ServedBatch
+from kingbus.relay.served_batch import Receipts, ServedBatch
 from kingbus.state.command import LENGTH_BYTES
 
 LAYOUT_BYTES_MAX: Final = 16 << 20

@@ -10,12 +10,13 @@ from typing import Final, Protocol
 
 import numpy as np
 
+from kingbus.binlog.arrays import Numbers
 from kingbus.crc import crc32
 from kingbus.pb.record_pb2 import BatchRow, Span
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
 from kingbus.relay.contents import Contents
-from kingbus.relay.served_batch import Numbers, ServedBatch
+from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row
 from kingbus.relay.spans.layout import Layout
 from kingbus.relay.spans.runs import SPAN_BYTES, Stored

@@ -9,10 +9,11 @@ from typing import Final
 
 import numpy as np
 
+from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.relay.served_batch import PACKET_HEADER, Numbers, ServedBatch
+from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
 from kingbus.relay.served_rows import Row, gtids_of
 from kingbus.state.batch_rows import Run
 from kingbus.state.changes import VisibleEnd

@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from kingbus.recovery.criteria import Criteria, Found
-from kingbus.recovery.search import Search
 from kingbus.relay.served_rows import Readable
+from kingbus.search.criteria import Criteria, Found
+from kingbus.search.search import Search
 from tests.support.changes import START
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 

@@ -9,16 +9,16 @@ from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.recovery.dependents import find_dependents
-from kingbus.recovery.ends import find_end, find_moment
 from kingbus.recovery.filter_survey import survey_filter
 from kingbus.recovery.plan_start import contained_at
-from kingbus.recovery.ranges import read_ranges
-from kingbus.recovery.search import find_beside
-from kingbus.recovery.table_log import read_table_log
-from kingbus.recovery.xa_outcomes import with_outcomes
 from kingbus.relay.file_content import read_chunk
 from kingbus.relay.noting import SpanNoter
 from kingbus.relay.spans import runs
+from kingbus.search.ends import find_end, find_moment
+from kingbus.search.ranges import read_ranges
+from kingbus.search.search import find_beside
+from kingbus.search.table_log import read_table_log
+from kingbus.search.xa_outcomes import with_outcomes
 from kingbus.sql.binlog_events import read_binlog_events
 from kingbus.statements.statement import Table
 from tests.support.recovery.searches import found

@@ -14,11 +14,11 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestStream
 from kingbus.pb.command_pb2 import AcceptGap, Command, Purge, ReceiverSession, SourceChoice
-from kingbus.recovery.ends import EndError, find_end
 from kingbus.recovery.plan import plan_recovery
-from kingbus.recovery.question import Question, outside
-from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.check import check_state
+from kingbus.search.ends import EndError, find_end
+from kingbus.search.question import Question, outside
+from kingbus.search.whole_log import whole_log
 from kingbus.state.command import encode
 from tests.support.archive.restore import Restored, planned
 from tests.support.archive.stray_transactions import (

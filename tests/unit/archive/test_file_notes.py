@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kingbus.archive.archived_file import CATALOGUE, FILES
-from kingbus.recovery.whole_log import whole_log
+from kingbus.search.whole_log import whole_log
 from kingbus.statements.statement import Table
 from tests.support import changes
 from tests.support.archived_node import ArchivedNode

@@ -12,7 +12,7 @@ from kingbus.cli.recover.evidence import cascading
 from kingbus.cli.recover.reservations import of_untraced
 from kingbus.recovery import dependence
 from kingbus.recovery.dependents import Dependents, find_dependents
-from kingbus.recovery.ends import find_end
+from kingbus.search.ends import find_end
 from kingbus.statements.statement import Table
 from tests.support.changes import KINDS, TABLE_MAP, begin, query, run, table_map
 from tests.support.relay_logs import QUERY, UUID_A, XID, BinlogFile, gtids

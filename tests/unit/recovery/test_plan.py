@@ -4,10 +4,10 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.pb.command_pb2 import Command, Purge, SourceConfig
-from kingbus.recovery.ends import find_end
 from kingbus.recovery.plan import Plan, PlanError, one_transaction, plan_recovery, text_of
 from kingbus.recovery.plan_start import contained_at
 from kingbus.relay.log_end import LogEnd
+from kingbus.search.ends import find_end
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode

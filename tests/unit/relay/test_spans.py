@@ -15,12 +15,12 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession
 from kingbus.recovery.dependents import find_dependents
-from kingbus.recovery.ends import find_end
 from kingbus.relay import noting
 from kingbus.relay.gtid_position import position_before
 from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.relay.spans import runs
 from kingbus.relay.walk import Steps
+from kingbus.search.ends import find_end
 from kingbus.security.secrets import ClusterSecret
 from kingbus.state.command import encode
 from kingbus.statements.statement import Table

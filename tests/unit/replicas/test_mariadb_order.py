@@ -20,9 +20,9 @@ from kingbus.pb.command_pb2 import (
     ReceiverSession,
     SourceChoice,
 )
-from kingbus.recovery.ends import EndError, find_end
 from kingbus.recovery.plan import PlanError, plan_recovery
 from kingbus.relay.gtid_position import position_before
+from kingbus.search.ends import EndError, find_end
 from kingbus.servers.wire.commands import by_gtid, mariadb_position
 from kingbus.state.backups import Backup
 from kingbus.state.command import FALLING_VERSION, decode

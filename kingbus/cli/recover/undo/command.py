@@ -140,7 +140,7 @@ def undo(
 
 def _check(gtids: list[str]) -> None:
     from kingbus.binlog.gtid import MalformedGtidSetError
-    from kingbus.recovery.question import transactions
+    from kingbus.search.question import transactions
 
     try:
         counts = [transactions(text).count() for text in gtids]

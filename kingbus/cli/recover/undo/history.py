@@ -13,8 +13,8 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.common.progress_bar import Update
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import pattern_for
-from kingbus.recovery.question import transactions
-from kingbus.recovery.xa_outcomes import COMMITTED
+from kingbus.search.question import transactions
+from kingbus.search.xa_outcomes import COMMITTED
 from kingbus.servers.dialect import each_gtid
 from kingbus.statements.statement import DDL, Statement, Table
 from kingbus.texts import plain

@@ -21,10 +21,10 @@ from kingbus.cli.recover.undo.reports import Report, rows_text
 from kingbus.cli.recover.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, ServerError, Session
 from kingbus.cli.recover.undo.table_work import TableWork
 from kingbus.errors import KingbusError
-from kingbus.recovery.question import transactions
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import LAX_MODE
+from kingbus.search.question import transactions
 from kingbus.statements.statement import DELETE, Table
 from kingbus.texts import plain
 from kingbus.undo import hazards

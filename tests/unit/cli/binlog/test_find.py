@@ -10,10 +10,10 @@ import trio
 from kingbus.admin.http import find_routes
 from kingbus.archive.errors import ArchiveKeyError
 from kingbus.cli.main import invoke
-from kingbus.recovery import question, search
-from kingbus.recovery.search_limits import not_received
 from kingbus.relay import walk
 from kingbus.relay.served_rows import PurgedWhileReadingError
+from kingbus.search import question, search
+from kingbus.search.limits import not_received
 from tests.support.admin.running_api import RunningApi
 from tests.support.archived_node import ArchivedNode
 from tests.support.changes import START, change, prepare, run

@@ -15,12 +15,13 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
+from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import ROWS_TYPES, EventType
 from kingbus.binlog.events import GTID_TIMESTAMP, GTID_TIMESTAMP_BYTES, Gtid
 from kingbus.binlog.header import HEADER_BYTES
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_batch import PACKET_HEADER, Numbers, ServedBatch
+from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
 
 MICROSECONDS: Final = 1_000_000
 SLACK: Final = 2 * MICROSECONDS

@@ -17,13 +17,13 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.criteria import Criteria, Found
-from kingbus.recovery.prefilter import Relevant, may_match
-from kingbus.recovery.scanner import events_in
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import PurgedWhileReadingError, Readable, Row
 from kingbus.relay.walk import Steps
+from kingbus.search.criteria import Criteria, Found
+from kingbus.search.prefilter import Relevant, may_match
+from kingbus.search.scanner import events_in
 from kingbus.statements.statement import QUERIES, statement_of
 
 PREPARED: Final = "prepared"

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from kingbus.recovery.times import LocalZone, TimeError, parse_time
+from kingbus.search.times import LocalZone, TimeError, parse_time
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NOW = datetime(2026, 12, 23, 14, 0, tzinfo=UTC)

@@ -13,11 +13,11 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position, Run, split_key
 from kingbus.binlog.mariadb_order import fallen_of, position_of, server_ends
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.commit_times import MICROSECONDS, Times, commit_times, times_of
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import INDEX_BASE, PurgedWhileReadingError, Readable, Row, gtids_of
 from kingbus.relay.walk import FileWalk
+from kingbus.search.commit_times import MICROSECONDS, Times, commit_times, times_of
 
 _BETWEEN: Final = frozenset(
     {

@@ -13,7 +13,7 @@ import numpy as np
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.table_map import BODY_AT, TableMap, packed, uncompressed
-from kingbus.recovery.image_sizes import ImageSizes
+from kingbus.rows.image_sizes import ImageSizes
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 UNPACKED_BYTES_MAX: Final = 32 << 20

@@ -12,16 +12,17 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
+from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.commit_times import SLACK, commit_times, times_of
-from kingbus.recovery.criteria import Criteria, Found
-from kingbus.recovery.descriptions import Description, Tables
-from kingbus.recovery.file_scan import behind_transaction, position_at
-from kingbus.recovery.prefilter import Relevant
-from kingbus.relay.served_batch import PACKET_HEADER, PACKET_PAYLOAD_MAX, Numbers, ServedBatch
+from kingbus.relay.served_batch import PACKET_HEADER, PACKET_PAYLOAD_MAX, ServedBatch
 from kingbus.relay.served_rows import Row
+from kingbus.search.commit_times import SLACK, commit_times, times_of
+from kingbus.search.criteria import Criteria, Found
+from kingbus.search.descriptions import Description, Tables
+from kingbus.search.file_scan import behind_transaction, position_at
+from kingbus.search.prefilter import Relevant
 
 KEPT_BYTES_MAX: Final = 64 << 20
 """Bytes kept of a transaction until it is known to match. If it matches only after that, its number

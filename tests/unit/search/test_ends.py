@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import key_of
-from kingbus.recovery import moments
-from kingbus.recovery.criteria import Found
-from kingbus.recovery.ends import EndError, find_end, find_moment
-from kingbus.recovery.question import Question
-from kingbus.recovery.search import Search
-from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.log_end import LogEnd
+from kingbus.search import moments
+from kingbus.search.criteria import Found
+from kingbus.search.ends import EndError, find_end, find_moment
+from kingbus.search.question import Question
+from kingbus.search.search import Search
+from kingbus.search.whole_log import whole_log
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.relay_logs import GTID, QUERY, ROWS, UUID_A, XID, BinlogFile, gtids, packets_of
 from tests.support.relay_node import RelayNode

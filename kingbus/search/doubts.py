@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 import numpy as np
 
 from kingbus.binlog.gtid import format_gtid
-from kingbus.recovery.commit_times import MICROSECONDS, Flags, Times
 from kingbus.relay.served_batch import ServedBatch
+from kingbus.search.commit_times import MICROSECONDS, Flags, Times
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ import trio
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from kingbus.recovery.table_log import Part, read_table_log
+from kingbus.search.table_log import Part, read_table_log
 from kingbus.statements.statement import Table
 from tests.support.changes import change
 from tests.support.recovery.searches import found, new_file, numbers

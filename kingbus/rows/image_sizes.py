@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import numpy as np
 import numpy.typing as npt
 
-from kingbus.relay.served_batch import Numbers
+from kingbus.binlog.arrays import Numbers
 
 _Bytes = npt.NDArray[np.uint8]
 

@@ -7,12 +7,12 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.recovery import moments, scanner
-from kingbus.recovery.criteria import Criteria, Found
-from kingbus.recovery.ends import EndError
-from kingbus.recovery.search import Search, find_beside
-from kingbus.recovery.whole_log import whole_log
 from kingbus.relay import walk
+from kingbus.search import moments, scanner
+from kingbus.search.criteria import Criteria, Found
+from kingbus.search.ends import EndError
+from kingbus.search.search import Search, find_beside
+from kingbus.search.whole_log import whole_log
 from kingbus.statements.statement import Table
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.changes import START, Change, change, load, run

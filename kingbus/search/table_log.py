@@ -12,12 +12,12 @@ import numpy as np
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.prefilter import Relevant, may_match
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch, event_bytes
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.relay.walk import Progress, Steps
+from kingbus.search.criteria import Criteria
+from kingbus.search.prefilter import Relevant, may_match
 from kingbus.statements.statement import Table
 
 

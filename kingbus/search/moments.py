@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.commit_times import file_is_later, file_is_over, none_later, times_of
-from kingbus.recovery.doubts import Doubts
-from kingbus.recovery.file_scan import FileScan, begins_transaction
 from kingbus.relay.served_rows import INDEX_BASE, Readable, Row
 from kingbus.relay.walk import FileWalk
+from kingbus.search.commit_times import file_is_later, file_is_over, none_later, times_of
+from kingbus.search.doubts import Doubts
+from kingbus.search.file_scan import FileScan, begins_transaction
 
 NEAR_BYTES: Final = 16 << 20
 """A moment is searched by bisection until this many bytes of a file are left."""

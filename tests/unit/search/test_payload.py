@@ -12,9 +12,9 @@ from kingbus.binlog import payload
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.payload import PayloadReader, is_whole
 from kingbus.binlog.table_map import uncompressed
-from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.descriptions import Description, Tables
-from kingbus.recovery.row_counts import UNPACKED_BYTES_MAX
+from kingbus.rows.row_counts import UNPACKED_BYTES_MAX
+from kingbus.search.criteria import Criteria
+from kingbus.search.descriptions import Description, Tables
 from tests.support.binlog.row_events import event
 from tests.support.changes import WRITE_ROWS, compressed_transaction
 

@@ -15,14 +15,14 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid
 from kingbus.binlog.mariadb_gtid import key_of, parse_gtid
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.recovery.commit_times import MICROSECONDS
-from kingbus.recovery.criteria import Criteria, Found
-from kingbus.recovery.ends import EndError
-from kingbus.recovery.search import Search, find_beside
-from kingbus.recovery.search_limits import not_logged
-from kingbus.recovery.times import TimeError, parse_time
-from kingbus.recovery.xa_outcomes import PREPARED, ROLLED_BACK, with_outcomes
 from kingbus.relay.served_rows import Readable, ServedState
+from kingbus.search.commit_times import MICROSECONDS
+from kingbus.search.criteria import Criteria, Found
+from kingbus.search.ends import EndError
+from kingbus.search.limits import not_logged
+from kingbus.search.search import Search, find_beside
+from kingbus.search.times import TimeError, parse_time
+from kingbus.search.xa_outcomes import PREPARED, ROLLED_BACK, with_outcomes
 from kingbus.state.gaps import before_files, missing_before
 from kingbus.statements.statement import ALL_TABLES, KINDS, Table
 from kingbus.texts import plain

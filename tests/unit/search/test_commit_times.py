@@ -7,10 +7,10 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.recovery import moments
-from kingbus.recovery.ends import find_moment
-from kingbus.recovery.whole_log import whole_log
 from kingbus.relay.served_rows import Readable
+from kingbus.search import moments
+from kingbus.search.ends import find_moment
+from kingbus.search.whole_log import whole_log
 from tests.support.archived_node import ArchivedNode
 from tests.support.recovery.searches import found, numbers
 from tests.support.relay_logs import GTID, QUERY, ROWS, UUID_A, XID, BinlogFile, gtids, packets_of

@@ -15,13 +15,13 @@ from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import Position, is_key
 from kingbus.errors import KingbusError
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.commit_times import MICROSECONDS
-from kingbus.recovery.doubts import Doubts
-from kingbus.recovery.file_scan import FileScan, begins_transaction
-from kingbus.recovery.moments import Moments
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, gtids_of
+from kingbus.search.commit_times import MICROSECONDS
+from kingbus.search.doubts import Doubts
+from kingbus.search.file_scan import FileScan, begins_transaction
+from kingbus.search.moments import Moments
 from kingbus.state.gaps import before_files
 
 

@@ -9,11 +9,10 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
+from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.packet_layout import EVENT_AT
 from kingbus.binlog.table_map import BODY_AT
-from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.row_counts import ROW_EVENTS
 from kingbus.relay.contents import (
     ANNOTATIONS,
     COMPRESSED,
@@ -27,7 +26,9 @@ from kingbus.relay.contents import (
     type_table,
     types_of,
 )
-from kingbus.relay.served_batch import Numbers, ServedBatch
+from kingbus.relay.served_batch import ServedBatch
+from kingbus.rows.row_counts import ROW_EVENTS
+from kingbus.search.criteria import Criteria
 from kingbus.statements.phrases import phrase_of
 from kingbus.statements.statement import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table
 

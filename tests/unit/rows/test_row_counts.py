@@ -9,7 +9,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.table_map import uncompressed
-from kingbus.recovery.row_counts import MANY, TableRows
+from kingbus.rows.row_counts import MANY, TableRows
 from tests.support.changes import DELETE_ROWS, TABLE_MAP, UPDATE_ROWS, WRITE_ROWS
 
 KINDS = {

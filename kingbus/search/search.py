@@ -11,18 +11,18 @@ import trio
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.commit_times import MICROSECONDS, file_is_later
-from kingbus.recovery.criteria import Criteria, Found
-from kingbus.recovery.descriptions import Tables
-from kingbus.recovery.ends import before_all
-from kingbus.recovery.file_scan import FileScan
-from kingbus.recovery.moments import Moments
-from kingbus.recovery.prefilter import may_match
-from kingbus.recovery.scanner import FileScanner
 from kingbus.relay.contents import Contents
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.relay.walk import FileWalk, Progress, Steps
+from kingbus.search.commit_times import MICROSECONDS, file_is_later
+from kingbus.search.criteria import Criteria, Found
+from kingbus.search.descriptions import Tables
+from kingbus.search.ends import before_all
+from kingbus.search.file_scan import FileScan
+from kingbus.search.moments import Moments
+from kingbus.search.prefilter import may_match
+from kingbus.search.scanner import FileScanner
 
 
 class Search:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final
 
-from kingbus.recovery.criteria import Criteria
+from kingbus.search.criteria import Criteria
 from kingbus.statements.statement import DDL
 
 SILENT_SECONDS_MAX: Final = 5

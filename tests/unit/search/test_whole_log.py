@@ -4,9 +4,9 @@ import pytest
 import trio
 
 from kingbus.archive.errors import StoreError
-from kingbus.recovery.criteria import Criteria
-from kingbus.recovery.search import Search
-from kingbus.recovery.whole_log import RETRY_FOR_SECONDS, whole_log
+from kingbus.search.criteria import Criteria
+from kingbus.search.search import Search
+from kingbus.search.whole_log import RETRY_FOR_SECONDS, whole_log
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 
