@@ -51,7 +51,7 @@ def note(
 
 
 def _gtids_of(backup: Path | None) -> str:
-    from kingbus.recovery.plan_backup import read_backup
+    from kingbus.procedures.restore.backup import read_backup
 
     assert backup is not None
     state = read_backup(backup)

@@ -6,10 +6,10 @@ from datetime import UTC, datetime
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.recover import checks
-from kingbus.cli.recover.target import Target
-from kingbus.cli.recover.target_status import TargetError, TargetStatus
 from kingbus.inputs.addresses import Address
+from kingbus.procedures.restore import checks
+from kingbus.procedures.restore.target import Target
+from kingbus.procedures.restore.target_status import TargetError, TargetStatus
 from kingbus.security.secrets import Secret
 from tests.recovery.drills import (
     Drill,

@@ -5,10 +5,10 @@ from collections.abc import Callable
 
 import pytest
 
-from kingbus.cli.recover.checks import TO_SEE
-from kingbus.cli.recover.target import Target
-from kingbus.cli.recover.target_status import TargetError
 from kingbus.inputs.addresses import Address
+from kingbus.procedures.restore.checks import TO_SEE
+from kingbus.procedures.restore.target import Target
+from kingbus.procedures.restore.target_status import TargetError
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client
 from tests.support.installations import MARIADB, Installation

@@ -15,8 +15,9 @@ from kingbus.cli.cluster.upgrade_check import upgrade_check
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import say, show_json
-from kingbus.cli.common.progress_bar import Update, progress_bar
+from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.errors import KingbusError
+from kingbus.procedures.progress import Update
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient

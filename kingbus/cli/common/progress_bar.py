@@ -3,22 +3,10 @@
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, Protocol
+from typing import Any
 
+from kingbus.procedures.progress import Update
 from kingbus.texts import one_line
-
-
-class Update(Protocol):
-    """Changes what a bar shows, as `Progress.update` of rich does."""
-
-    def __call__(
-        self,
-        *,
-        advance: float | None = None,
-        completed: float | None = None,
-        total: float | None = None,
-        description: str | None = None,
-    ) -> None: ...
 
 
 @contextmanager

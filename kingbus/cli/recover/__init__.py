@@ -1,8 +1,8 @@
-"""`kingbus recover`: brings a restored server to a chosen end.
+"""`kingbus recover`.
 
-`target` sends SQL to that server, `steps`, `nodes`, `checks` and `evidence` decide, `reservations`
-has the warnings, `runner` performs the steps, and `commands` and `recoveries` have the
-commands.
-
-`scope` and `selection` check the tables of `--only`.
+| module | contains |
+|---|---|
+| `commands`, `options`, `progress` | `plan` and `run`, their options, and the progress of a run |
+| `recoveries` | the commands for recoveries that are open at the relay |
+| `undo` | `recover undo` |
 """

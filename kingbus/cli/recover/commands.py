@@ -27,15 +27,15 @@ from kingbus.cli.recover.options import (
     left_out_by,
     opened_target,
 )
-from kingbus.cli.recover.undo.command import undo
+from kingbus.cli.recover.undo import undo
 from kingbus.inputs.values import quoted
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.cli.recover.runner import Recovery
     from kingbus.inputs.addresses import Address
-    from kingbus.recovery.plan_backup import BackupState
+    from kingbus.procedures.restore.backup import BackupState
+    from kingbus.procedures.restore.runner import Recovery
 
 recover_group = typer.Typer(
     name="recover", help="Point-in-time recovery of a restored server.", no_args_is_help=True
@@ -122,9 +122,10 @@ def plan(
     """
     del accept_dependent, discard_gtids, last_received  # they only let `run` go on
     end = chosen_end(before, after, until, is_implied=bool(without))
-    from kingbus.cli.recover import checks, reservations
-    from kingbus.cli.recover.runner import PLAN_SECONDS_MAX, backup_fields, uuid_of
-    from kingbus.cli.recover.scope import checked_scope
+    from kingbus.procedures.restore import checks
+    from kingbus.procedures.restore import warnings as reservations
+    from kingbus.procedures.restore.runner import PLAN_SECONDS_MAX, backup_fields, uuid_of
+    from kingbus.procedures.restore.scope import checked_scope
     from kingbus.recovery.plan import text_of
     from kingbus.servers.dialect import each_gtid
 
@@ -212,7 +213,7 @@ def run(
         raise UsageError("--last-received goes with --until")
     end = chosen_end(before, after, until, is_implied=bool(without))
     from kingbus.cli.recover.progress import showing
-    from kingbus.cli.recover.runner import Recovery, RecoveryOptions
+    from kingbus.procedures.restore.runner import Recovery, RecoveryOptions
 
     options = RecoveryOptions(
         end=end,
@@ -306,7 +307,7 @@ def _show_result(
 
 
 def _show_tables(recovery: "Recovery") -> None:
-    from kingbus.cli.recover.evidence import some
+    from kingbus.procedures.restore.evidence import some
 
     say(f"Recovered tables: {some(recovery.recovered) or 'none exists at that end'}.")
     if recovery.behind:
@@ -326,7 +327,7 @@ def _newest(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
     more.
     """
     from kingbus.admin.api.client import AdminApiError
-    from kingbus.cli.recover.reservations import of_receiver
+    from kingbus.procedures.restore.warnings import of_receiver
 
     try:
         status = api.get_binlog_syncer_status(channel=channel)
@@ -359,7 +360,7 @@ def _address(text: str) -> "Address":
 
 def _named_backup(gtids: str | None, backup: Path | None, *, counts: bool) -> "BackupState | None":
     """The backup's content; None if no backup is given."""
-    from kingbus.recovery.plan_backup import BackupState, read_backup
+    from kingbus.procedures.restore.backup import BackupState, read_backup
 
     if gtids is not None and backup is not None:
         raise UsageError("give --backup-gtids or --backup, not both")
@@ -370,7 +371,7 @@ def _named_backup(gtids: str | None, backup: Path | None, *, counts: bool) -> "B
 
 def _show_left_out(plan: RecoveryPlanData) -> None:
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.cli.recover.reservations import dependents_of
+    from kingbus.procedures.restore.warnings import dependents_of
     from kingbus.texts import plain
 
     if not plan["stops"]:
@@ -393,7 +394,7 @@ def _show_left_out(plan: RecoveryPlanData) -> None:
 
 def _show(plan: RecoveryPlanData) -> None:
     """Show the plan: the result first, then the statements to use instead of `recover run`."""
-    from kingbus.cli.recover.checks import uncertain
+    from kingbus.procedures.restore.checks import uncertain
 
     archived = sum(file["archived"] for file in plan["files"])
     fields = {

@@ -14,7 +14,7 @@ from kingbus.cli.common.server_url import SERVER_URL, server_url
 
 if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
-    from kingbus.cli.recover.target import Target
+    from kingbus.procedures.restore.target import Target
 
 Before = Annotated[str, typer.Option("--before", help="End right before this transaction (GTID).")]
 After = Annotated[str, typer.Option("--after", help="End right after this transaction (GTID).")]
@@ -42,8 +42,8 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
     _, user, address = server_url(
         url, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
     )
-    from kingbus.cli.recover.target import Target
     from kingbus.inputs.addresses import Address
+    from kingbus.procedures.restore.target import Target
     from kingbus.security.secrets import Secret
 
     secret = Secret(password(password_file, "KINGBUS_TARGET_PASSWORD") or "")

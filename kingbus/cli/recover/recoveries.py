@@ -65,10 +65,10 @@ def begin(
             "--only needs --target, to check the patterns and the foreign keys",
             hint="if the server cannot be reached from here, add --unchecked",
         )
-    from kingbus.cli.recover.checks import uncertain
-    from kingbus.cli.recover.runner import PLAN_SECONDS_MAX, uuid_of
-    from kingbus.cli.recover.scope import check_for_attaching
     from kingbus.inputs.addresses import Address
+    from kingbus.procedures.restore.checks import uncertain
+    from kingbus.procedures.restore.runner import PLAN_SECONDS_MAX, uuid_of
+    from kingbus.procedures.restore.scope import check_for_attaching
     from kingbus.servers.dialect import HOST, Dialect
     from kingbus.texts import plain
 

@@ -17,14 +17,19 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password, seconds_of
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import complain, say, show_json, show_table
-from kingbus.cli.source.next_source import ASK_SECONDS_MAX, SOURCE_REFUSED, Request, outlasts
 from kingbus.errors import KingbusError
+from kingbus.procedures.promotion.next_source import (
+    ASK_SECONDS_MAX,
+    SOURCE_REFUSED,
+    Request,
+    outlasts,
+)
 from kingbus.texts import shell_word
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminApiError
-    from kingbus.cli.source.promotion.runner import PromotionOptions
     from kingbus.inputs.addresses import Address
+    from kingbus.procedures.promotion.runner import PromotionOptions
 
 NOT_READY = 3
 """The exit code if the candidate was not ready in time."""
@@ -234,7 +239,7 @@ def _promotion_options(
             "--promote needs --to, so that repeating the command promotes the same server",
             hint="kingbus source candidates",
         )
-    from kingbus.cli.source.promotion.runner import PromotionOptions
+    from kingbus.procedures.promotion.runner import PromotionOptions
     from kingbus.security.secrets import Secret
 
     to = str(_address("--to", request.to))
@@ -249,7 +254,7 @@ def _promotion_options(
 
 
 def _promote(member: AnyMember, options: "PromotionOptions", *, as_json: bool) -> FailoverData:
-    from kingbus.cli.source.promotion.runner import NotReadyError, Promotion
+    from kingbus.procedures.promotion.runner import NotReadyError, Promotion
 
     promotion = Promotion(member, options, complain if as_json else say)
     try:

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.cli.recover.evidence import cascading
-from kingbus.cli.recover.reservations import of_untraced
+from kingbus.procedures.restore.evidence import cascading
+from kingbus.procedures.restore.warnings import of_untraced
 from kingbus.recovery import dependence
 from kingbus.recovery.dependents import Dependents, find_dependents
 from kingbus.search.ends import find_end

@@ -1,0 +1,228 @@
+"""The command `kingbus recover undo`."""
+
+import shlex
+import sys
+from contextlib import closing
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from kingbus.cli.common import option_values
+from kingbus.cli.common.connection import client
+from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
+from kingbus.cli.common.output import complain, say, show_json, show_table
+from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.common.server_url import SERVER_URL, server_url
+from kingbus.cli.common.trust import given_options
+from kingbus.errors import KingbusError
+from kingbus.procedures.undo.reports import Report, rows_text
+
+if TYPE_CHECKING:
+    from kingbus.procedures.undo.history import History
+    from kingbus.procedures.undo.runner import Undo
+
+TRANSACTIONS_MAX: Final = 10_000
+_UNKNOWN: Final = "It is unknown whether the undo was committed: repeat the command."
+
+_COLUMNS = {
+    "table": "TABLE",
+    "insert": "BRING BACK",
+    "delete": "REMOVE",
+    "update": "PUT BACK",
+    "changed": "CHANGED SINCE",
+    "undone": "AS BEFORE",
+}
+
+
+def undo(
+    gtids: Annotated[
+        list[str], typer.Argument(metavar="GTID...", help="The transactions: GTIDs, or sets.")
+    ],
+    target: Annotated[
+        str, typer.Option("--target", help=f"The server that applications write to: {SERVER_URL}.")
+    ],
+    target_password_file: Annotated[
+        Path | None,
+        typer.Option(
+            "--target-password-file",
+            help="File with the password for --target (or KINGBUS_TARGET_PASSWORD).",
+        ),
+    ] = None,
+    applies: Annotated[bool, typer.Option("--apply", help="Do it, in one transaction.")] = False,
+    skip_changed: Annotated[
+        bool,
+        typer.Option("--skip-changed", help="Leave rows that have changed since; undo the rest."),
+    ] = False,
+    run_triggers: Annotated[
+        bool, typer.Option("--run-triggers", help="Go on although triggers may write other rows.")
+    ] = False,
+    accept_cascades: Annotated[
+        bool,
+        typer.Option(
+            "--accept-cascades",
+            help="Go on although what foreign keys deleted or set does not come back.",
+        ),
+    ] = False,
+    assume_unaltered: Annotated[
+        bool,
+        typer.Option(
+            "--assume-unaltered",
+            help="Go on although a table was rebuilt since, and the log does not show how.",
+        ),
+    ] = False,
+    values_only: Annotated[
+        bool,
+        typer.Option(
+            "--values-only",
+            help="Judge rows by their present values alone, without reading later row events.",
+        ),
+    ] = False,
+    limit: Annotated[
+        int,
+        typer.Option(
+            "--limit", parser=option_values.count, help="Name this many changed rows of a table."
+        ),
+    ] = 100,
+    channel: Channel = "",
+    admin: Admin = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: Json = False,
+) -> None:
+    """Take back the row changes of transactions on the running source.
+
+    Without --apply it only says what it would do. Exit code 1, and nothing changed, if it refuses.
+    """
+    _, user, address = server_url(
+        target, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
+    )
+    _check(gtids)
+    from kingbus.inputs.addresses import Address
+    from kingbus.procedures.undo.hazards import (
+        ACCEPT_CASCADES,
+        ASSUME_UNALTERED,
+        RUN_TRIGGERS,
+        VALUES_ONLY,
+    )
+    from kingbus.procedures.undo.history import History
+    from kingbus.procedures.undo.runner import Undo, UndoOptions
+    from kingbus.procedures.undo.session import Session
+    from kingbus.security.secrets import Secret
+
+    accepts = {
+        RUN_TRIGGERS: run_triggers,
+        ACCEPT_CASCADES: accept_cascades,
+        ASSUME_UNALTERED: assume_unaltered,
+        VALUES_ONLY: values_only,
+    }
+    options = UndoOptions(
+        gtids=gtids,
+        applies=applies,
+        skips_changed=skip_changed,
+        accepted=frozenset(option for option, is_given in accepts.items() if is_given),
+        limit=limit,
+    )
+    secret = Secret(option_values.password(target_password_file, "KINGBUS_TARGET_PASSWORD") or "")
+    report = Report(target=address)
+    with client(admin, token_file) as api:
+        history = History(api, channel)
+        history.received()  # fails for a wrong node or channel, before the source sees a login
+        with closing(Session(Address.parse(address), user=user, password=secret)) as session:
+            needs_backup = _perform(
+                Undo(session, options, report), history, report, as_json=as_json
+            )
+    if needs_backup:
+        words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
+        words += ["--backup", "BACKUP"] * session.is_mariadb  # its dumps set no position
+        words += ["--channel", channel] * bool(channel)
+        words += ["--admin", admin] * (admin != DEFAULT_ADMIN_URL)
+        for option, path in {"--token-file": token_file, **given_options()}.items():
+            words += [option, str(path)] * bool(path)
+        report.instead = f"kingbus recover run {shlex.join(words)}"
+    show_json(asdict(report)) if as_json else _show(report)
+    if report.refused:
+        sys.stdout.flush()
+        complain(f"kingbus: {report.refused}")
+        complain(_UNKNOWN if report.applied is None else "Nothing was changed.")
+        if report.instead:
+            complain("To get the former data, restore a backup on another server, and then:")
+            complain(f"  {report.instead}")
+        raise typer.Exit(1)
+
+
+def _check(gtids: list[str]) -> None:
+    from kingbus.binlog.gtid import MalformedGtidSetError
+    from kingbus.search.question import transactions
+
+    try:
+        counts = [transactions(text).count() for text in gtids]
+    except MalformedGtidSetError as error:
+        raise UsageError(f"GTID: {error}") from error
+    if not all(counts):  # as from an unset variable in a script
+        raise UsageError(f"GTID: {gtids[counts.index(0)]!r} names no transaction")
+    if sum(counts) > TRANSACTIONS_MAX:
+        raise UsageError(f"at most {TRANSACTIONS_MAX:,} transactions can be undone at once")
+
+
+def _perform(work: "Undo", history: "History", report: Report, *, as_json: bool) -> bool:
+    """Notes a refusal in the report; returns whether a recovery from a backup is the way out."""
+    import sqlite3
+    import tempfile
+
+    from kingbus.binlog.errors import MalformedEventError
+    from kingbus.procedures.undo.errors import RefusedError
+    from kingbus.procedures.undo.session import ServerError
+    from kingbus.rows.errors import InexactError
+
+    try:
+        with tempfile.TemporaryFile() as file, closing(work):
+            with progress_bar("searching", counts_bytes=False) as bar:
+                work.prepare(history, file, bar)
+            if not as_json:
+                say(*(f"Note: {each}" for each in report.triggers + report.cascades))
+                sys.stdout.flush()
+            with progress_bar(counts_bytes=False) as bar:
+                work.run(bar)
+    except KingbusError as error:
+        report.refused = error.explain()
+        if isinstance(error, ServerError):
+            return bool(report.tables) and not error.hint and report.applied is False
+        return isinstance(error, RefusedError | InexactError | MalformedEventError)
+    except (OSError, sqlite3.Error) as error:
+        report.refused = f"a temporary file: {error} (set TMPDIR to a directory with room)"
+    except KeyboardInterrupt:
+        outcome = "Nothing was changed." if report.applied is False else _UNKNOWN
+        complain(f"kingbus: interrupted. {outcome}")
+        raise
+    return False
+
+
+def _show(report: Report) -> None:
+    _show_rows(report)
+    say(*(f"Warning: {each}" for each in report.warnings))
+    if report.refused:
+        return
+    rows = f"{rows_text(report.planned)} on {report.target}"
+    skipped = f", skipping {rows_text(report.differing)}" * bool(report.differing)
+    if report.applied:
+        say(f"Undone: {rows}{skipped}.")
+    elif report.planned:
+        say(f"Would undo {rows}{skipped}. Nothing was changed: add --apply to do it.")
+    else:
+        say(f"Nothing to do{skipped or ': all rows are as before the mistake'}.")
+
+
+def _show_rows(report: Report) -> None:
+    if report.tables:
+        show_table(
+            [{name: getattr(each, name) for name in _COLUMNS} for each in report.tables], _COLUMNS
+        )
+    if report.differing:
+        say("Changed since the mistake:")
+        for each in report.tables:
+            count = each.changed + each.undone * bool(report.planned)
+            say(*(f"  {each.table} ({row['key']}): {row['reason']}" for row in each.rows[:count]))
+            if count > len(each.rows):
+                say(f"  and {count - len(each.rows):,} more of {each.table}: see --limit")

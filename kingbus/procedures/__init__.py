@@ -1,0 +1,11 @@
+"""Work on MySQL servers with the operator's own login. Nodes never run any of it.
+
+A procedure returns a report; its command parses the options and prints.
+
+| module | contains |
+|---|---|
+| `promotion/` | makes a replica the source |
+| `restore/` | brings a restored server to a chosen end |
+| `undo/` | takes transactions back on the running source |
+| `member`, `progress` | the member that a procedure asks, and how it reports progress |
+"""

@@ -1,0 +1,69 @@
+"""The two requests of a failover: what the relay says of a candidate, and the change to it."""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from kingbus.api_types import CandidateData, Failover, FailoverData
+from kingbus.procedures.member import Member
+
+if TYPE_CHECKING:
+    from kingbus.admin.api.client import AdminApiError, AdminClient
+
+ASK_SECONDS_MAX = 30.0
+NO_REPLY = 0
+CONFLICT = 409
+SOURCE_REFUSED = 502
+UNAVAILABLE = 503
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """A failover to `to`; if that is empty, to the next candidate. Methods raise AdminApiError."""
+
+    to: str
+    channel: str = ""
+    accept_errant: str = ""
+    accept_loss: bool = False
+    accept_unproven: bool = False
+
+    def _body(self) -> Failover:
+        """Only what is set, because members of 0.2.0 refuse fields that they do not know."""
+        body: Failover = {"to": self.to} if self.to else {}
+        if self.accept_errant:
+            body["accept_errant"] = self.accept_errant
+        if self.accept_loss:
+            body["accept_loss"] = True
+        if self.accept_unproven:
+            body["accept_unproven"] = True
+        return body
+
+    def compare(self, api: "AdminClient", *, ignores_old_source: bool = False) -> CandidateData:
+        """The relay's comparison of the candidate with its own log."""
+        (found,) = api.get_binlog_syncer_candidates(
+            to=self.to or None,
+            accept_errant=self.accept_errant or None,
+            accept_loss=self.accept_loss or ignores_old_source or None,
+            accept_unproven=self.accept_unproven or None,
+            send_password=True,  # it is to be the source, so it may have the source's password
+            channel=self.channel,
+            seconds=ASK_SECONDS_MAX,
+        )
+        return found
+
+    def change(self, api: "AdminClient", *, is_repeatable: bool = False) -> FailoverData:
+        """The cluster's reply. If it `is_repeatable`, a change that is already made succeeds."""
+        from kingbus.admin.api.client import AdminApiError
+
+        try:
+            return api.put_binlog_syncer_failover(self._body(), channel=self.channel)
+        except AdminApiError as error:
+            if not (is_repeatable and "already pulls from" in str(error)):
+                raise
+            return {"mysql_addr": self.to, "notes": []}
+
+
+def outlasts(member: Member, error: "AdminApiError") -> bool:
+    """Whether to retry: there is no leader, or the member is lost and another one answers."""
+    if error.status not in {NO_REPLY, UNAVAILABLE}:
+        return False
+    return member.change() or error.status == UNAVAILABLE

@@ -1,0 +1,226 @@
+"""The source that is replaced: asks it without being held up if it hangs, and stops its writes."""
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, wait
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from kingbus.errors import KingbusError
+from kingbus.procedures.promotion import rights, statements
+from kingbus.procedures.promotion.observations import Old, Reach, ServerState
+from kingbus.procedures.promotion.server import Server
+from kingbus.servers.client import Row
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
+
+LOGIN_SECONDS: Final = 1.0
+"""What a frozen server costs."""
+PROMPT_SECONDS: Final = 0.2
+ANSWER_SECONDS: Final = 3.0
+GRACE_SECONDS: Final = 1.0
+"""How long running statements may hold up the change to read-only, which holds up all others."""
+FENCE_SECONDS_MAX: Final = 5
+
+_LOCK_WAIT_TIMEOUT: Final = 1205
+_SERVERS_OWN: Final = frozenset(("system user", "event_scheduler"))
+_BLOCKED: Final = frozenset(
+    ("Waiting for backup lock", "Waiting for global read lock", "Waiting for commit lock")
+)
+
+_T = TypeVar("_T")
+
+
+class OldSource:
+    """`is_heard` says within about a second whether the server answers the relay."""
+
+    def __init__(
+        self,
+        server: Server,
+        *,
+        uuid: str,
+        is_heard: Callable[[], bool],
+        report: Callable[[str], None],
+    ) -> None:
+        self.address = server.address
+        self._server = server
+        self._uuid = uuid
+        self._is_heard = is_heard
+        self._report = report
+        self._is_locked = False
+        self._silent: Old | None = None
+        self._asked: Future[Old] | None = None
+
+    def begin_observing(self) -> Future[Old]:
+        """Ask it in the background; the next `observe` has the answer."""
+        if self._asked is None:
+            self._asked = _begin(self._ask)
+        return self._asked
+
+    def observe(self, *, candidate: str) -> Old:
+        """Once it has not answered, this no longer waits for it. `candidate` is a uuid."""
+        asked = self.begin_observing()
+        if self._silent is not None and not asked.done():
+            return self._silent
+        found, self._asked = asked.result(), None
+        self._silent = found if found.reach is Reach.LOST else None
+        if found.state is not None:
+            uuid = found.state.uuid
+            if uuid == candidate or uuid != (self._uuid or uuid):
+                why = f"{self.address} leads to another server now"
+                return Old(reach=Reach.GONE, address=self.address, why=why)
+        return found
+
+    def close(self) -> None:
+        if self._asked is None:
+            self._server.close()
+
+    def _ask(self) -> Old:
+        answer = _begin(lambda: self._answer(otherwise=Reach.LOST))
+        # In parallel, so that a frozen server costs its second only once.
+        is_heard = None if wait([answer], timeout=PROMPT_SECONDS).done else _begin(self._is_heard)
+        found = answer.result()
+        if found.reach is Reach.LOST and (is_heard or _begin(self._is_heard)).result():
+            self._server = self._server.twin()  # with a longer timeout
+            return self._answer(otherwise=Reach.HIDDEN)
+        return found
+
+    def _answer(self, *, otherwise: Reach) -> Old:
+        self._is_locked &= self._server.is_connected
+        found = Old(reach=Reach.ANSWERS, address=self.address, is_locked=self._is_locked)
+        try:
+            return replace(found, state=self._server.state(), has_writers=bool(self._blocked()))
+        except KingbusError as error:
+            reach = otherwise if isinstance(error, ServerLostError) else Reach.HIDDEN
+            return Old(reach=reach, address=self.address, why=str(error))
+
+    # -- stopping its writes ----------------------------------------------------------------
+
+    def fence(self, state: ServerState) -> bool:
+        """Make it read-only; False if statements still hold that up.
+
+        MariaDB lets administrators write all the same, so a lock holds them for this run.
+        """
+        fencing = [f"SET SESSION lock_wait_timeout = {FENCE_SECONDS_MAX}"]
+        fencing.append(statements.fence(state.dialect))
+        fencing += ["FLUSH TABLES WITH READ LOCK"] if state.dialect.is_mariadb else []
+        own = int(self._server.ask("SELECT CONNECTION_ID() AS id")[0]["id"])
+        server = self._server
+        fenced = _begin(lambda: server.perform(fencing, seconds=FENCE_SECONDS_MAX + 1))
+        try:
+            if not _ends(fenced):
+                with contextlib.closing(self._server.twin()) as other:
+                    self._clear_the_way(other, state, fenced, own)
+            fenced.result()
+        except ServerRefusedError as error:
+            if error.code != _LOCK_WAIT_TIMEOUT:
+                raise
+            return False
+        finally:
+            if not fenced.done():  # the thread keeps that connection
+                self._server = server.twin()
+        self._is_locked = state.dialect.is_mariadb
+        return True
+
+    def expel(self) -> None:
+        """End the sessions that wait for the lock. If administrators write, let new sessions only
+        read; not otherwise, because that also stops the server from applying as a replica.
+        """
+        blocked = self._blocked()
+        # Other users only get as far as the lock with the COMMIT of an earlier transaction.
+        if any(not str(row["Info"]).upper().startswith("COMMIT") for row in blocked):
+            self._server.ask("SET GLOBAL tx_read_only = ON")
+        _kill(self._server, [int(row["Id"]) for row in blocked])
+
+    def _clear_the_way(
+        self, other: Server, state: ServerState, fenced: Future[None], own: int
+    ) -> None:
+        """End what holds up the lock. While that is pending, no other write begins."""
+
+        def sessions() -> list[Row]:
+            return [row for row in _clients(other) if row["Id"] != own]
+
+        # An idle session may hold LOCK TABLES, or commit later.
+        for spares_idle in (True, False):
+            rows = sessions()
+            self._end(
+                other,
+                [
+                    row
+                    for row in rows
+                    if not _awaits_replica(row) and not (spares_idle and row["Command"] == "Sleep")
+                ],
+            )
+            if not any(map(_awaits_replica, rows)) and _ends(fenced):
+                return
+        # One session waits for semi-sync on behalf of a whole group of commits. If it ended first,
+        # the others would be confirmed although no replica has them.
+        rows = sessions()
+        waiting = [row for row in rows if _awaits_replica(row)]
+        is_hidden = not rights.sees_all_sessions(state)
+        if is_hidden or any(_may_be_committing(row) for row in rows if row not in waiting):
+            return  # the user may not end that session
+        if self._end(other, waiting) < len(waiting) or state.semi_sync is None:
+            return
+        # MySQL goes on waiting after a KILL. The clients are gone, so nothing is confirmed now.
+        if int(other.semi_sync_status(state.semi_sync.word).get("wait_sessions", 0)):
+            other.ask(statements.switch(state.semi_sync, "OFF"))
+            wait([fenced], timeout=GRACE_SECONDS)
+            other.ask(statements.switch(state.semi_sync, "ON"))
+
+    def _end(self, other: Server, rows: Iterable[Row]) -> int:
+        if ended := _kill(other, [int(row["Id"]) for row in rows]):
+            self._report(f"read_only is held up at {self.address}; sessions ended: {ended}")
+        return ended
+
+    def _blocked(self) -> list[Row]:
+        rows = _clients(self._server) if self._is_locked else []
+        return [row for row in rows if row["State"] in _BLOCKED]
+
+
+def _clients(server: Server) -> list[Row]:
+    """The sessions of others, without dumps and the server's own threads."""
+    own = server.ask("SELECT CONNECTION_ID() AS id")[0]["id"]
+    return [
+        row
+        for row in server.ask("SHOW PROCESSLIST")
+        if row["Id"] != own
+        and row["User"] not in _SERVERS_OWN
+        and not str(row["Command"]).startswith(("Binlog Dump", "Daemon", "Killed"))
+    ]
+
+
+def _awaits_replica(row: Row) -> bool:
+    return "semi-sync ACK" in str(row["State"])
+
+
+def _may_be_committing(row: Row) -> bool:
+    return row["Command"] != "Sleep" and row["State"] not in _BLOCKED
+
+
+def _kill(server: Server, ids: Iterable[int]) -> int:
+    """How many of them are ended; the user may not end all."""
+    ended = 0
+    for each in ids:
+        with contextlib.suppress(ServerRefusedError):
+            server.ask(f"KILL CONNECTION {each}")
+            ended += 1
+    return ended
+
+
+def _ends(future: Future[None]) -> bool:
+    return bool(wait([future], timeout=GRACE_SECONDS).done)
+
+
+def _begin(work: Callable[[], _T]) -> Future[_T]:
+    """Run it in a thread that does not keep the command from ending."""
+    future: Future[_T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001 - raised by `result`
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future

@@ -1,0 +1,154 @@
+"""The relay's part in a promotion, through the admin API of any member."""
+
+import secrets
+from contextlib import suppress
+from typing import Final
+
+from kingbus.admin.api.client import AdminApiError
+from kingbus.api_types import CreateUser, RetiredData, SourceNodeData, SyncerStatusData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.member import Member
+from kingbus.procedures.promotion.next_source import CONFLICT, Request
+from kingbus.procedures.promotion.observations import (
+    PromotionError,
+    RelayState,
+    Verdict,
+    mariadb_name,
+)
+
+ASK_SECONDS_MAX: Final = 10.0
+HEAR_SECONDS_MAX: Final = 0.8
+_FORBIDDEN: Final = 403
+_NO_SOURCE: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_sync": None}
+
+
+class Relay:
+    """All methods block, and raise AdminApiError."""
+
+    def __init__(self, member: Member, request: Request) -> None:
+        self._member = member
+        self._request = request
+        self._channel = request.channel
+        self._nodes = member.api.get_binlog_server_nodes(
+            channel=self._channel, seconds=ASK_SECONDS_MAX
+        )
+        if self._nodes.get("by_position"):
+            raise PromotionError("without GTIDs it is unknown where to continue at another server")
+        self.group_name = self._nodes["group_name"]
+
+    def state(self) -> RelayState:
+        status = self._member.api.get_binlog_syncer_status(
+            channel=self._channel, seconds=ASK_SECONDS_MAX
+        )
+        return relay_state(status, self._nodes["nodes"], to=self._request.to)
+
+    def verdict(self, *, with_old_source: bool) -> Verdict:
+        """It may take a second longer `with_old_source`, which the change asks in any case."""
+        found = self._request.compare(self._member.api, ignores_old_source=not with_old_source)
+        # Somebody writes there already, so what it lacks may conflict with that.
+        is_in_use = found.get("code") == "stray" and found["extra_transactions"]
+        is_unfit = is_in_use and not self._request.accept_errant
+        return Verdict(
+            verdict="unfit" if is_unfit else found["verdict"],
+            reason=found["reason"],
+            hint=found["hint"],
+            missing=found["missing_transactions"],
+            seconds_behind=found["seconds_behind"],
+        )
+
+    def hears(self, address: str) -> bool:
+        """Whether a server answers the relay at once. For any thread."""
+        with suppress(AdminApiError):
+            found = self._member.api.get_binlog_syncer_candidates(
+                to=address, accept_loss=True, channel=self._channel, seconds=HEAR_SECONDS_MAX
+            )
+            return any(each["verdict"] != "unreachable" for each in found)
+        return False
+
+    def listeners(self) -> list[Address]:
+        """The members' listeners, the best first."""
+        nodes = sorted(self._nodes["nodes"], key=lambda node: (not node["up"], not node["leader"]))
+        return [Address(host=node["host"], port=node["port"]) for node in nodes]
+
+    def create_user(self, name: str) -> str:
+        """Returns its password. An interrupted run may have left the user."""
+        password = secrets.token_hex(16)  # MySQL takes at most 32 characters
+        body: CreateUser = {"name": name, "role": "replication", "password": password}
+        try:
+            self._member.api.post_users(body, channel=self._channel)
+        except AdminApiError as error:
+            if error.status == _FORBIDDEN:
+                raise PromotionError(
+                    f"{self._request.to} must be attached to the relay to catch up, and creating a "
+                    "user for that needs the role admin",
+                    hint="attach it with `kingbus replica sql`, and repeat the command",
+                ) from error
+            if error.status != CONFLICT:
+                raise
+            self._member.api.put_users(
+                {"name": name, "role": body["role"], "password": password}, channel=self._channel
+            )
+        return password
+
+    def drop_user(self, name: str) -> bool:
+        """Whether there was one. An account that may not list users did not create it."""
+        try:
+            users = self._member.api.get_users(channel=self._channel, seconds=ASK_SECONDS_MAX)
+        except AdminApiError as error:
+            if error.status != _FORBIDDEN:
+                raise
+            return False
+        if not any(each["name"] == name for each in users):
+            return False
+        self._member.api.delete_users({"name": name}, channel=self._channel)
+        return True
+
+
+def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: str) -> RelayState:
+    """Read the receiver's status, also that of 0.2.0."""
+    present, retired = status["current_addr"], status.get("retired")
+    if retired is None:
+        # It names the candidate that it tried last, and puts the old source after the new one.
+        is_sure = status["status"] == "running" and present
+        present = present if is_sure else status["mysql_addr"]
+        others = [each for each in status["mysql_addrs"] if each != present]
+        retired = [
+            {"mysql_addr": each, "server_uuid": "", "semi_sync": None} for each in others[:1]
+        ]
+    present = present or status["mysql_addr"]
+    own: RetiredData = {
+        "mysql_addr": present,
+        "server_uuid": status.get("source_uuid") or "",
+        "semi_sync": status.get("source_semi_sync"),
+    }
+    sources = [each for each in (own, *retired) if each["mysql_addr"] != to]
+    former = sources[0] if sources else _NO_SOURCE
+    # A source that was lost in its first moments has not been asked, and had its predecessor's.
+    # But that semi-sync was off there says nothing: a demotion switches it off.
+    earlier = (each.get("semi_sync") or {} for each in retired)
+    semi_sync = former.get("semi_sync") or next(
+        (each for each in earlier if each.get("enabled") == "ON"), None
+    )
+    upstream = {name for each in sources for name in (each["mysql_addr"], each.get("server_uuid"))}
+    return RelayState(
+        is_changed=present == to,
+        status=status["status"],
+        error=status["error"],
+        executed=GtidSet.parse(status["executed_gtid_set"]),
+        asks_for_semi_sync=status["semi_sync"],
+        is_semi_sync_active=status["semi_sync_active"],
+        former=former["mysql_addr"] or "",
+        former_uuid=(former.get("server_uuid") or "").lower(),
+        former_semi_sync=(
+            {name: str(value) for name, value in semi_sync.items() if value is not None}
+            if semi_sync
+            else None
+        ),
+        own=frozenset(
+            {str(Address(host=node["host"], port=node["port"])) for node in nodes}
+            | {status["syncer_uuid"].lower(), mariadb_name(status["syncer_id"])}
+        )
+        - {"", mariadb_name(0)},
+        upstream=frozenset(filter(None, (*upstream, *status["mysql_addrs"]))) - {to},
+    )

@@ -1,0 +1,207 @@
+"""The SQL of a promotion's steps, in the server's own syntax. None of it is logged with a GTID."""
+
+from collections.abc import Iterable, Mapping
+from typing import Final, TypeAlias
+
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.promotion.observations import Link, SemiSync, ServerState
+from kingbus.servers.dialect import Dialect, quoted
+
+CHANNEL: Final = "kingbus_promotion"
+"""A channel of its own leaves the settings of the others as they are."""
+GUARDS: Final = ("tx_read_only", "super_read_only", "read_only")
+"""In the order in which they are switched off: the last lets applications write."""
+SEMI_SYNC_NAMES: Final = {
+    "timeout": "timeout",
+    "wait_point": "wait_point",
+    "wait_for_replica_count": "wait_for_{}_count",
+    "wait_no_replica": "wait_no_{}",
+    "enabled": "enabled",
+}
+"""The admin API's names, and the ends of the variables' names."""
+_NEW_NAMES: Final = (8, 0, 26)
+
+Undoable: TypeAlias = dict[str, list[str]]
+"""Statements in their order, each with those that undo it."""
+
+
+def can_persist(dialect: Dialect) -> bool:
+    return not dialect.is_mariadb and dialect.version >= (8,)
+
+
+def _lasting(dialect: Dialect) -> str:
+    return "PERSIST" if can_persist(dialect) else "GLOBAL"
+
+
+# -- read-only ------------------------------------------------------------------------------
+
+
+def fence(dialect: Dialect) -> str:
+    """Make the old source read-only, if possible also after a restart."""
+    if dialect.is_mariadb:
+        return "SET GLOBAL read_only = ON"
+    return f"SET {_lasting(dialect)} super_read_only = ON"
+
+
+def opening(server: ServerState) -> list[str]:
+    """Make a server writable."""
+    return [
+        f"SET {'PERSIST' if name in server.persisted else 'GLOBAL'} {name} = OFF"
+        for name in GUARDS
+        if name in server.guards | server.persisted
+    ]
+
+
+# -- semi-sync ------------------------------------------------------------------------------
+
+
+def variable(word: str, name: str) -> str:
+    """The variable for a name of the admin API."""
+    end = SEMI_SYNC_NAMES[name].format("replica" if word == "source" else "slave")
+    return f"rpl_semi_sync_{word}_{end}"
+
+
+def installing(server: ServerState) -> list[str]:
+    """Install the plugin, which is off at first. `read_only` stays on meanwhile."""
+    word = "source" if server.dialect.version >= _NEW_NAMES else "master"
+    install = f"INSTALL PLUGIN rpl_semi_sync_{word} SONAME 'semisync_{word}.so'"
+    return ["SET GLOBAL super_read_only = OFF", install] if is_sealed(server) else [install]
+
+
+def is_sealed(server: ServerState) -> bool:
+    return "super_read_only" in server.guards
+
+
+def switch(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
+    return f"SET {scope} {variable(semi_sync.word, 'enabled')} = {value}"
+
+
+def switching_off(server: ServerState) -> list[str]:
+    """Undo `switching_on`."""
+    if server.semi_sync is None:
+        return []
+    return [switch(server.semi_sync, "OFF", _lasting(server.dialect))]
+
+
+def fitting(required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool) -> dict[str, str]:
+    """The settings for the candidate, which must not wait for more replicas than it has."""
+    settings = {name: required[name] for name in own.settings if required.get(name)}
+    settings.pop("enabled", None)
+    if count := settings.get("wait_for_replica_count"):
+        clients = max(1, own.clients + (not is_pulled_from))
+        settings["wait_for_replica_count"] = str(min(int(count), clients))
+    return settings
+
+
+def switching_on(server: ServerState, settings: Mapping[str, str]) -> list[str]:
+    own, scope = server.semi_sync, _lasting(server.dialect)
+    assert own is not None, "the plugin is installed"
+    # After a timeout it would stay asynchronous until a replica has acknowledged its last commit.
+    statements = [switch(own, "OFF")] if own.is_enabled and not own.is_active else []
+    statements += [
+        f"SET {scope} {variable(own.word, name)} = {value if value.isdecimal() else quoted(value)}"
+        for name, value in settings.items()
+    ]
+    return [*statements, switch(own, "ON", scope)]
+
+
+# -- channels -------------------------------------------------------------------------------
+
+
+def _on(dialect: Dialect, verb: str, name: str, rest: str = "") -> str:
+    if dialect.is_mariadb:
+        return f"{verb} {quoted(name)} {rest}".rstrip()
+    return f"{f'{verb} {rest}'.rstrip()} FOR CHANNEL {quoted(name)}"
+
+
+def start(dialect: Dialect, name: str) -> str:
+    return _on(dialect, dialect.start, name)
+
+
+def _letting_apply(server: ServerState) -> Undoable:
+    """`tx_read_only`, as it is left on a former MariaDB source, would stop the applier."""
+    return {"SET GLOBAL tx_read_only = OFF": []} if "tx_read_only" in server.guards else {}
+
+
+def starting(server: ServerState, link: Link) -> list[str]:
+    return [*_letting_apply(server), start(server.dialect, link.name)]
+
+
+def discards_relay_log(server: ServerState, link: Link) -> bool:
+    """MariaDB does that when a channel that uses GTIDs starts after both its threads stopped."""
+    return server.dialect.is_mariadb and link.is_stopped and link.received is not None
+
+
+def applying(server: ServerState, link: Link) -> Undoable:
+    """Apply the relay log, and receive nothing."""
+    dialect, statements = server.dialect, _letting_apply(server)
+    if discards_relay_log(server, link):
+        file, position = link.applied_until
+        place = f"TO MASTER_USE_GTID=no, RELAY_LOG_FILE={quoted(file)}, RELAY_LOG_POS={position}"
+        statements[_on(dialect, "CHANGE MASTER", link.name, place)] = [
+            _on(dialect, dialect.stop, link.name),
+            _on(dialect, "CHANGE MASTER", link.name, "TO MASTER_USE_GTID=slave_pos"),
+        ]
+    return statements | {_on(dialect, dialect.start, link.name, "SQL_THREAD"): []}
+
+
+def cutting(dialect: Dialect, links: Iterable[Link]) -> Undoable:
+    """Receive nothing more, but go on applying."""
+    return {
+        _on(dialect, dialect.stop, link.name, "IO_THREAD"): [start(dialect, link.name)]
+        for link in links
+    }
+
+
+def can_attach(server: ServerState, node: Address) -> bool:
+    """MariaDB refuses a second channel to one address, even if the first is stopped."""
+    taken = {link.address for link in server.links if link.name != channel_for(server)}
+    return not (server.dialect.is_mariadb and str(node) in taken)
+
+
+def channel_for(server: ServerState) -> str:
+    return "" if server.has_one_channel else CHANNEL
+
+
+def attaching(
+    server: ServerState,
+    links: Iterable[Link],
+    node: Address,
+    *,
+    user: str,
+    password: str,
+    tls: bool,
+) -> Undoable:
+    """Replicate from a node of the relay instead of through `links`."""
+    dialect, name = server.dialect, channel_for(server)
+    attach = dialect.attach(node.host, node.port, user, password, tls=tls)
+    if dialect.is_mariadb:
+        # A former source has more in its binary log than it has applied.
+        attach = attach.replace("MASTER_USE_GTID=slave_pos", "MASTER_USE_GTID=current_pos")
+    statements = _letting_apply(server)
+    for link in links:
+        if not link.is_stopped:
+            undo = [] if link.name == name else [start(dialect, link.name)]
+            statements[_on(dialect, dialect.stop, link.name)] = undo
+        if link.name == name:
+            statements[_on(dialect, dialect.reset, name)] = []
+    statements[dialect.for_channel(attach, name)] = detaching(dialect, [name])
+    return statements | {start(dialect, name): []}
+
+
+def detaching(dialect: Dialect, names: Iterable[str]) -> list[str]:
+    return [
+        statement
+        for name in names
+        for statement in (
+            _on(dialect, dialect.stop, name),
+            _on(dialect, dialect.reset, name, "ALL"),
+        )
+    ]
+
+
+def unlisting(name: str, group: str) -> str:
+    """Remove the relay from a channel's source list, which outlasts the channel."""
+    return (
+        f"SELECT asynchronous_connection_failover_delete_managed({quoted(name)}, {quoted(group)})"
+    )

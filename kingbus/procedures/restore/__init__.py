@@ -1,0 +1,12 @@
+"""`kingbus recover run`: brings a restored server to a chosen end.
+
+| module | contains |
+|---|---|
+| `backup`, `dump_contents` | what a backup contains: its position, its rows and its end |
+| `target`, `target_status`, `own_log` | the server: its SQL, its state, and its own binary log |
+| `checks`, `warnings` | what forbids a recovery, and what the operator must know |
+| `scope`, `selection` | the tables of `--only` |
+| `steps`, `nodes` | the next step, and the node to attach to |
+| `evidence` | what is known of the result |
+| `runner` | performs the steps |
+"""

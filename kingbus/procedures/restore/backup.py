@@ -1,0 +1,366 @@
+"""Finds out what a backup contains: its GTID set, or the source's position at which it was taken.
+
+Pure functions over text, and one that reads the text of a file or directory. Supported are a plain
+GTID set, the files of XtraBackup and mariadb-backup, dumps of mysqldump and mariadb-dump, the
+`metadata` of mydumper, and the `@.json` of MySQL Shell.
+"""
+
+import bz2
+import codecs
+import gzip
+import json
+import lzma
+import os
+import re
+import stat
+import zlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import IO, Final, cast
+
+import zstandard
+
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.errors import KingbusError
+from kingbus.procedures.restore.dump_contents import (
+    SYSTEM_SCHEMAS,
+    RowCounter,
+    has_end_mark,
+    is_dump,
+    lacking_end,
+)
+from kingbus.statements.statement import Table
+from kingbus.texts import plain
+
+NAMES: Final = (
+    "mariadb_backup_binlog_info",
+    "xtrabackup_binlog_info",
+    "mariadb_backup_info",
+    "xtrabackup_info",
+    "metadata",
+    "@.json",
+)
+"""Files with this information in a backup's directory, the best first."""
+
+HEAD_BYTES: Final = 64 << 20
+"""Bytes read from the start; a GTID set of a million intervals has about 40 MB of text."""
+TAIL_BYTES: Final = 4 << 20
+"""Bytes read from the end, where mariadb-dump and some versions of mysqldump have it."""
+
+_FILE: Final = r"[^\s'\"]+\.\d{6,20}"
+_DUMPED_SET: Final = r"(?im)^[ \t]*(?:--|/\*)?[ \t]*SET (?:@@)?GLOBAL[. ]"
+_DUMPED_PURGED: Final = re.compile(
+    # The `+`, which adds to what a server has, is in a comment of its own or in the text.
+    rf"{_DUMPED_SET}GTID_PURGED[ \t]*=[^'\n]*(?:'\+'\*/[ \t]*)?'\+?([^']*)'"
+)
+_DUMPED_SLAVE_POSITION: Final = re.compile(rf"{_DUMPED_SET}gtid_slave_pos[ \t]*=[^'\n]*'([^']*)'")
+_DUMPED_BY: Final = re.compile(r"(?m)^-- MySQL dump \S+ +Distrib (\d+)\.(\d+)\.(\d+)")
+_HEADING_MAX: Final = 4096
+"""Characters in which mysqldump names itself, perhaps after a warning."""
+_DUMPED_TABLE: Final = re.compile(r"(?m)^(?:CREATE|INSERT|REPLACE) ")
+_DUMPED_POSITION: Final = re.compile(
+    r"(?im)^[ \t]*(?:--[ \t]*)?CHANGE (?:MASTER|REPLICATION SOURCE)[^;\n]{0,200} TO[^;]{0,500}?"
+    rf"(?:MASTER|SOURCE)_LOG_FILE[ \t]*=[ \t]*'({_FILE})',"
+    r"\s*(?:MASTER|SOURCE)_LOG_POS[ \t]*=[ \t]*(\d+)"
+)
+_XTRABACKUP_INFO: Final = re.compile(
+    rf"(?m)^binlog_pos[ \t]*=[ \t]*filename '({_FILE})', position '(\d+)'"
+    r"(?:, GTID of the last change '([^']*)')?"
+)
+_BINLOG_INFO: Final = re.compile(rf"\s*({_FILE})\s+(\d+)(?:\s+(\S[^\0]*))?\s*")
+_MYDUMPER: Final = re.compile(
+    r"(?im)^(?:\[(?:source|master)\][ \t]*$|SHOW (?:MASTER|BINARY LOG|BINLOG) STATUS:)"
+    r"(.*?)(?=^\[|^SHOW |^Finished|\Z)",
+    re.DOTALL,
+)
+_MYDUMPER_SET: Final = re.compile(
+    r"(?im)^[ \t#]*(?:executed_gtid_set[ \t]*=|GTID:)[ \t]*\"?([^\"#=]*?)\"?[ \t]*"
+    r"(?=\n[ \t]*\n|\n[^\n]*=|\Z)"
+)
+_MYDUMPER_FILE: Final = re.compile(
+    rf"(?im)^[ \t#]*(?:SOURCE_LOG_FILE[ \t]*=|File[ \t]*=|Log:)[ \t]*\"?({_FILE})\"?"
+)
+_MYDUMPER_POSITION: Final = re.compile(
+    r"(?im)^[ \t#]*(?:SOURCE_LOG_POS[ \t]*=|Position[ \t]*=|Pos:)[ \t]*(\d+)"
+)
+
+_UNLOCKED: Final = (
+    "has no primary key, and the dump does not show that it is of one moment: unless mysqldump ran "
+    "with --single-transaction or --lock-all-tables, rows written meanwhile are there twice"
+)
+
+_UNPACKING: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
+    b"\x1f\x8b": lambda packed: gzip.GzipFile(fileobj=packed),
+    b"\xfd7zXZ\0": lzma.LZMAFile,
+    b"BZh": bz2.BZ2File,
+}
+"""Decompressors by the first bytes of a file."""
+_ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
+"""A frame, or a skippable one, with which pzstd begins."""
+_UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_OF_FILES: Final = NAMES[:4]
+_SCHEMA: Final = re.compile(r"[A-Za-z0-9_]+")
+"""Other characters are encoded in the name of a schema's directory."""
+
+
+class BackupError(KingbusError):
+    """A file or directory that does not show what the backup contains."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BackupState:
+    """What a backup contains: a GTID set, or else everything before a position of the source.
+
+    `claimed` is what a dump tells the server that loads it, if that may be more. `doubt` says why
+    the dump may differ from the set. `tables` are those of a dump with their numbers of rows, if
+    they were counted, and `schemas` those of a backup of files.
+    """
+
+    gtids: GtidSet | None = None
+    file: str = ""
+    position: int = 0
+    claimed: GtidSet | None = None
+    doubt: str = ""
+    may_be_ahead: bool = field(default=False, compare=False)
+    """A dump that does not show whether its set and its rows are of one moment."""
+    written_at: float = field(default=0.0, compare=False)
+    tables: Mapping[Table, int | None] | None = None
+    programs: Mapping[str, int] = field(default_factory=dict)
+    schemas: Sequence[str] = ()
+
+
+def said_in(text: str) -> BackupState | None:
+    """The state described in a text; None if the format is unknown.
+
+    Raises MalformedGtidSetError, and BackupError for a dump that is not a consistent state of its
+    source.
+    """
+    if text.lstrip().startswith("{"):
+        return _said_by_shell(text)
+    if dumped := _DUMPED_PURGED.search(text):
+        return _said_by_mysqldump(text, _set(dumped[1]), at=dumped.start())
+    if dumped := _DUMPED_SLAVE_POSITION.search(text):
+        return BackupState(gtids=_set(dumped[1]))
+    if info := _XTRABACKUP_INFO.search(text):
+        return _state(info[3], info[1], info[2])
+    if section := _MYDUMPER.search(text):
+        found, file, position = (
+            pattern.search(section[1])
+            for pattern in (_MYDUMPER_SET, _MYDUMPER_FILE, _MYDUMPER_POSITION)
+        )
+        place = (file[1], position[1]) if file and position else ("", "0")
+        return _state(found[1] if found else None, *place)
+    if position := _DUMPED_POSITION.search(text):
+        return _state(None, position[1], position[2])
+    if info := _BINLOG_INFO.fullmatch(text):
+        return _state(info[3], info[1], info[2])
+    try:
+        gtids = _set(text)
+    except MalformedGtidSetError:
+        return None
+    return BackupState(gtids=gtids) if gtids else None
+
+
+def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
+    """`gtids` is the dump's GTID_PURGED, which stands `at` this place.
+
+    Versions 5.7.36 to 5.7.40 look it up after the tables, when the source has gone on writing. A
+    position is looked up under the lock with which the dump began, and so is an early set then.
+    """
+    by = _DUMPED_BY.search(text, 0, _HEADING_MAX)
+    version = tuple(map(int, by.groups())) if by is not None else ()
+    if not gtids:
+        return BackupState(gtids=gtids)
+    if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
+        # Looked up at the start, even if it is written later; under a lock only with some options.
+        return BackupState(gtids=gtids, may_be_ahead=not _DUMPED_POSITION.search(text))
+    is_late = _DUMPED_TABLE.search(text, 0, at) is not None
+    position = _DUMPED_POSITION.search(text) if version or is_late else None
+    if is_late and position is not None:
+        return BackupState(file=position[1], position=int(position[2]), claimed=gtids)
+    if is_late:
+        raise BackupError(
+            "mysqldump looked up GTID_PURGED after it had read the tables, so that it may name "
+            "transactions that the dump lacks",
+            hint="let mysqldump write the source's position, too (master-data=2); if nothing was "
+            "written during this dump, name that set: --backup-gtids SET",
+        )
+    doubt = ""
+    if by is not None and position is None:
+        doubt = (
+            f"mysqldump {'.'.join(by.groups())} looks up GTID_PURGED without a lock, unless it "
+            "writes the source's position, too: the dump may lack the last transactions, or have "
+            "later ones"
+        )
+    return BackupState(gtids=gtids, doubt=doubt)
+
+
+def _said_by_shell(text: str) -> BackupState | None:
+    try:
+        metadata = json.loads(text)
+    except (ValueError, RecursionError):
+        return None
+    if not isinstance(metadata.get("gtidExecuted"), str):
+        return None
+    if metadata.get("gtidExecutedInconsistent"):
+        raise BackupError(
+            "according to MySQL Shell there were writes during this dump, so it is not a "
+            "consistent state of the source",
+            hint="take one with consistent: true",
+        )
+    place = str(metadata.get("binlogFile") or ""), str(metadata.get("binlogPosition") or 0)
+    return _state(metadata["gtidExecuted"], *place)
+
+
+def _state(gtids: str | None, file: str, position: str) -> BackupState | None:
+    """The state from these fields. Without GTIDs a server writes an empty set, or none."""
+    parsed = _set(gtids) if gtids else GtidSet()
+    if not parsed and not file:
+        return None
+    return BackupState(gtids=parsed or None, file=file, position=int(position))
+
+
+def _set(text: str) -> GtidSet:
+    """Parse a set.
+
+    Servers break lines after commas, and `mysql --batch` writes each break as a backslash and an n.
+    """
+    return GtidSet.parse(text.replace("\\n", "").strip().strip("'\""))
+
+
+def read_backup(path: Path, *, counts: bool = False) -> BackupState:
+    """Read the state from a backup's directory, one of its files, or a dump.
+
+    Dumps may be compressed; `counts` reads their rows. Blocks. Raises BackupError, also for a
+    backup that is not whole.
+    """
+    file, counter = _file_of(path), RowCounter() if counts else None
+    try:
+        status = file.stat()
+        if not stat.S_ISREG(status.st_mode):
+            raise BackupError(f"the backup {path} is not a regular file")
+        with file.open("rb") as opened:
+            head, tail = _ends(opened, counter)
+        _check_whole(file, head, tail or head)
+        found = said_in(f"{head}\n{tail}" if tail else head)
+        _check_done(file)
+        schemas = _schemas_beside(file) if path.is_dir() and file.name in _OF_FILES else ()
+    except (OSError, EOFError, lzma.LZMAError, zlib.error, zstandard.ZstdError) as error:
+        reason = getattr(error, "strerror", None) or str(error)
+        raise BackupError(f"the backup {path} cannot be read: {reason}") from error
+    except MalformedGtidSetError as error:
+        raise BackupError(f"{file}: {error}") from error
+    if found is None:
+        raise BackupError(
+            f"{file} does not show which transactions the backup contains",
+            hint="name its GTID set: --backup-gtids SET",
+        )
+    tables = counter.tables if counter is not None and counter.tables else None
+    doubts = [found.doubt]
+    if is_dump(head) and not has_end_mark(head):
+        doubts.append("the dump is compact and has no end mark, so it may have been cut off")
+    if counter is not None and counter.keyless and found.may_be_ahead:
+        # With a key, a row event that is applied again stops the server or changes nothing.
+        doubts.append(f"{plain(str(next(iter(counter.keyless))))} {_UNLOCKED}")
+    if counter is not None and counter.partial:
+        first = plain(str(next(iter(counter.partial))))
+        doubts.append(f"the dump lacks rows of {len(counter.partial):,} tables, such as {first}")
+    return replace(
+        found,
+        doubt="; ".join(filter(None, doubts)),
+        written_at=status.st_mtime,
+        tables=tables,
+        programs=dict(counter.programs) if counter is not None else {},
+        schemas=schemas,
+    )
+
+
+def _check_whole(file: Path, head: str, tail: str) -> None:
+    if is_dump(head) and (why := lacking_end(head, tail)):
+        raise BackupError(f"the dump {file} was cut off: {why}", hint="use another backup")
+
+
+def _check_done(file: Path) -> None:
+    """MySQL Shell writes `@.json` first, with `@.sql`, and `@.done.json` last."""
+    is_shells = file.name == "@.json" and file.with_name("@.sql").exists()
+    if is_shells and not file.with_name("@.done.json").exists():
+        raise BackupError(
+            f"the dump {file.parent} was cut off: it has no @.done.json", hint="use another backup"
+        )
+
+
+def _schemas_beside(file: Path) -> tuple[str, ...]:
+    """Those that have tables."""
+    folders = (each for each in file.parent.iterdir() if _SCHEMA.fullmatch(each.name))
+    return tuple(
+        each.name
+        for each in sorted(folders)
+        if each.name not in SYSTEM_SCHEMAS and each.is_dir() and any(each.glob("*.ibd*"))
+    )
+
+
+def _file_of(path: Path) -> Path:
+    if not path.is_dir():
+        return path
+    for name in NAMES:
+        if (path / name).is_file():
+            return path / name
+    raise BackupError(
+        f"the directory {path} has none of {', '.join(NAMES)}",
+        hint="name the backup's GTID set: --backup-gtids SET",
+    )
+
+
+def _ends(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
+    """The text at the start and, if there is more, at the end of a file, decompressed."""
+    magic = opened.read(6)
+    opened.seek(0)
+    stream = _unpacked(opened, magic)
+    head = _read(stream, HEAD_BYTES)
+    text = _text(head, head)
+    if not is_dump(text):
+        return text, ""
+    # Binary values do not survive as UTF-16, so such rows cannot be told apart.
+    counter = None if head.startswith(_UTF_16) else counter
+    if counter is not None:
+        for at in range(0, len(head), TAIL_BYTES):
+            counter.feed(head[at : at + TAIL_BYTES])
+    elif stream is opened:
+        size = os.fstat(opened.fileno()).st_size
+        opened.seek(max(len(head), (size - 2 * TAIL_BYTES) // 2 * 2))
+    tail, has_more = head[-TAIL_BYTES:], False
+    while piece := _read(stream, TAIL_BYTES):
+        tail, has_more = tail[-TAIL_BYTES:] + piece, True
+        if counter is not None:
+            counter.feed(piece)
+    return text, _text(tail, head) if has_more else ""
+
+
+def _unpacked(opened: IO[bytes], magic: bytes) -> IO[bytes]:
+    """The stream, through the decompressor for its first bytes."""
+    if _ZSTD.match(magic):
+        stream = zstandard.ZstdDecompressor().stream_reader(opened, read_across_frames=True)
+        return cast("IO[bytes]", stream)
+    for begins, unpacking in _UNPACKING.items():
+        if magic.startswith(begins):
+            return cast("IO[bytes]", unpacking(opened))
+    return opened
+
+
+def _read(stream: IO[bytes], size: int) -> bytes:
+    """Read up to `size` bytes, in several steps because a decompressor may return less at once."""
+    found = bytearray()
+    while len(found) < size and (piece := stream.read(min(size - len(found), 1 << 20))):
+        found += piece
+    return bytes(found)
+
+
+def _text(data: bytes, head: bytes) -> str:
+    """Decode the text, which is UTF-16 with a byte order mark if PowerShell's `>` wrote it."""
+    if head.startswith(_UTF_16):
+        encoding = "utf-16-le" if head.startswith(b"\xff\xfe") else "utf-16-be"
+        text = data.decode(encoding, "replace")
+    else:
+        text = data.decode("latin-1").removeprefix("ï»¿")
+    return text.removeprefix("\ufeff").replace("\r\n", "\n")

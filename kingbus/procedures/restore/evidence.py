@@ -1,0 +1,133 @@
+"""Decides whether a server is shown to hold a backup, and whether its binary log may go. Pure.
+
+A GTID set alone proves nothing: a dump sets it first, even if loading the rest fails, and a server
+at a wrong port has a history of its own.
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.restore.checks import knows_its_set, own_writes
+from kingbus.procedures.restore.target_status import TargetError, TargetStatus
+from kingbus.recovery.plan import lacking, text_of
+from kingbus.statements.statement import INSERT, UPDATE, Table
+from kingbus.texts import plain
+
+NAMED_MAX: Final = 3
+SET_CHARACTERS_MAX: Final = 500
+
+
+def same_tables(dumped: Collection[Table], found: Collection[Table]) -> dict[Table, Table]:
+    """The server's name for each table of the dump that it has. It may keep them in lower case."""
+    names = ((each, Table(each.schema.lower(), each.name.lower())) for each in dumped)
+    return {
+        each: each if each in found else lower
+        for each, lower in names
+        if each in found or lower in found
+    }
+
+
+def check_tables(dumped: Collection[Table], there: Collection[Table], backup: GtidSet) -> None:
+    """Raise TargetError unless all tables of the dump are `there`."""
+    if missing := [str(each) for each in dumped if each not in there]:
+        raise _not_loaded(f"it lacks {some(missing)}", backup)
+
+
+def check_rows(table: Table, dumped: int, found: int, backup: GtidSet) -> None:
+    """Raise TargetError unless the server has as many rows as the dump."""
+    if dumped != found:
+        raise _not_loaded(
+            f"{plain(str(table))} has {found:,} rows there, and {dumped:,} in the dump", backup
+        )
+
+
+def check_programs(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
+    """Raise TargetError if the server has fewer triggers, routines or views than the dump."""
+    if found < dumped:
+        raise _not_loaded(f"it has {found:,} of the dump's {dumped:,} {kind}", backup)
+
+
+def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet) -> None:
+    """Raise TargetError unless the server has the schemas of a backup of files."""
+    there = {each.lower() for each in found}
+    if missing := [each for each in kept if each.lower() not in there]:
+        raise _not_loaded(f"it lacks the schemas {some(missing)}", backup)
+
+
+def _not_loaded(why: str, backup: GtidSet) -> TargetError:
+    return TargetError(
+        f"the server does not hold this backup: {why}",
+        hint="check the address, or restore the backup again. If it differs on purpose, name only "
+        f"the set: --backup-gtids '{text_of(backup)}'",
+    )
+
+
+def at_stake(status: TargetStatus) -> GtidSet:
+    """The transactions that a reset would delete from the server's binary log or from its set."""
+    return status.executed.subtract(status.purged).union(own_writes(status))
+
+
+def is_older(status: TargetStatus, backup: GtidSet) -> bool:
+    """Whether the server's set is that of an earlier state of the source."""
+    has = status.executed.subtract(own_writes(status))
+    return bool(has and lacking(has, backup))
+
+
+def may_reset(
+    status: TargetStatus, backup: GtidSet, *, holds_dump: bool, is_untouched: bool
+) -> bool:
+    """Whether the server's binary log has nothing but the loading of the backup.
+
+    `holds_dump`: it has the tables of the dump, each with as many rows, and no others.
+    `is_untouched`: its own transactions have changed no table but the system's.
+    """
+    logged, own = at_stake(status), own_writes(status)
+    has_set = bool(backup) and not lacking(status.executed.subtract(own), backup)
+    if has_set:
+        return holds_dump or is_untouched
+    if is_older(status, backup) and knows_its_set(status):
+        return False
+    # With some of the source's transactions in its binary log it is a replica that stayed behind.
+    return not logged or (own.contains(logged) and (holds_dump or is_untouched))
+
+
+def check_discarded(status: TargetStatus, discarded: GtidSet | None) -> str:
+    """Raise TargetError unless the operator has named what a reset deletes; returns a warning."""
+    logged = at_stake(status) or status.executed
+    named = text_of(logged)
+    if discarded is None or text_of(discarded) != named:
+        raise TargetError(
+            "the server's binary log and GTID set would be reset, but nothing shows that it holds "
+            f"just this backup. It has {status.tables:,} tables and the transactions "
+            f"{plain(named, SET_CHARACTERS_MAX)}",
+            hint="check the address. If these transactions only come from restoring the backup: "
+            f"--discard-gtids '{named}'",
+        )
+    return (
+        f"nothing shows that the server held just the backup: it had the transactions "
+        f"{plain(named, SET_CHARACTERS_MAX)}"
+    )
+
+
+def cascading(
+    changes: Mapping[str, Sequence[str]], keys: Collection[tuple[str, Table, Table]]
+) -> list[str]:
+    """The tables whose rows may have changed without a row event, by what is left out or after it.
+
+    `keys` has the kind of change, the parent and the child of each foreign key that sets values.
+    """
+    written = {*changes.get(INSERT, ()), *changes.get(UPDATE, ())}
+    return sorted(
+        {
+            str(child)
+            for kind, parent, child in keys
+            if str(parent) in changes.get(kind, ()) or str(child) in written
+        }
+    )
+
+
+def some(names: Sequence[str]) -> str:
+    """The first names, and how many more there are."""
+    more = len(names) - NAMED_MAX
+    return ", ".join(map(plain, names[:NAMED_MAX])) + f" and {more:,} more" * (more > 0)

@@ -1,0 +1,507 @@
+"""Performs a recovery: requests a plan and users from the relay, and performs the `steps`."""
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from kingbus.admin.api.client import AdminApiError, AdminClient
+from kingbus.api_types import BeginRecovery, LeftOut, PlanRecovery, RecoveryPlanData
+from kingbus.backoff import Backoff
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.progress import Progress
+from kingbus.procedures.restore import checks, evidence, selection, steps
+from kingbus.procedures.restore import warnings as reservations
+from kingbus.procedures.restore.backup import BackupState
+from kingbus.procedures.restore.nodes import Nodes
+from kingbus.procedures.restore.scope import Scope, checked_scope
+from kingbus.procedures.restore.steps import Leg, Step
+from kingbus.procedures.restore.target import Target
+from kingbus.procedures.restore.target_status import (
+    Replication,
+    TargetError,
+    TargetLostError,
+    TargetStatus,
+)
+from kingbus.recovery.dependence import STATEMENT
+from kingbus.recovery.plan import lacking, one_transaction, text_of
+from kingbus.servers.dialect import LEFT_OUT_MAX, each_gtid
+from kingbus.servers.server_info import mariadb_uuid
+from kingbus.texts import plain
+
+POLL_SECONDS: Final = 0.5
+STILL_SECONDS: Final = 60.0
+"""A server that applies nothing for this long has a large transaction, or a problem."""
+STARTS_MAX: Final = 5
+"""How often replication is started again if it stops immediately."""
+PLAN_SECONDS_MAX: Final = 600.0
+"""Long, because the node may have to read a large file of the archive to find the end."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveryOptions:
+    """What to recover. `end` has the API's `before`, `after` or `until`; `left_out` is not applied.
+
+    `backup` is the server's content, if that is named. `addresses` are where the server reaches the
+    relay, by default the members' listeners. With `last_received` the source may have committed
+    more before the end. The server's binary log may be deleted if it has exactly `discarded`.
+    """
+
+    end: BeginRecovery
+    left_out: GtidSet
+    only: Sequence[str] = ()
+    """The patterns of the tables to apply; none for all."""
+    backup: BackupState | None = None
+    discarded: GtidSet | None = None
+    accepts_dependent: bool = False
+    channel: str = ""
+    addresses: Sequence[Address] = ()
+    last_received: bool = False
+
+
+class Recovery:
+    """One run. All methods block. `report` receives messages, `shown` the progress."""
+
+    def __init__(
+        self,
+        api: AdminClient,
+        target: Target,
+        options: RecoveryOptions,
+        *,
+        report: Callable[[str], None],
+        shown: Callable[[Progress], None],
+    ) -> None:
+        self._api = api
+        self._target = target
+        self._options = options
+        self._report = report
+        self._shown = shown
+        self._settings: Mapping[str, int] = {}
+        """The server's settings, to be restored at the end."""
+        self._tls = False
+        """Whether the nodes require TLS."""
+        self._users: set[str] = set()
+        """The users created on the relay, which are deleted at the end."""
+        self._earlier: GtidSet | None = None
+        """What an interrupted run omitted, if that is known."""
+        self.is_left_out = True
+        """False if it is unknown whether the transactions to omit were applied on the server."""
+        self.left_out = options.left_out
+        """Includes what earlier runs left out on this server."""
+        self.is_compared = False
+        """Whether the server's rows were counted and compared with its dump."""
+        self.was_set_to_backup = False
+        """Whether the server's GTID set was set to the named backup's."""
+        self.recovered: list[str] = []
+        self.behind: list[str] = []
+        """With `only`: the server's tables that were recovered, and the others."""
+        self.warnings: list[str] = []
+        """How the data may differ from that at the end."""
+
+    def run(self) -> RecoveryPlanData:
+        """Perform the recovery; returns the plan.
+
+        Raises KingbusErrors. Nothing is changed until everything is checked. After that the same
+        command continues where it was interrupted.
+        """
+        self._target.claim()
+        status, named = self._target.status(), self._options.backup
+        checks.check(status, names_backup=named is not None)
+        if checks.is_resumed(status):
+            status = self._interrupted(status)
+        start, adopting = status.executed.subtract(checks.own_writes(status)), list[str]()
+        if named is not None:
+            backup_plan = self._plan(backup_fields(named))
+            backup, end = GtidSet.parse(backup_plan["from"]), GtidSet.parse(backup_plan["end"])
+            checks.check_against(status, backup_plan, names_backup=True)
+            checks.check_named(status, backup, end=end, claimed=named.claimed)
+            self._warn(*reservations.of_backup(named, backup_plan))
+            adopting = checks.adopting(status, backup)
+            if not checks.is_resumed(status) and not lacking(backup, start):
+                self._check_holds(status, named, backup, resets=bool(adopting))
+            start = backup if adopting else start
+        plan = self._plan_from(status, start)
+        checks.check_against(status, plan, names_backup=named is not None)
+        if not plan["complete"]:
+            raise TargetError(
+                "the server lacks transactions that are in neither log nor archive: "
+                f"{plan['missing'][:500]}",
+                hint="restore a later backup",
+            )
+        error = checks.uncertain(plan)
+        if error is not None and not self._options.last_received:
+            raise error
+        scope = self._scope(status, plan)
+        if not self._options.accepts_dependent:
+            reservations.check_dependents(plan, self.left_out)
+        if lacking(start, GtidSet.parse(plan["end"])):
+            self._addresses(plan["addresses"])
+        self._announce(plan)
+        self._note_scope(status, scope)
+        self._note_left_out(status, plan)
+        self._target.perform(adopting)
+        self.was_set_to_backup = bool(adopting)
+        if status.replication is not None:
+            self._users.add(status.replication.user)
+        self._settings = steps.changed_settings(self._target.dialect, status.settings)
+        self._report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
+        for leg in self._legs(plan, start):
+            self._follow(leg, plan)
+            self._target.perform(steps.passing(self._target.dialect, leg))
+        self._finish(status, GtidSet.parse(plan["end"]))
+        self._check_afterwards(plan)
+        self._list_tables(scope)
+        return plan
+
+    def _warn(self, *texts: str) -> None:
+        """Warn now, while the operator can still stop the command, and again at the end."""
+        for text in texts:
+            self.warnings.append(text)
+            self._report(text)
+
+    def _announce(self, plan: RecoveryPlanData) -> None:
+        if "until" in self._options.end:
+            self._report(f"the last transaction up to then was committed at {plan['time']}")
+        if given_up := _given_up(plan):
+            names = plain(str(given_up), evidence.SET_CHARACTERS_MAX)
+            self._report(f"{names} is left out: the source that followed never applied it")
+        self._warn(*reservations.of_end(plan), *reservations.of_left_out(plan))
+
+    def _check_afterwards(self, plan: RecoveryPlanData) -> None:
+        """Add the warnings that only the server can show."""
+        try:
+            if changes := plan.get("left_out_tables"):
+                children = evidence.cascading(changes, self._target.setting_keys())
+                self.warnings += reservations.of_foreign_keys(children)
+                indirect = self._target.indirect() if STATEMENT in changes else set()
+                self.warnings += reservations.of_untraced(changes.get(STATEMENT, ()), indirect)
+            self.warnings += reservations.of_prepared(self._target.prepared())
+        except TargetError as error:
+            self.warnings.append(f"prepared XA transactions could not be looked for: {error}")
+
+    def _list_tables(self, scope: Scope | None) -> None:
+        if scope is not None:
+            for table in sorted(self._target.tables_and_sequences(), key=str):
+                names = self.recovered if selection.has(scope.patterns, table) else self.behind
+                names.append(str(table))
+
+    def _check_holds(
+        self, status: TargetStatus, named: BackupState, backup: GtidSet, *, resets: bool
+    ) -> None:
+        """Raise TargetError unless the server holds the backup, as far as that can be seen."""
+        target, holds_dump = self._target, False
+        tables = target.tables() if named.tables or named.schemas else set()
+        evidence.check_schemas(named.schemas, {each.schema for each in tables}, backup)
+        if named.tables:
+            names = evidence.same_tables(named.tables, tables)
+            evidence.check_tables(named.tables, names, backup)
+            for table, rows in named.tables.items():
+                if rows is not None:
+                    evidence.check_rows(table, rows, target.count_rows(names[table]), backup)
+            for kind, count in named.programs.items():
+                evidence.check_programs(kind, count, target.count_programs(kind), backup)
+            self.is_compared, holds_dump = True, len(names) == len(tables)
+        if not resets:
+            return
+        own = checks.own_writes(status)
+        is_untouched = not holds_dump and target.leave_tables_alone(own, status.executed)
+        if not evidence.may_reset(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
+            self._warn(evidence.check_discarded(status, self._options.discarded))
+        elif evidence.is_older(status, backup) and not holds_dump:
+            self._warn(reservations.of_older(status.executed.subtract(own)))
+
+    def _interrupted(self, status: TargetStatus) -> TargetStatus:
+        """The status of a server after an interrupted run, if this run can continue it.
+
+        The server still replicates, perhaps to a later end than the one requested now.
+        """
+        assert status.replication is not None, "a run was interrupted"
+        checks.check_unwritten(status)
+        if error := status.replication.apply_error:
+            self.warnings.append(
+                "the data has whatever was changed by hand after an earlier run had stopped at "
+                f"this: {error}"
+            )
+        plan = self._plan({"backup_gtids": ""})
+        end = GtidSet.parse(plan["end"]).union(_given_up(plan))  # its backup may have had them
+        checks.check_end(status, end)
+        known = {each["user"]: each for each in self._api.get_recoveries()}
+        recovery = known.get(status.replication.user)
+        if recovery is not None or not checks.leaves_out(status.replication):
+            self._earlier = GtidSet()
+            for gtid in recovery["without"] if recovery is not None else ():
+                self._earlier.update(one_transaction(gtid))
+        checks.check_left_out(status, self._earlier, self._options.left_out)
+        self._target.perform([self._target.dialect.stop])
+        status = self._target.status()
+        checks.check_end(status, end)
+        return status
+
+    # -- the relay --------------------------------------------------------------------------
+
+    def _plan(self, fields: PlanRecovery) -> RecoveryPlanData:
+        body: PlanRecovery = {**self._options.end, "search": False, **fields}
+        if self._options.only:
+            body["only"] = list(self._options.only)
+        return self._api.post_recovery_plan(
+            body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
+        )
+
+    def _plan_from(self, status: TargetStatus, start: GtidSet) -> RecoveryPlanData:
+        """The plan for a server that contains `start`, even if an earlier run was interrupted."""
+        requested = self._options.left_out
+        missing = lacking(start, requested)
+        had = requested.subtract(missing)
+        self.is_left_out = checks.is_left_out(
+            {gtid: self._was_applied(status, one_transaction(gtid)) for gtid in each_gtid(had)}
+        )
+        body: PlanRecovery = {"backup_gtids": text_of(start), "without": list(each_gtid(missing))}
+        plan = self._plan(body)
+        noted = _noted(status, plan)
+        if not (self.is_left_out or checks.is_resumed(status) or noted.contains(had)):
+            checks.check_contained(start, had, GtidSet.parse(plan["end"]))
+        for gtid in map(one_transaction, each_gtid(noted.subtract(lacking(start, noted)))):
+            if requested.contains(gtid):
+                continue
+            # The server may have been restored again since, from a backup that has it.
+            applied = self._target.was_applied(gtid, status.executed)
+            if applied is False or (applied is None and self._options.backup is None):
+                had.update(gtid)
+                self.is_left_out &= applied is False
+        self.left_out = requested.union(had)
+        if not self.left_out or not plan["complete"]:
+            return plan
+        more: PlanRecovery = {"left_out": list(each_gtid(had))[:LEFT_OUT_MAX]} if had else {}
+        return self._plan({**body, **more, "search": True})
+
+    def _scope(self, status: TargetStatus, plan: RecoveryPlanData) -> Scope | None:
+        return checked_scope(
+            self._options.only,
+            plan,
+            self._plan,
+            left_out=self.left_out,
+            target=self._target,
+            server_uuid=uuid_of(status),
+            channel=self._options.channel,
+        )
+
+    def _note_scope(self, status: TargetStatus, scope: Scope | None) -> None:
+        """Tell the relay first: nothing at the server will show that it lacks other tables."""
+        if scope is not None:
+            self._warn(*scope.warnings)
+            body: LeftOut = {
+                "server_uuid": uuid_of(status),
+                "gtid_set": "",
+                "only": list(self._options.only),
+                "since": text_of(scope.since),
+            }
+            self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
+
+    def _note_left_out(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
+        """Tell the relay, so that it stays out if this server becomes the source."""
+        if _noted(status, plan) == self.left_out:
+            return
+        body: LeftOut = {"server_uuid": uuid_of(status), "gtid_set": str(self.left_out)}
+        try:
+            self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
+        except AdminApiError as error:
+            self._report(
+                f"the relay cannot note what is left out: {error}. If this server becomes the "
+                "source, later recoveries need the same --without"
+            )
+
+    def _was_applied(self, status: TargetStatus, gtid: GtidSet) -> bool | None:
+        """Whether the server, which counts it as executed, applied its changes; None if unknown."""
+        if self._earlier is not None and self._earlier.contains(gtid):
+            return False
+        found = self._target.was_applied(gtid, status.executed)
+        return True if found is None and self._earlier is not None else found
+
+    def _legs(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[Leg]:
+        """One leg for each end on the server's way; its user is created when it is needed."""
+        end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
+        if not lacking(start, end):
+            return
+        without = list(each_gtid(self._options.left_out))
+        for stop in plan["stops"] if is_mariadb else ():
+            passed, before = one_transaction(stop["gtid"]), GtidSet.parse(stop["before"])
+            if lacking(start, before):
+                body: BeginRecovery = {"before": stop["gtid"], "without": without}
+                yield self._leg(body, before, _given_up(plan), passed=passed)
+            else:
+                yield Leg(end=before, passed=passed)  # it is the server's next transaction
+        left_out = GtidSet() if is_mariadb else self._options.left_out
+        body = {**self._options.end, "without": without}
+        yield self._leg(body, end, _given_up(plan), left_out=left_out)
+
+    def _leg(
+        self,
+        body: BeginRecovery,
+        end: GtidSet,
+        given_up: GtidSet,
+        *,
+        left_out: GtidSet | None = None,
+        passed: GtidSet | None = None,
+    ) -> Leg:
+        if self._options.only:
+            body = {**body, "only": list(self._options.only)}
+        recovery = self._api.post_recoveries(
+            body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
+        )
+        self._users.add(recovery["user"])
+        seen = GtidSet.parse(recovery["end"]["gtid_set"]).subtract(given_up)
+        if lacking(seen, end) or lacking(end, seen):
+            raise TargetError(
+                "the end has changed, because the source has written more meanwhile",
+                hint="repeat the command",
+            )
+        return Leg(
+            user=recovery["user"],
+            password=recovery["password"],
+            addresses=self._addresses(recovery["addresses"]),
+            end=end,
+            file=recovery["end"]["file"],
+            position=recovery["end"]["position"],
+            left_out=left_out or GtidSet(),
+            passed=passed or GtidSet(),
+            tls=self._tls,
+            is_filtered=bool(self._options.only),
+        )
+
+    def _addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
+        """The addresses at which the server reaches the relay."""
+        found = self._options.addresses or [Address.parse(each) for each in listeners]
+        if not found:
+            raise TargetError(
+                "no member listens for replicas", hint="kingbus server start on one of them"
+            )
+        return found
+
+    # -- the server -------------------------------------------------------------------------
+
+    def _follow(self, leg: Leg, plan: RecoveryPlanData) -> None:
+        """Wait until the server has reached the end of the leg."""
+        nodes, standstill = Nodes(leg.addresses, now=time.monotonic()), _Standstill()
+        starts = 0
+        while True:
+            try:
+                replication, executed = self._target.poll()
+                step = steps.next_step(leg, replication, executed)
+                if step is Step.REACHED:
+                    return
+                if replication is not None and replication.user == leg.user:
+                    self._shown(_progress(plan, replication, executed))
+                    if seconds := standstill.seconds(executed):
+                        why = replication.receive_error or replication.state
+                        self._report(
+                            f"nothing was applied for {seconds} s; the server's status: {why}"
+                        )
+                    if steps.wants_tls(leg, replication):
+                        self._tls, leg = True, replace(leg, tls=True)
+                        step = Step.ATTACH
+                    elif why := nodes.why_moved(replication, now=time.monotonic()):
+                        self._report(f"{why}; trying {nodes.present}")
+                        step = Step.ATTACH
+                starts = 0 if step is Step.WAIT else starts + (step is Step.START)
+                if starts > STARTS_MAX:
+                    assert replication is not None, "it was started"
+                    raise TargetError(f"the server does not replicate: {replication.receive_error}")
+                self._perform(step, leg, nodes.present, executed, replication)
+            except TargetLostError as error:
+                self._target.wait_for_return(self._report, error)
+            time.sleep(POLL_SECONDS)
+
+    def _perform(
+        self,
+        step: Step,
+        leg: Leg,
+        node: Address,
+        executed: GtidSet,
+        replication: Replication | None,
+    ) -> None:
+        dialect = self._target.dialect
+        if step is Step.START:
+            self._target.perform([dialect.start])
+        elif step is Step.ATTACH:
+            is_set_up = replication is not None
+            self._target.perform(
+                steps.attaching(
+                    dialect,
+                    leg,
+                    node,
+                    executed=executed,
+                    is_set_up=is_set_up,
+                    settings=self._settings,
+                )
+            )
+
+    def _finish(self, status: TargetStatus, end: GtidSet) -> None:
+        """Detach the server, and compare its GTID set with the end."""
+        if self._target.replication() is not None:
+            own = {name: status.settings[name] for name in self._settings}
+            self._target.perform(steps.detaching(self._target.dialect, own))
+        executed = self._target.executed()
+        if lacking(executed, end) or lacking(end, executed):
+            raise TargetError(
+                f"the server has {plain(str(executed), 500)}, which is not the end",
+                hint="restore it again, and prevent writes to it meanwhile",
+            )
+        try:
+            for each in self._api.get_recoveries():
+                if each["user"] in self._users:
+                    self._api.delete_recoveries({"name": each["name"]})
+        except AdminApiError as error:
+            self._report(f"the relay will remove the user of this recovery later: {error}")
+
+
+def backup_fields(backup: BackupState) -> PlanRecovery:
+    """A backup's content in the API's form."""
+    if backup.gtids is not None:
+        return {"backup_gtids": str(backup.gtids)}
+    return {"backup_file": backup.file, "backup_position": backup.position}
+
+
+def uuid_of(status: TargetStatus) -> str:
+    """What the relay calls the server."""
+    return status.server_uuid or mariadb_uuid(status.server_id)
+
+
+def _noted(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
+    """What the relay knows to be left out at this server."""
+    return GtidSet.parse(plan.get("left_out_at", {}).get(uuid_of(status), ""))
+
+
+def _given_up(plan: RecoveryPlanData) -> GtidSet:
+    """What the log has before the end, and the plan leaves out. Earlier versions have none."""
+    return GtidSet.parse(plan.get("given_up", ""))
+
+
+class _Standstill:
+    """Notices that a server applies nothing, and reports it again after twice the time."""
+
+    def __init__(self) -> None:
+        self._executed: GtidSet | None = None
+        self._since = 0.0
+        self._after = Backoff(STILL_SECONDS, float("inf"))
+
+    def seconds(self, executed: GtidSet) -> int:
+        """The duration in seconds if it should be reported now; otherwise 0."""
+        now = time.monotonic()
+        if executed != self._executed:
+            self._executed, self._since = executed, now
+            self._after.reset()
+        if now - self._since < self._after.delay:
+            return 0
+        self._after.next()
+        return round(now - self._since)
+
+
+def _progress(plan: RecoveryPlanData, replication: Replication, executed: GtidSet) -> Progress:
+    left = lacking(executed, GtidSet.parse(plan["end"])).count()
+    return Progress(
+        transactions=plan["transactions"],
+        transactions_applied=max(0, plan["transactions"] - left),
+        size=plan["bytes"],
+        size_applied=steps.bytes_applied(plan["files"], replication.file, replication.position),
+    )

@@ -1,0 +1,98 @@
+"""The tables of a recovery: asks relay and server what `selection` needs to know."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from kingbus.api_types import PlanRecovery, RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.procedures.restore import selection
+from kingbus.procedures.restore.checks import own_writes
+from kingbus.procedures.restore.target import Target
+from kingbus.procedures.restore.target_status import TargetError, TargetStatus
+from kingbus.recovery.plan import text_of
+from kingbus.texts import shell_word
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Scope:
+    """The server gets only the tables of `patterns`, `since` it had this set."""
+
+    patterns: TablePatterns
+    since: GtidSet
+    warnings: list[str] = field(default_factory=list)
+
+
+def checked_scope(
+    only: Sequence[str],
+    plan: RecoveryPlanData,
+    plan_with: Callable[[PlanRecovery], RecoveryPlanData],
+    *,
+    left_out: GtidSet,
+    target: Target | None,
+    server_uuid: str,
+    channel: str,
+) -> Scope | None:
+    """None for all tables. Changes nothing. Raises TargetError if they cannot be recovered."""
+    start = GtidSet.parse(plan["from"])
+    reseeded = f"kingbus source reseeded {server_uuid}"
+    reseeded += f" --channel {shell_word(channel)}" if channel else ""
+    record = plan.get("filtered_at", {}).get(server_uuid)
+    since = selection.filtered_since(record, only, start, reseeded=reseeded)
+    if not only:
+        return None
+    if since != start or not plan.get("only"):
+        # From where the first run began, so that a repeated one ends with the same warnings.
+        plan = plan_with({"backup_gtids": text_of(since), "only": list(only), "search": True})
+    survey = selection.survey_of(plan)
+    patterns = TablePatterns.of(only, survey["ignores_case"])
+    if target is not None:
+        if since == start:  # otherwise an earlier run may have dropped them
+            selection.check_patterns(patterns, survey, target.tables_and_sequences())
+        selection.check_keys(patterns, target.foreign_keys())
+    selection.check_transactions(survey, start, left_out)
+    warnings = list(selection.warnings(survey, start, left_out))
+    if target is None:
+        warnings.append("without --target, the patterns and the foreign keys are not checked")
+    return Scope(patterns=patterns, since=since, warnings=warnings)
+
+
+def check_for_attaching(
+    only: Sequence[str],
+    plan_with: Callable[[PlanRecovery], RecoveryPlanData],
+    *,
+    target: Target,
+    status: TargetStatus,
+    server_uuid: str,
+    channel: str,
+) -> list[str]:
+    """The same checks for a server that is attached by hand; returns the warnings.
+
+    It will ask for what its own GTID set lacks, so no backup is named.
+    """
+    start = status.executed.subtract(own_writes(status))
+    if status.tables and not start:
+        raise TargetError(
+            "the server has tables, but no GTID set for their content",
+            hint="set it to that of the backup, or use kingbus recover run with --backup",
+        )
+    plan = plan_with({"backup_gtids": text_of(start), "only": list(only)})
+    if not plan["complete"]:
+        raise TargetError(
+            "the server lacks transactions that are in neither log nor archive",
+            hint="restore a later backup",
+        )
+    try:
+        scope = checked_scope(
+            only,
+            plan,
+            plan_with,
+            left_out=GtidSet(),
+            target=target,
+            server_uuid=server_uuid,
+            channel=channel,
+        )
+    except TargetError as error:
+        error.hint = error.hint.replace("add --without", "use kingbus recover run with --without")
+        raise
+    return scope.warnings if scope else []

@@ -1,0 +1,182 @@
+"""Decides whether the tables of `--only` can be recovered apart from the others. Pure.
+
+The server's GTID set becomes complete whatever the filter lets through, so it proves nothing here.
+"""
+
+import re
+import shlex
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from kingbus.api_types import FilteredServerData, OnlyData, RecoveryPlanData, UnfilterableData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.table_patterns import TablePatterns, pattern_for
+from kingbus.procedures.restore.evidence import NAMED_MAX, some
+from kingbus.procedures.restore.target_status import Replication, TargetError
+from kingbus.recovery.plan import lacking, one_transaction
+from kingbus.servers.dialect import LEFT_OUT_MAX
+from kingbus.servers.foreign_keys import HIDDEN, ForeignKey
+from kingbus.statements.statement import Table
+from kingbus.texts import plain, shell_word
+
+_WHOLE: Final = "restore a backup of all tables, and recover it without --only"
+_REFUSAL: Final = re.compile(
+    r"Transaction (\S+) cannot be filtered by --tables\.(.*?) Reason: (.*)"
+)
+_ABSENT: Final = ("(error 1049)", "(error 1146)")
+
+
+def option(only: Sequence[str]) -> str:
+    """As it is typed."""
+    text = ",".join(only)
+    return f"--only {shlex.quote(text) if text.isprintable() else shell_word(text)}"
+
+
+def survey_of(plan: RecoveryPlanData) -> OnlyData:
+    """Raises TargetError if the node has planned without the filter."""
+    found = plan.get("only")
+    if found is None:
+        raise TargetError("the relay does not know --only", hint="upgrade every member first")
+    return found
+
+
+def filtered_since(
+    record: FilteredServerData | None, only: Sequence[str], start: GtidSet, *, reseeded: str
+) -> GtidSet:
+    """The set after which the server gets only these tables.
+
+    Raises TargetError if it has got others. `reseeded` is the command that removes the record.
+    """
+    if record is None:
+        return start
+    since = GtidSet.parse(record["since"])
+    if only and record["only"]:
+        if not lacking(since, start):  # nothing was applied, or it was restored again
+            return start
+        if set(only) == set(record["only"]):
+            return since
+    again = f"restore the backup again; once that is done: {reseeded}"
+    raise TargetError(
+        f"the server has got only {plain(','.join(record['only']), 500) or 'some tables'}, "
+        "although it counts the changes of all others as executed",
+        hint=f"go on with {option(record['only'])}, or {again}" if record["only"] else again,
+    )
+
+
+def check_transactions(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> None:
+    """Raise TargetError if the filter would stop on the way."""
+    ahead = [
+        each
+        for each in survey["unfilterable"]
+        if lacking(start, gtid := one_transaction(each["gtid"]))
+        and (each["is_lasting"] or not left_out.contains(gtid))
+    ]
+    if not ahead:
+        return
+    first = next((each for each in ahead if each["is_lasting"]), ahead[0])
+    may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= LEFT_OUT_MAX
+    # One reason at a time, so that nothing is left out for a reason that was not shown.
+    skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
+    raise _unfilterable(first["gtid"], first["reason"], skipped, otherwise=_WHOLE)
+
+
+def _by_reason(transactions: Sequence[UnfilterableData]) -> dict[str, list[str]]:
+    found: dict[str, list[str]] = {}
+    for each in transactions:
+        found.setdefault(each["reason"], []).append(each["gtid"])
+    return found
+
+
+def _unfilterable(gtid: str, reason: str, skipped: Sequence[str], *, otherwise: str) -> TargetError:
+    hint = otherwise
+    if names := ",".join(skipped):
+        hint = f"look at it: kingbus binlog find --gtid {names}. "
+        hint += f"If your tables can do without it, add --without {names}. Otherwise {otherwise}"
+    more = f" and {len(skipped) - 1} more" * (len(skipped) > 1)
+    why = reason.replace("--tables", "--only")
+    return TargetError(f"transaction {gtid}{more} cannot be filtered by --only: {why}", hint=hint)
+
+
+def check_replication(replication: Replication, *, is_filtered: bool) -> None:
+    """Raise TargetError if the choice of tables has stopped the server."""
+    if found := _REFUSAL.search(replication.receive_error):
+        gtid, way_past, reason = found.groups()
+        otherwise = f"on a new server, {_WHOLE}"
+        raise _unfilterable(gtid, reason, [gtid] if way_past else [], otherwise=otherwise)
+    if replication.apply_error.endswith(_ABSENT):
+        name = "restore it again and name just those in" if is_filtered else "name them:"
+        raise TargetError(
+            f"the server cannot apply a transaction: {replication.apply_error}",
+            hint=f"if the backup has only some tables, {name} --only 'DB.TABLE,DB.*'. Otherwise, "
+            "on the server, SET sql_log_bin=0 and fix the cause in that session; then repeat the "
+            "command",
+        )
+
+
+def check_patterns(patterns: TablePatterns, survey: OnlyData, tables: Collection[Table]) -> None:
+    """Raise TargetError for a pattern that would recover nothing."""
+    absent = patterns.unmatched((each.schema, each.name) for each in tables)
+    if unknown := [each for each in absent if each in survey["unseen"]]:
+        raise TargetError(
+            f"--only {some(unknown)} matches no table on the server, and none is created before "
+            "the end",
+            hint="check the spelling, and that the backup was restored; the server has "
+            f"{some(sorted(map(str, tables))) or 'no tables'}",
+        )
+
+
+def check_keys(patterns: TablePatterns, keys: Collection[ForeignKey]) -> None:
+    """Raise TargetError for foreign keys between the listed tables and others."""
+    crossing = [key for key in keys if has(patterns, key.child) != has(patterns, key.parent)]
+    if blind := [key for key in crossing if key.may_change_rows and has(patterns, key.child)]:
+        if hidden := [str(key.child) for key in blind if key.on_delete == HIDDEN]:
+            raise TargetError(
+                f"this account cannot see whether foreign keys of {some(hidden)} cascade",
+                hint="use an account with all privileges",
+            )
+        parents = sorted({pattern_for(key.parent.schema, key.parent.name) for key in blind})
+        raise TargetError(
+            f"changes of {some(parents)} cascade to "
+            f"{some(sorted({str(key.child) for key in blind}))}, and the log does not have the "
+            "rows that a cascade changes",
+            hint=f"with a backup that has both, use {option([*patterns.texts, *parents])}",
+        )
+    if crossing:
+        drops = "; ".join(
+            f"ALTER TABLE {_name(key.child.schema)}.{_name(key.child.name)} "
+            f"DROP FOREIGN KEY {_name(key.name)}"
+            for key in crossing
+        )
+        raise TargetError(
+            "foreign keys would be checked against tables that are not recovered: "
+            f"{some([f'{key.child} to {key.parent}' for key in crossing])}",
+            hint=f"on the server: SET sql_log_bin=0; {drops}; and repeat the command",
+        )
+
+
+def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[str]:
+    """How the listed tables and their schemas may differ from the source's."""
+    if changed := [f"{what} ({gtid})" for what, gtid in survey["definitions"].items()]:
+        rest = ". For all of them: kingbus recover plan --json" * (len(changed) > NAMED_MAX)
+        yield (
+            f"--only leaves out the statements that create, change or drop {some(changed)}{rest}"
+        )
+    skipped = [
+        each
+        for each in survey["unfilterable"]
+        if left_out.contains(gtid := one_transaction(each["gtid"])) or not lacking(start, gtid)
+    ]
+    for reason, gtids in _by_reason(skipped).items():
+        yield (
+            f"{some(gtids)} could not be filtered and is left out, with whatever it did to "
+            f"these tables: {reason.replace('--tables', '--only')}"
+        )
+
+
+def has(patterns: TablePatterns, table: Table) -> bool:
+    """Whether the table is recovered."""
+    return patterns.matches(table.schema, table.name)
+
+
+def _name(text: str) -> str:
+    return f"`{text.replace('`', '``')}`"

@@ -1,0 +1,170 @@
+"""Decides the next step of a recovery from the server's present state.
+
+Pure and stateless, so an interrupted recovery can continue at any point. Omitted transactions
+cannot be applied by mistake: a MySQL server gets an empty transaction with the same GTID before it
+can receive the real one, and a MariaDB server follows a log that ends before it.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Final
+
+from kingbus.api_types import PlannedFileData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.restore.selection import check_replication
+from kingbus.procedures.restore.target_status import Replication, TargetError
+from kingbus.recovery.plan import lacking, text_of
+from kingbus.servers.dialect import Dialect, each_gtid, quoted
+from kingbus.texts import plain
+
+WORKERS: Final = 16
+"""Transactions that are applied in parallel during a recovery, unless the server has a higher
+setting. They wait for the disk together when they commit, so more than a server has processors."""
+SILENCE_SECONDS_MAX: Final = 20
+"""After this time the server leaves a node that sends nothing, not even heartbeats. It requests a
+heartbeat after half of it."""
+_NAMED_MAX: Final = 500
+
+
+class Step(Enum):
+    ATTACH = auto()
+    START = auto()
+    WAIT = auto()
+    REACHED = auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Leg:
+    """The replication up to one end, with a user of the relay that sees nothing after it, on any
+    node.
+
+    `left_out` is not applied on the way (MySQL), `passed` is skipped at the end (MariaDB). `file`
+    and `position` are the end's. `tls`: the nodes require it. A server that is at the end needs no
+    user.
+    """
+
+    user: str = ""
+    password: str = ""
+    addresses: Sequence[Address] = ()
+    end: GtidSet
+    file: str = ""
+    position: int = 0
+    left_out: GtidSet = field(default_factory=GtidSet)
+    passed: GtidSet = field(default_factory=GtidSet)
+    tls: bool = False
+    is_filtered: bool = False
+
+
+def next_step(leg: Leg, replication: Replication | None, executed: GtidSet) -> Step:
+    """The next step. `executed` was read after `replication`.
+
+    Raises TargetError if the server cannot continue.
+    """
+    if extra := lacking(leg.end.union(leg.passed), executed):
+        raise TargetError(
+            f"the server has transactions that are not before the end: {_short(extra)}",
+            hint="restore it again, and prevent writes to it meanwhile",
+        )
+    missing = lacking(executed, leg.end)
+    if not missing:
+        return Step.REACHED
+    if replication is None or replication.user != leg.user or lacking(executed, leg.left_out):
+        return Step.ATTACH
+    _check_applying(leg, replication, missing)
+    runs = replication.applies and replication.receives != "No"
+    return Step.WAIT if runs else Step.START
+
+
+def _check_applying(leg: Leg, replication: Replication, missing: GtidSet) -> None:
+    check_replication(replication, is_filtered=leg.is_filtered)
+    if replication.apply_error:
+        raise TargetError(
+            f"the server cannot apply a transaction: {replication.apply_error}",
+            hint="on the server, SET sql_log_bin=0 and fix the cause in that session; then repeat "
+            "the command",
+        )
+    if replication.filters:
+        raise TargetError(
+            f"the server has replication filters: {', '.join(replication.filters)[:_NAMED_MAX]}",
+            hint="restart it without them, and repeat the command",
+        )
+    if "error 1236)" in replication.receive_error:
+        raise TargetError(
+            f"the server cannot receive the missing transactions: {replication.receive_error}"
+        )
+    if replication.file == leg.file and replication.position >= leg.position:
+        raise TargetError(
+            f"the server has read everything, but has not applied {_short(missing)}",
+            hint="it ignores transactions from a server with its own server_id: set another one",
+        )
+
+
+def wants_tls(leg: Leg, replication: Replication) -> bool:
+    """Whether the node refused the server because it did not use TLS."""
+    return not leg.tls and "(error 3159)" in replication.receive_error
+
+
+def changed_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]:
+    """The settings that a recovery changes on a server with these values."""
+    needed = {
+        dialect.workers: max(WORKERS, own[dialect.workers]),
+        dialect.net_timeout: min(SILENCE_SECONDS_MAX, own[dialect.net_timeout]),
+    }
+    return {name: value for name, value in needed.items() if value != own[name]}
+
+
+def attaching(
+    dialect: Dialect,
+    leg: Leg,
+    node: Address,
+    *,
+    executed: GtidSet,
+    is_set_up: bool,
+    settings: Mapping[str, int],
+) -> list[str]:
+    """The statements that set the server up to follow the log to the leg's end."""
+    # Parallel workers may have left gaps, which prevent a change of the source.
+    statements = [dialect.stop, dialect.reset] if is_set_up else []
+    statements += _setting(settings)
+    if dialect.is_mariadb:
+        statements.append(f"SET GLOBAL gtid_slave_pos={quoted(text_of(executed))}")
+    elif left_out := lacking(executed, leg.left_out):
+        # First without a password. If the server restarts now, it starts to replicate by itself,
+        # but must not receive anything yet. A repeated command sees that it is set up, and
+        # continues.
+        statements.append(dialect.attach(node.host, node.port, leg.user, ""))
+        for gtid in each_gtid(left_out):
+            statements += dialect.leave_out(gtid)
+    attach = dialect.attach(node.host, node.port, leg.user, leg.password, tls=leg.tls)
+    return [*statements, attach]
+
+
+def passing(dialect: Dialect, leg: Leg) -> list[str]:
+    """At the end of a leg, for MariaDB: continue after the omitted transaction."""
+    past = text_of(leg.end.union(leg.passed))
+    return [dialect.stop, f"SET GLOBAL gtid_slave_pos={quoted(past)}"] if leg.passed else []
+
+
+def detaching(dialect: Dialect, settings: Mapping[str, int]) -> list[str]:
+    """The statements that end replication and restore the server's own settings."""
+    return [dialect.stop, dialect.detach, *_setting(settings)]
+
+
+def _setting(settings: Mapping[str, int]) -> list[str]:
+    return [f"SET GLOBAL {name}={value}" for name, value in settings.items()]
+
+
+def bytes_applied(files: Sequence[PlannedFileData], file: str, position: int) -> int:
+    """The bytes before this position, of those that the plan applies."""
+    done = 0
+    for part in files:
+        if part["file"] == file:
+            return done + max(0, part["bytes"] - max(0, part["until"] - position))
+        done += part["bytes"]
+    return 0
+
+
+def _short(gtids: GtidSet) -> str:
+    return plain(str(gtids), _NAMED_MAX)

@@ -1,0 +1,415 @@
+"""The restored server: a connection that is reopened when it is lost, and queries.
+
+Decides nothing. The results of MySQL and MariaDB have the same form.
+"""
+
+import contextlib
+import time
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from typing import Any, Final, TypeVar
+
+import pymysql
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.restore.checks import check_privileges
+from kingbus.procedures.restore.dump_contents import SYSTEM_SCHEMAS
+from kingbus.procedures.restore.own_log import leave_tables_alone, was_applied
+from kingbus.procedures.restore.target_status import (
+    Replication,
+    TargetError,
+    TargetLostError,
+    TargetStatus,
+)
+from kingbus.security.secrets import Secret
+from kingbus.servers.client import BY_WORKER, Client, Row, renamed
+from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
+from kingbus.statements.statement import DELETE, UPDATE, Table
+
+LOGIN_SECONDS_MAX: Final = 30.0
+ANSWER_SECONDS_MAX: Final = 600.0
+"""Long, because STOP REPLICA waits for the transaction that is being applied."""
+COUNT_SECONDS_MAX: Final = 6 * 3600.0
+POLL_SECONDS_MAX: Final = 30.0
+"""A server that does not report its progress for this long hangs, or has no network."""
+LOCK: Final = "kingbus recover run"
+"""The lock of the command that works on the server; released with its connection."""
+LOCK_SECONDS_MAX: Final = 5
+"""A server notices within this time that an earlier command was killed."""
+AWAY_SECONDS_MAX: Final = 600.0
+"""A server that restarts may recover for minutes before it accepts connections."""
+
+_UNKNOWN: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
+"""Errors for a variable, table or statement that an older server does not know."""
+
+_NO_FILTERS: Final = frozenset(
+    ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
+)
+_SETTING: Final = frozenset(("CASCADE", "SET NULL"))
+_STRICT: Final = frozenset(("", "OFF", "STRICT"))
+"""With these values of its settings, every error stops a replica."""
+_SYSTEM: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
+
+_T = TypeVar("_T")
+
+
+class Target:
+    """The server. All methods block; for one thread."""
+
+    def __init__(self, address: Address, *, user: str, password: Secret) -> None:
+        self.address = address
+        self._client = Client(
+            str(address),
+            user=user,
+            password=password,
+            login_seconds=LOGIN_SECONDS_MAX,
+            seconds=ANSWER_SECONDS_MAX,
+            after_login=self._claim_again,
+        )
+        self._read_seconds = ANSWER_SECONDS_MAX
+        self._is_claimed = False
+        self.dialect = Dialect(flavor=MYSQL, version=(0,))
+        """The server's dialect for replication; known after its status was read."""
+
+    def close(self) -> None:
+        self._client.close()
+
+    def claim(self) -> None:
+        """Keep other recoveries away until this connection ends. Raises TargetError."""
+        owner = self._lock()
+        if owner:
+            raise TargetError(
+                f"another `kingbus recover run` works on {self.address}",
+                hint=f"wait for it; if it no longer runs, on the server: KILL {owner}",
+            )
+        self._is_claimed = True
+
+    def poll(self) -> tuple[Replication | None, GtidSet]:
+        """The progress: its replica status, and then its executed set.
+
+        Raises TargetLostError soon if it does not answer.
+        """
+        self._read_seconds = POLL_SECONDS_MAX
+        try:
+            return self.replication(), self.executed()
+        finally:
+            self._read_seconds = ANSWER_SECONDS_MAX
+
+    def was_applied(self, gtid: GtidSet, executed: GtidSet) -> bool | None:
+        """Whether a transaction that it counts as executed was really applied; None if unknown."""
+        if self.dialect.is_mariadb:
+            return None
+        with self._for_dump() as connection:
+            return was_applied(connection, gtid, executed)
+
+    def leave_tables_alone(self, gtids: GtidSet, executed: GtidSet) -> bool:
+        """Whether its binary log shows that these have changed only the system's tables."""
+        if not gtids or self.dialect.is_mariadb:
+            return not gtids
+        with self._for_dump() as connection:
+            return leave_tables_alone(connection, gtids, executed)
+
+    def _for_dump(self) -> "contextlib.closing[pymysql.Connection[Any]]":
+        return contextlib.closing(_mapped(self._client.another_connection))
+
+    def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
+        """Reconnect after the server was lost; unless that succeeds at once, `report` receives the
+        reason. Raises TargetLostError if the server does not return.
+        """
+        give_up_at = time.monotonic() + AWAY_SECONDS_MAX
+        is_reported = False
+        while True:
+            try:
+                self.ask("SELECT 1")
+            except TargetLostError:
+                if time.monotonic() > give_up_at:
+                    raise
+                if not is_reported:
+                    report(f"{lost}; waiting for it")
+                    is_reported = True
+                time.sleep(1)
+            else:
+                return
+
+    # -- statements -------------------------------------------------------------------------
+
+    def ask(self, statement: str) -> list[Row]:
+        """The rows by column name. Raises TargetError and TargetLostError."""
+        return _mapped(lambda: self._client.ask(statement, seconds=self._read_seconds))
+
+    def perform(self, statements: Iterable[str]) -> None:
+        """Execute the statements in order, on one connection."""
+        for statement in statements:
+            self.ask(statement)
+
+    def _lock(self) -> int:
+        """Take the lock; if another connection holds it, return that one's id instead of 0."""
+        while True:
+            got = f"GET_LOCK('{LOCK}', {LOCK_SECONDS_MAX})"
+            held, owner = self.ask(f"SELECT {got}, IS_USED_LOCK('{LOCK}')")[0].values()
+            if held == 1 or owner:
+                return 0 if held == 1 else int(owner)
+
+    def _claim_again(self) -> None:
+        if self._is_claimed and self._lock():
+            self.close()
+            raise TargetLostError(f"{self.address} has not closed the previous connection yet")
+
+    def _value(self, expression: str, unknown: str = "") -> str:
+        """A value as text; `unknown` if the server does not support it."""
+        try:
+            rows = self.ask(f"SELECT {expression} AS value")
+        except _RefusedError as error:
+            if error.code in _UNKNOWN:
+                return unknown
+            raise
+        value = rows[0]["value"]
+        return "" if value is None else str(value)
+
+    def _rows(self, statement: str) -> list[dict[str, Any]]:
+        """The rows; none if the server does not support the statement."""
+        try:
+            return self.ask(statement)
+        except _RefusedError as error:
+            if error.code in _UNKNOWN:
+                return []
+            raise
+
+    def _is_on(self, variable: str) -> bool:
+        return self._value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
+
+    # -- state -------------------------------------------------------------------------------
+
+    def status(self) -> TargetStatus:
+        """Everything that determines whether the server can be recovered."""
+        check_privileges(_mapped(self._client.privileges))
+        version = self._value("VERSION()")
+        flavor = MARIADB if "mariadb" in version.lower() else MYSQL
+        self.dialect = Dialect.of(flavor, version)
+        is_mariadb = flavor == MARIADB
+        return TargetStatus(
+            flavor=flavor,
+            version=version,
+            server_id=int(self._value("@@GLOBAL.server_id", "0") or 0),
+            server_uuid=self._value("@@GLOBAL.server_uuid").lower(),
+            has_gtids=is_mariadb or self._value("@@GLOBAL.gtid_mode", "OFF").upper() == "ON",
+            has_binlog=self._is_on("log_bin"),
+            super_read_only=self._is_on("super_read_only"),
+            executed=self.executed(),
+            purged=self._unlogged(),
+            tables=self._count(f"information_schema.tables WHERE table_schema NOT IN ({_SYSTEM})"),
+            readers=[
+                f"{row['User']}@{row['Host']}"
+                for row in self.ask("SHOW PROCESSLIST")
+                if str(row["Command"]).startswith("Binlog Dump")
+            ],
+            group=self._group(),
+            events=self._is_on("event_scheduler")
+            and self._count("information_schema.events WHERE status = 'ENABLED'"),
+            settings={
+                name: int(self._value(f"@@GLOBAL.{name}", "0"))
+                for name in (self.dialect.workers, self.dialect.net_timeout)
+            },
+            filters=self._filters(),
+            passes_over=self._passes_over(),
+            replication=self.replication(),
+        )
+
+    def tables(self) -> set[Table]:
+        """Those that are not the system's, without views and sequences."""
+        return self._tables("'VIEW', 'SEQUENCE'")
+
+    def tables_and_sequences(self) -> set[Table]:
+        """All that a table filter can name."""
+        return self._tables("'VIEW'")
+
+    def _tables(self, without: str) -> set[Table]:
+        rows = self.ask(
+            "SELECT table_schema AS s, table_name AS t FROM information_schema.tables"  # noqa: S608
+            f" WHERE table_schema NOT IN ({_SYSTEM}) AND table_type NOT IN ({without})"
+        )
+        return {Table(row["s"], row["t"]) for row in rows}
+
+    def count_rows(self, table: Table) -> int:
+        """Takes as long as the server needs to read an index of it."""
+        schema, name = (each.replace("`", "``") for each in (table.schema, table.name))
+        self._read_seconds = COUNT_SECONDS_MAX
+        try:
+            return self._count(f"`{schema}`.`{name}`")
+        finally:
+            self._read_seconds = ANSWER_SECONDS_MAX
+
+    def count_programs(self, kind: str) -> int:
+        """Its `triggers`, `routines` or `views` that are not the system's."""
+        column = {"triggers": "trigger", "routines": "routine", "views": "table"}[kind]
+        return self._count(f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM})")
+
+    def foreign_keys(self) -> list[ForeignKey]:
+        """Those of all tables."""
+        return keys_of(map(dict.values, self.ask(KEYS)), map(dict.values, self.ask(RULES)))
+
+    def setting_keys(self) -> list[tuple[str, Table, Table]]:
+        """Foreign keys that set values: the kind of change, the parent and the child."""
+        return [
+            (kind, key.parent, key.child)
+            for key in self.foreign_keys()
+            for kind, sets in (
+                (UPDATE, key.on_update in _SETTING),
+                (DELETE, key.on_delete == "SET NULL"),
+            )
+            if sets
+        ]
+
+    def indirect(self) -> set[Table]:
+        """Views and tables with triggers: a statement on them changes other tables."""
+        rows = self.ask(
+            "SELECT table_schema AS s, table_name AS t FROM information_schema.views UNION"
+            " SELECT event_object_schema, event_object_table FROM information_schema.triggers"
+        )
+        return {Table(row["s"], row["t"]) for row in rows}
+
+    def prepared(self) -> list[str]:
+        """The XA transactions that are prepared, as XA COMMIT names them."""
+        if self.dialect.is_mariadb:
+            return [_text(row["data"]) for row in self._rows("XA RECOVER FORMAT='SQL'")]
+        found = []
+        for row in self._rows("XA RECOVER CONVERT XID"):
+            digits, first = _text(row["data"]).removeprefix("0x"), 2 * int(row["gtrid_length"])
+            found.append(f"X'{digits[:first]}',X'{digits[first:]}',{row['formatID']}")
+        return found
+
+    def _filters(self) -> list[str]:
+        """The filters for all channels; others are shown with their channel."""
+        if self.dialect.is_mariadb:
+            rows = self.ask("SHOW GLOBAL VARIABLES LIKE 'replicate\\_%'")
+            return [
+                f"{row['Variable_name']}={row['Value']}"
+                for row in rows
+                if row["Value"] and str(row["Variable_name"]) not in _NO_FILTERS
+            ]
+        return [
+            f"{row['name']}={row['rule']}"
+            for row in self._rows(
+                "SELECT filter_name AS name, filter_rule AS rule"
+                " FROM performance_schema.replication_applier_global_filters"
+            )
+            if row["rule"]
+        ]
+
+    def _passes_over(self) -> list[str]:
+        """See `TargetStatus`."""
+        word, _, _ = self.dialect.workers.partition("_")  # replica or slave
+        names = (f"{word}_skip_errors", f"{word}_exec_mode")
+        values = {name: self._value(f"@@GLOBAL.{name}") for name in names}
+        return [f"{name}={value}" for name, value in values.items() if value.upper() not in _STRICT]
+
+    def _count(self, rows: str) -> int:
+        return int(self._value(f"(SELECT COUNT(*) FROM {rows})", "0"))  # noqa: S608
+
+    def _group(self) -> str:
+        members = self._rows(
+            "SELECT member_state AS state FROM performance_schema.replication_group_members"
+            " WHERE member_state IN ('ONLINE', 'RECOVERING')"
+        )
+        if members:
+            return "Group Replication"
+        status = {
+            str(row["Variable_name"]): str(row["Value"])
+            for row in self.ask("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_size'")
+        }
+        size = status.get("wsrep_cluster_size", "0")
+        is_member = self._is_on("wsrep_on") and size.isdigit() and int(size) > 0
+        return "a Galera cluster" if is_member else ""
+
+    def executed(self) -> GtidSet:
+        """`gtid_executed`; for MariaDB the later one of the applied and the logged position.
+
+        A copy of a source only has the logged one.
+        """
+        if not self.dialect.is_mariadb:
+            return GtidSet.parse(self._value("@@GLOBAL.gtid_executed"))
+        found = Position.parse(",".join(self._positions()))
+        return GtidSet.parse(str(found))
+
+    def _positions(self) -> tuple[str, str]:
+        """What MariaDB has applied, and what it has logged."""
+        return self._value("@@GLOBAL.gtid_slave_pos"), self._value("@@GLOBAL.gtid_binlog_pos")
+
+    def _unlogged(self) -> GtidSet:
+        """See `TargetStatus.purged`."""
+        if not self.dialect.is_mariadb:
+            return GtidSet.parse(self._value("@@GLOBAL.gtid_purged"))
+        applied, logged = (Position.parse(each).last for each in self._positions())
+        rest = {domain: end for domain, end in applied.items() if domain not in logged}
+        return GtidSet.parse(str(Position(rest)))
+
+    def replication(self) -> Replication | None:
+        """Its status as a replica; None if it is not set up as one."""
+        found = [_replication(row) for row in self.ask(self.dialect.status)]
+        # A channel that cannot be from a recovery comes first, because it decides.
+        found.sort(key=lambda each: not each.channel)
+        if not found or BY_WORKER not in found[0].apply_error:
+            return found[0] if found else None
+        failed = self._rows(
+            "SELECT last_error_message AS text, last_error_number AS number"
+            " FROM performance_schema.replication_applier_status_by_worker"
+            " WHERE last_error_number <> 0 ORDER BY last_error_timestamp DESC LIMIT 1"
+        )
+        errors = [f"{row['text']} (error {row['number']})" for row in failed]
+        return replace(found[0], apply_error=(errors or [found[0].apply_error])[0])
+
+
+class _RefusedError(TargetError):
+    def __init__(self, message: str, code: int) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+def _mapped(run: Callable[[], _T]) -> _T:
+    try:
+        return run()
+    except ServerLostError as error:
+        raise TargetLostError(str(error)) from error
+    except ServerRefusedError as error:
+        raise _RefusedError(str(error), error.code) from error
+
+
+def _replication(row: Mapping[str, Any]) -> Replication:
+    """One row of SHOW REPLICA STATUS, with the column names of any version."""
+    named = {name: "" if value is None else value for name, value in renamed(row).items()}
+    filters = [
+        f"{name}={value}"
+        for name, value in named.items()
+        if value
+        and name.startswith(
+            ("Replicate_Do", "Replicate_Ignore", "Replicate_Wild", "Replicate_Rewrite")
+        )
+        and not name.startswith("Replicate_Ignore_Server")
+    ]
+    return Replication(
+        channel=str(named.get("Channel_Name") or named.get("Connection_name") or ""),
+        host=str(named["Source_Host"]),
+        port=int(named["Source_Port"]),
+        user=str(named["Source_User"]),
+        receives=str(named["Replica_IO_Running"]),
+        applies=named["Replica_SQL_Running"] == "Yes",
+        receive_error=_error(named, "IO"),
+        apply_error=_error(named, "SQL"),
+        state=str(named.get("Replica_SQL_Running_State", "")),
+        file=str(named["Relay_Source_Log_File"]),
+        position=int(named["Exec_Source_Log_Pos"] or 0),
+        filters=tuple(filters),
+    )
+
+
+def _text(value: str | bytes) -> str:
+    return value.decode(errors="replace") if isinstance(value, bytes) else value
+
+
+def _error(named: Mapping[str, Any], thread: str) -> str:
+    number = int(named.get(f"Last_{thread}_Errno") or 0)
+    return f"{named[f'Last_{thread}_Error']} (error {number})" if number else ""

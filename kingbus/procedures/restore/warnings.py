@@ -1,0 +1,157 @@
+"""Warnings about the data of a recovered server, one sentence each. Pure.
+
+With any of these, a recovery does not claim that the server holds exactly its end. The plans of
+earlier versions lack some fields.
+"""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from kingbus.api_types import RecoveryPlanData, SyncerStatusData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.units import parse_time
+from kingbus.procedures.restore.backup import BackupState
+from kingbus.procedures.restore.evidence import SET_CHARACTERS_MAX, some
+from kingbus.procedures.restore.target_status import TargetError
+from kingbus.recovery.dependence import ANY
+from kingbus.recovery.plan import text_of
+from kingbus.search.question import transactions
+from kingbus.servers.dialect import LEFT_OUT_MAX, each_gtid
+from kingbus.statements.statement import Table
+from kingbus.texts import plain
+
+BEHIND_SECONDS: Final = 5
+"""A receiver that lags less has everything that was committed before somebody typed a command."""
+CLOCKS_SECONDS: Final = 60
+"""By so much the source's clock may be ahead of the one that dated a backup's file."""
+
+
+def of_receiver(status: SyncerStatusData) -> str:
+    """Why the newest transaction of the relay may not be the source's; "" if it is."""
+    if status["status"] != "running":
+        why = f"the receiver's status is {status['status']}"
+    elif (behind := status.get("seconds_behind_source") or 0) > BEHIND_SECONDS:
+        why = f"the receiver is {behind} s behind"
+    else:
+        return ""
+    return f"what the relay has not received is missing, and {why}"
+
+
+def of_backup(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[str]:
+    """Raises TargetError for a position that cannot be the source's."""
+    if backup is None:
+        return
+    if backup.doubt:
+        yield backup.doubt
+    if backup.gtids is not None:
+        return
+    place, began = f"{plain(backup.file)}:{backup.position}", plan.get("backup_file_time")
+    hint = "name the GTID set that the backup contains: --backup-gtids SET"
+    if began and backup.written_at and parse_time(began) > backup.written_at + CLOCKS_SECONDS:
+        raise TargetError(
+            f"the backup's position {place} is not one of the source, whose file of that name "
+            f"began after the backup was written, at {began}",
+            hint=hint,
+        )
+    yield (
+        f"the backup names only the position {place}. It was taken for "
+        f"'{plain(plan['from'], SET_CHARACTERS_MAX)}', by the source's file of that name"
+        f"{f', which began at {began}' if began else ''}. That holds only for a backup of the "
+        f"source itself; for one of a replica, {hint}"
+    )
+
+
+def of_end(plan: RecoveryPlanData) -> Iterator[str]:
+    if not plan["certain"]:
+        yield f"what the source committed after {plan['received_until']} may be missing"
+    if plan.get("doubt"):
+        yield plan["doubt"]
+    if earlier := plan.get("left_out_earlier"):
+        yield (
+            f"the data has the changes of {earlier}, which were left out when another server "
+            f"became the source. To have it without them, restore again and add --without {earlier}"
+        )
+    if had := plan.get("left_out_in_backup"):
+        yield (
+            f"the backup may have the changes of {had}, which were left out when another server "
+            "became the source. To have the data without them, use a backup from before them"
+        )
+
+
+def dependents_of(plan: RecoveryPlanData) -> GtidSet:
+    """The later transactions that depend on what is left out."""
+    if "dependent_gtid_set" in plan:
+        return GtidSet.parse(plan["dependent_gtid_set"])
+    return transactions(",".join(each["gtid"] for stop in plan["stops"] for each in stop["later"]))
+
+
+def check_dependents(plan: RecoveryPlanData, left_out: GtidSet) -> None:
+    """Raise TargetError if there are any."""
+    found = dependents_of(plan)
+    if not found:
+        return
+    hint = "see them all: kingbus recover plan --list-dependent. To apply them: --accept-dependent"
+    if found.count() + left_out.count() <= LEFT_OUT_MAX:
+        hint += f". To leave them out too: --without {found}"
+    raise TargetError(
+        f"{_counted(found)} on what is left out, and would bring its changes back or go wrong "
+        f"without it: {_first(found)}",
+        hint=hint,
+    )
+
+
+def of_left_out(plan: RecoveryPlanData) -> Iterator[str]:
+    if doubtful := GtidSet.parse(plan.get("doubtful_gtid_set", "")):
+        yield (
+            f"later transactions met other rows at the source than here, so their result may be "
+            f"wrong: {_first(doubtful)}. See kingbus recover plan --list-dependent"
+        )
+    if found := dependents_of(plan):
+        yield (
+            f"the data is not as if what was left out had never happened: {_counted(found)} on it, "
+            f"and may have brought its changes back or put values into wrong columns: "
+            f"{_first(found)}"
+        )
+
+
+def of_foreign_keys(children: Sequence[str]) -> Iterator[str]:
+    if children:
+        yield (
+            f"foreign keys set values in {some(children)}, which the log does not show. Later "
+            "changes of those rows may have brought back what is left out"
+        )
+
+
+def of_untraced(named: Sequence[str], indirect: Collection[Table]) -> Iterator[str]:
+    """`named` are the tables of the statements that are left out; see `Target.indirect`."""
+    if {each.casefold() for each in named} & {str(each).casefold() for each in (ANY, *indirect)}:
+        yield (
+            "what is left out concerns a trigger, a view or a stored program. The log does not "
+            "show which tables that changes, so later transactions may depend on it unnoticed"
+        )
+
+
+def of_older(executed: GtidSet) -> str:
+    return (
+        f"the server counted only {plain(text_of(executed), SET_CHARACTERS_MAX)} as executed. If "
+        "it was restored from an older backup than the one named, what came between is missing"
+    )
+
+
+def of_prepared(xids: Sequence[str]) -> Iterator[str]:
+    for xid in xids:
+        yield (
+            "an XA transaction was prepared at the end. It keeps its locks, and its changes are "
+            f"not visible. Before applications use the server: XA COMMIT {xid} or XA ROLLBACK {xid}"
+        )
+
+
+def _counted(gtids: GtidSet) -> str:
+    count = gtids.count()
+    return "1 later transaction depends" if count == 1 else f"{count:,} later transactions depend"
+
+
+def _first(gtids: GtidSet) -> str:
+    """The first one by its GTID, which a set would not show as such."""
+    first, more = next(iter(each_gtid(gtids))), gtids.count() - 1
+    return first + f" and {more:,} more" * (more > 0)

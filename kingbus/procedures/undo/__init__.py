@@ -1,0 +1,11 @@
+"""`kingbus recover undo`: takes transactions back on the running source.
+
+| module | contains |
+|---|---|
+| `history`, `session` | ask the relay and the server |
+| `log/` | what the log says was done to the rows |
+| `shapes` | the server's tables |
+| `hazards`, `errors` | what forbids an undo |
+| `stages`, `table_work` | the SQL for one table, and its execution |
+| `runner`, `reports` | joins all in one transaction; the result |
+"""

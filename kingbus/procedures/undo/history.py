@@ -1,0 +1,219 @@
+"""What the relay knows of the transactions to undo, and of what came after them."""
+
+import base64
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Mapping, Sequence
+from datetime import datetime
+from itertools import groupby
+from typing import Any, Final
+
+from kingbus.admin.api.client import AdminClient
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.inputs.table_patterns import pattern_for
+from kingbus.procedures.progress import Update
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.log.later_ddl import LaterDdl
+from kingbus.procedures.undo.log.later_log import LaterLog
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.search.question import transactions
+from kingbus.search.xa_outcomes import COMMITTED
+from kingbus.servers.dialect import each_gtid
+from kingbus.statements.statement import DDL, Statement, Table
+from kingbus.texts import plain
+
+Found = Mapping[str, Any]
+Ddl = Sequence[tuple[Found, Statement]]
+
+_LINE_SECONDS_MAX: Final = 600.0
+_CATCH_UP_SECONDS_MAX: Final = 5.0
+_RANGES_AT_ONCE: Final = 300
+_SET_CHARS_MAX: Final = 8000
+_NAMES_BYTES_MAX: Final = 2000
+
+
+class History:
+    """One channel's log and archive."""
+
+    def __init__(self, api: AdminClient, channel: str) -> None:
+        self._api = api
+        self._channel = channel
+        self.created: dict[str, int] = {}
+        """When the source began the files that were read."""
+
+    def received(self) -> GtidSet:
+        status = self._api.get_binlog_server_status(channel=self._channel)
+        return GtidSet.parse(status["executed_gtid_set"])
+
+    def lacking(self, executed: GtidSet, *, is_mariadb: bool) -> GtidSet:
+        """What the relay does not have of these, after a moment to receive them."""
+        if is_mariadb:  # it tells each server's last number, and earlier ones may be another's
+            runs, executed = executed.runs(), GtidSet()
+            for uuid, tag, _, last in runs:
+                executed.add(uuid, tag, last, last)
+        give_up_at = time.monotonic() + _CATCH_UP_SECONDS_MAX
+        while True:
+            lacking = executed.subtract(self.received())
+            if not lacking or time.monotonic() > give_up_at:
+                return lacking
+            time.sleep(0.05)
+
+    def find(self, texts: Sequence[str]) -> list[Found]:
+        """All of these transactions, oldest first. Raises KingbusError."""
+        missing = transactions(",".join(texts))
+        found, last = self._search(gtid=",".join(texts))
+        for each in found:
+            missing = missing.subtract(transactions(each["gtid"]))
+            if each["xa"] not in {None, COMMITTED}:
+                raise KingbusError(
+                    f"{each['gtid']} is an XA transaction that was {each['xa']}, not committed",
+                    hint="XA RECOVER lists those that XA ROLLBACK can still take back",
+                )
+        if missing:
+            raise KingbusError(
+                last["warning"] or f"{next(iter(each_gtid(missing)))} is not in the log",
+                hint="`kingbus binlog find` shows the transactions and their GTIDs",
+            )
+        return found
+
+    def read(
+        self, found: Sequence[Found], into: Mistake | LaterDdl, advance: Callable[[int], None]
+    ) -> None:
+        for _, group in groupby(found, lambda each: each["file"]):
+            of_file = list(group)
+            for at in range(0, len(of_file), _RANGES_AT_ONCE):
+                self._read(deque(of_file[at : at + _RANGES_AT_ONCE]), into, advance)
+
+    def _read(
+        self, ahead: deque[Found], into: Mistake | LaterDdl, advance: Callable[[int], None]
+    ) -> None:
+        has_checksums, left = False, 0
+
+        def take(line: Mapping[str, Any]) -> None:
+            nonlocal has_checksums, left
+            if "data" not in line:
+                has_checksums, self.created[file] = line["has_checksums"], line["created"]
+                return
+            if not left:  # no line has parts of two ranges
+                left = ahead[0]["size"]
+                into.begin(ahead.popleft()["gtid"], has_checksums=has_checksums)
+            data = base64.b64decode(line["data"])
+            into.take(data)
+            advance(len(data))
+            left -= len(data)
+            if not left:
+                into.end()
+
+        file = ahead[0]["file"]
+        ranges = ",".join(f"{each['position']}-{each['position'] + each['size']}" for each in ahead)
+        self._api.get_binlog_ranges(
+            take, file=file, ranges=ranges, channel=self._channel, seconds=_LINE_SECONDS_MAX
+        )
+        if ahead or left:
+            raise KingbusError(f"the node has not sent all of the transactions in {file}")
+
+    def read_later(self, first: Found, into: LaterLog, bar: Update) -> None:
+        """All that may have changed its tables after a transaction."""
+
+        def take(line: Mapping[str, Any]) -> None:
+            if "data" in line:
+                into.cutter.take(base64.b64decode(line["data"]))
+            else:
+                into.cutter.has_checksums = line["has_checksums"]
+                bar(description="reading the later log", completed=line["read"], total=line["size"])
+
+        names = ",".join(pattern_for(each.schema, each.name) for each in into.tables)
+        self._api.get_binlog_since(
+            take,
+            file=first["file"],
+            position=first["position"] + first["size"],
+            tables=names if len(names.encode()) < _NAMES_BYTES_MAX else "",
+            channel=self._channel,
+            seconds=_LINE_SECONDS_MAX,
+        )
+        into.cutter.end()
+
+    def later_ddl(self, first: Found, executed: GtidSet) -> tuple[list[Found], str]:
+        """The DDL among `executed` that follows a transaction, and why some may be missing.
+
+        Not searched by time: an ALTER TABLE bears that of its start, which may be days earlier.
+        """
+        earlier = GtidSet()
+        uuid, tag, number, _ = next(transactions(first["gtid"]).runs())
+        earlier.add(uuid, tag, 1, number)
+        if executed.uuids() != {uuid}:
+            for file in self._api.get_binlog_files(channel=self._channel):
+                if file["name"] == first["file"]:
+                    earlier.update(GtidSet.parse(file["previous_gtids"] or ""))
+        later = executed.subtract(earlier)
+        if not later:
+            return [], ""
+        text = _for_search(later)
+        found, last = self._search(kind=DDL, gtid=text if len(text) < _SET_CHARS_MAX else None)
+        unseen = "the log has a gap" if "accepted gap" in (last["warning"] or "") else ""
+        return [
+            each
+            for each in found
+            if later.contains(transactions(each["gtid"] or "")) and _is_after(each, first)
+        ], "the log has too much DDL to be searched" if last["is_cut"] else unseen
+
+    def read_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> Ddl:
+        """Read the whole statements of those transactions that may concern these schemas."""
+        prefixes = tuple(f"{schema}.".casefold() for schema in schemas)
+        near = [
+            each
+            for each in found
+            if not each["tables"] or any(t.casefold().startswith(prefixes) for t in each["tables"])
+        ]
+        into = LaterDdl()
+        self.read(near, into, lambda _: None)
+        return [(each, statement) for each in near for statement in into.statements[each["gtid"]]]
+
+    def _search(self, **conditions: Any) -> tuple[list[Found], Mapping[str, Any]]:
+        found: list[Found] = []
+        last = self._api.get_binlog_find(
+            lambda line: found.append(line["found"]) if "found" in line else None,
+            channel=self._channel,
+            seconds=_LINE_SECONDS_MAX,
+            **conditions,
+        )
+        return found, last
+
+
+def check_unaltered(firsts: Mapping[Table, Found], ddl: Ddl) -> None:
+    """Raises RefusedError for DDL on a table after the mistake's first change of it."""
+    for table, first in firsts.items():
+        if text := alteration(table, first, ddl):
+            raise RefusedError(f"{table} {text}")
+
+
+def alteration(table: Table, since: Found, ddl: Ddl) -> str:
+    """Names the first DDL after a transaction that may have changed the table; otherwise empty."""
+    for found, statement in ddl:
+        if statement.may_alter(table) and _is_after(found, since):
+            return f"was altered since, by {found['gtid']}: {plain(statement.text, 120)}"
+    return ""
+
+
+def _for_search(gtids: GtidSet) -> str:
+    """MariaDB's numbers 1 to 9 are written `0-1-9`, which a search takes for one transaction."""
+    ones = GtidSet()
+    for uuid, tag, first, _ in gtids.runs():
+        if first == 1:
+            ones.add(uuid, tag, 1, 1)
+    return ",".join(filter(None, [*each_gtid(ones), str(gtids.subtract(ones))]))
+
+
+def time_of(found: Found) -> datetime:
+    return datetime.fromisoformat(found["time"] or "1970-01-02T00:00:00Z")
+
+
+def _is_after(one: Found, other: Found) -> bool:
+    """By the numbers of one server's GTIDs; otherwise if either place or time says so."""
+    if one["file"] == other["file"]:
+        return bool(one["position"] > other["position"])
+    runs = [run for each in (one, other) for run in transactions(each["gtid"] or "").runs()]
+    if len(runs) == 2 and runs[0][:2] == runs[1][:2]:
+        return runs[0][2] > runs[1][2]
+    return one["file"] > other["file"] or time_of(one) > time_of(other)

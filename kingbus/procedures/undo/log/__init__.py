@@ -1,0 +1,10 @@
+"""What the log says was done to the rows of a mistake. Knows no connection.
+
+| module | contains |
+|---|---|
+| `mistakes`, `later_log` | the transactions to undo, and what others have done to their tables |
+| `later_ddl` | the DDL that followed them |
+| `event_cutter`, `spools` | their bytes as events, and their row events in a file |
+| `decoders`, `logged_tables`, `changes` | the rows of one table, and the net change of each |
+| `parent_keys`, `key_moves`, `key_weights` | rows whose former parent has lost its key |
+"""

@@ -1,0 +1,78 @@
+"""Reads from the log which rows of a parent table have got or lost a referenced key."""
+
+import hashlib
+import heapq
+from collections.abc import Iterator, Sequence
+from enum import Enum, auto
+from itertools import compress, zip_longest
+from typing import NamedTuple
+
+from kingbus.procedures.undo.log.changes import Image, filled
+from kingbus.procedures.undo.log.decoders import Decoders
+from kingbus.procedures.undo.log.key_weights import Key
+from kingbus.procedures.undo.log.later_log import LaterLog
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.log.spools import Run
+from kingbus.rows.errors import InexactError
+from kingbus.rows.sessions import NULL
+from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.statement import DELETE
+
+
+class Mover(Enum):
+    MISTAKE = auto()
+    UNDO = auto()
+    """An earlier one, of this mistake or another."""
+    OTHERS = auto()
+
+
+class KeyMove(NamedTuple):
+    """A row's key before and after a change; empty where it has none, or that was not logged."""
+
+    old: Key
+    new: Key
+    turn: int
+    mover: Mover
+    digest: bytes
+    """Of the row's values with the new key, or else with the old one."""
+
+
+def key_moves(
+    key: ForeignKey, mistake: Mistake, later: LaterLog, decoders: Decoders
+) -> Iterator[KeyMove]:
+    """Oldest first. Raises InexactError."""
+    if why := later.unread.get(key.parent):
+        raise InexactError(why)
+    for run, mover in _runs(key, mistake, later):
+        decoder = decoders.of(key.parent, run.table_map)
+        names = [each.name.lower() for each in decoder.columns]
+        places = list(map(names.index, key.referenced))
+        stored = [not each.is_generated for each in decoder.columns]
+        for rows in decoder.decode_all(run.events):
+            for before, after in zip_longest(rows.before, rows.after, fillvalue=Image()):
+                whole = filled(before, after) if before and after else after
+                old, new = key_of(before, places), key_of(whole, places)
+                if old == new:
+                    continue
+                if not all(new):
+                    raise InexactError("binlog_row_image was not FULL")
+                old = old if all(old) else ()
+                values = "\t".join(compress(whole if new else before, stored))
+                yield KeyMove(old, new, run.turn, mover, hashlib.sha256(values.encode()).digest())
+
+
+def key_of(image: Image, places: Sequence[int]) -> Key:
+    """Empty if it refers to nothing."""
+    values = [image[at] for at in places] if image else []
+    return () if NULL in values else tuple(values)
+
+
+def _runs(key: ForeignKey, mistake: Mistake, later: LaterLog) -> Iterator[tuple[Run, Mover]]:
+    """A mistake that only deletes gives no key to another row, so it is not read again."""
+    use = mistake.uses.get(key.parent)
+    own = mistake.runs(key.parent) if use and use.kinds != {DELETE} else ()
+    yield from heapq.merge(
+        ((run, Mover.MISTAKE) for run in own),
+        ((run, Mover.UNDO if run.is_undo else Mover.OTHERS) for run in later.runs(key.parent)),
+        key=lambda each: each[0].turn,
+    )

@@ -1,0 +1,68 @@
+"""Gives equal keys one spelling. Only the server knows that 'José' and 'JOSE ' are one key."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from kingbus.procedures.undo.shapes import quoted
+from kingbus.rows.definitions import Ask, Definition
+
+Key = tuple[str, ...]
+"""The literals of a key's columns."""
+
+_STATEMENT_BYTES: Final = 1 << 16
+
+
+class KeyWeights:
+    """For keys of these columns. `ask` is only called if one of them has a collation."""
+
+    def __init__(self, columns: Sequence[Definition], ask: Ask) -> None:
+        self._columns = columns
+        self._ask = ask
+
+    def of(self, keys: Iterable[Key]) -> dict[Key, str]:
+        """A text for each key, which is the same for those that the server finds equal.
+
+        In a few collations, some that differ share one too. That errs towards a refusal.
+        MariaDB's accent-sensitive and Thai ones may keep a trailing no-break space or NUL apart.
+        """
+        distinct = list(set(keys))
+        parts = map(self._weigh, self._columns, zip(*distinct, strict=True))
+        return dict(zip(distinct, map("\t".join, zip(*parts, strict=True)), strict=True))
+
+    def _weigh(self, column: Definition, literals: Sequence[str]) -> Iterable[str]:
+        if column.type in {"char", "varchar"}:
+            return self._weigh_texts(column, literals)
+        if column.type in {"decimal", "datetime", "timestamp", "time"}:
+            return map(_without_trailing_zeros, literals)
+        return literals
+
+    def _weigh_texts(self, column: Definition, literals: Sequence[str]) -> Iterator[str]:
+        # Even without PAD SPACE, a VARCHAR with trailing spaces can refer to a CHAR.
+        texts = (f"RTRIM({_collated(each, column)})" for each in literals)
+        # Other characters can weigh the same as a space, as the no-break space often does.
+        space = _weight(_collated("' '", column), column)
+        ((digits,),) = self._ask(f"SELECT HEX({space})", ())
+        weights = (f"TRIM(TRAILING X'{digits}' FROM {_weight(each, column)})" for each in texts)
+        # A digest, because weights can be many times as long as their text.
+        terms = [f"IFNULL(SHA2({each}, 224), '-')" for each in weights]
+        count = max(1, _STATEMENT_BYTES // max(map(len, terms)))
+        for at in range(0, len(terms), count):
+            listed = ",".join(terms[at : at + count])
+            ((found,),) = self._ask(f"SELECT CONCAT_WS(',', {listed})", ())
+            yield from found.split(",")
+
+
+def _without_trailing_zeros(literal: str) -> str:
+    """Child and parent need not have the same number of fraction digits."""
+    whole, _, fraction = literal.strip("'").partition(".")
+    return f"{whole}.{fraction.rstrip('0')}"
+
+
+def _weight(text: str, column: Definition) -> str:
+    # In MariaDB's accent-insensitive but case-sensitive collations, the level for case has accents.
+    level = " LEVEL 1" if column.collation.endswith("_ai_cs") else ""
+    return f"WEIGHT_STRING({text}{level})"
+
+
+def _collated(literal: str, column: Definition) -> str:
+    return f"CONVERT({literal} USING {quoted(column.charset)}) COLLATE {quoted(column.collation)}"

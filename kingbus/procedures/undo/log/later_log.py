@@ -1,0 +1,94 @@
+"""Keeps what other transactions have done to the mistake's tables and their parents since.
+
+Present values do not show that a row has another key now, or is another row with the same values.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import pairwise
+from typing import Final
+
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.procedures.undo.log.event_cutter import EventCutter
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.log.spools import Run
+from kingbus.rows.row_counts import ROW_EVENTS
+from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.statement import DDL, INSERT, QUERIES, Statement, Table, statement_of
+
+UNDO_MARK: Final = "kingbus_undo"
+"""The savepoint with which an undo ends. Every server logs it, and it takes no privilege."""
+_FIRST_EVENTS: Final = frozenset(
+    {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
+)
+
+
+class LaterLog:
+    """`cutter` takes the log after the mistake's first transaction.
+
+    Rows that were logged and then rolled back count too, which can only refuse more.
+    """
+
+    def __init__(self, mistake: Mistake, keys: Iterable[ForeignKey]) -> None:
+        """`keys` lead from the mistake's tables to their parents."""
+        self.tables = {table: use.turn for table, use in mistake.uses.items()}
+        """Those that matter, and from which turn on."""
+        for key in keys:
+            if (use := mistake.uses[key.child]).kinds != {INSERT}:
+                self.tables[key.parent] = min(use.turn, self.tables.get(key.parent, use.turn))
+        self.cutter = EventCutter(self._read, "the later log")
+        self.is_whole = False
+        """Whether it has all that the server has logged since."""
+        self.unread: dict[Table, str] = {}
+        """Why some changes of a table are unknown."""
+        self._mistake = mistake
+        self._spool = mistake.spool
+        self._begun = self._spool.size
+        self._borders = [self._begun]  # the start, and then those of each undo's events
+        self._ends: dict[Table, int] = {}
+        self._turn = 1
+        self._is_mistake = False
+
+    @property
+    def excludes_undo(self) -> bool:
+        """Whether it shows that no undo has changed these tables."""
+        return self.is_whole and self._borders[1::2] == self._borders[2::2]
+
+    def has_rows_of(self, table: Table) -> bool:
+        return table in self._ends
+
+    def runs(self, table: Table) -> Iterator[Run]:
+        last = self._ends.get(table, 0)
+        for number, (start, end) in enumerate(pairwise([*self._borders, last])):
+            for run in self._spool.runs(table, start, min(end, last)):
+                yield run._replace(is_undo=bool(number % 2))
+
+    def _read(self, event: bytes) -> None:
+        type_ = event[EVENT_TYPE_AT]
+        if type_ in _FIRST_EVENTS:
+            self._is_mistake = event in self._mistake.turns
+            self._turn = self._mistake.turns.get(event, self._turn)
+            self._begun = self._spool.size
+            self._spool.begin()
+        elif self._is_mistake:
+            pass
+        elif type_ == EventType.TABLE_MAP:
+            self._spool.note_map(event)
+        elif type_ in ROW_EVENTS:
+            if (table := self._spool.table_of(event)) and self._matters(table):
+                self._spool.add(event, self._turn)
+                self._ends[table] = self._spool.size
+        elif type_ in QUERIES and not event.endswith(b"\0BEGIN"):
+            self._read_statement(statement_of(event))
+
+    def _matters(self, table: Table) -> bool:
+        return table in self.tables and self.tables[table] <= self._turn
+
+    def _read_statement(self, statement: Statement) -> None:
+        if statement.text == f"SAVEPOINT `{UNDO_MARK}`":
+            self._borders += self._begun, self._spool.size
+            self._begun = self._spool.size
+        if statement.kind not in {"", DDL}:
+            for table in filter(self._matters, self.tables):
+                if statement.may_name(table):
+                    self.unread[table] = "they were logged as statements"

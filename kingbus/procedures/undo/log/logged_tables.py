@@ -1,0 +1,185 @@
+"""The mistake's rows of one table, as SQL literals for the columns that the server has now."""
+
+import heapq
+from collections.abc import Callable, Iterator
+from itertools import zip_longest
+
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.log.changes import (
+    Change,
+    Fate,
+    Image,
+    KeyedRows,
+    LaterStep,
+    Step,
+    UndoStep,
+    filled,
+    keyless_changes,
+)
+from kingbus.procedures.undo.log.decoders import Decoders
+from kingbus.procedures.undo.log.key_moves import key_moves
+from kingbus.procedures.undo.log.key_weights import KeyWeights
+from kingbus.procedures.undo.log.later_log import LaterLog
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.log.parent_keys import ParentKeys
+from kingbus.procedures.undo.log.spools import Run
+from kingbus.procedures.undo.shapes import Shape
+from kingbus.rows.definitions import Ask
+from kingbus.rows.errors import InexactError
+from kingbus.rows.sessions import NULL
+from kingbus.statements.statement import DELETE, INSERT, Table
+
+
+class LoggedTable:
+    """Raises RefusedError, InexactError and MalformedEventError."""
+
+    def __init__(
+        self, mistake: Mistake, later: LaterLog, shape: Shape, decoders: Decoders, ask: Ask
+    ) -> None:
+        self.shape = shape
+        self.use = mistake.uses[shape.table]
+        self.is_followed = later.is_whole
+        self._mistake = mistake
+        self._later = later
+        self._decoders = decoders
+        every = decoders.of(shape.table, next(mistake.runs(shape.table)).table_map).columns
+        watched = [
+            key
+            for key in shape.parents
+            if later.has_rows_of(key.parent) or key.parent in later.unread
+        ]
+        needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
+        needed.update(name for key in watched for name in key.columns)
+        self._kept = [
+            at
+            for at, each in enumerate(every)
+            if not each.is_generated or each.name.lower() in needed
+        ]
+        self.columns = [every[at] for at in self._kept]
+        """Those of the images: a generated one only if rows are found by it."""
+        self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
+        self.key = [self.places[name] for name in shape.key]
+        self.clocks = {at for at, each in enumerate(self.columns) if each.updates_itself}
+        self.clocks -= set(self.key)
+        self.rows = KeyedRows(self.key, self.clocks)
+        self.updated: dict[str, bool] = {}
+        """Referenced columns that were updated, and whether to NULL; known after `changes`."""
+        self._referenced = {name for key in shape.children for name in key.referenced}
+        self.parents: list[ParentKeys] = []
+        """Those that have changed since. They are told every step that is read."""
+        defined = {each.name.lower(): each for each in shape.columns if not each.is_hidden}
+        for key in watched:
+            places = [self.places[name] for name in key.columns]
+            weights = KeyWeights([defined[name] for name in key.columns], ask)
+            moves = key_moves(key, mistake, later, decoders)
+            self.parents.append(ParentKeys(key, places, moves, weights))
+
+    @property
+    def unread(self) -> dict[Table, str]:
+        """Why later changes that matter to the rows read so far are unknown."""
+        reasons = [(each.key.parent, each.unread) for each in self.parents]
+        reasons.append((self.shape.table, self._later.unread.get(self.shape.table, "")))
+        return {table: why for table, why in reasons if why}
+
+    def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
+        """The net changes. `advance` is told the size of each event."""
+        steps = self._all_steps(advance)
+        is_plain = len(self.use.gtids) == 1 and self.use.kinds in ({DELETE}, {INSERT})
+        if not self.key:
+            changes = keyless_changes(steps)
+        elif is_plain and not self._later.has_rows_of(self.shape.table):
+            changes = (Change(*step) for step in steps)  # no row can occur twice
+        else:
+            changes = self.rows.changes(steps)
+        for each in changes:
+            if each.is_replaced or not (each.former and each.left):
+                self._require(each.former)
+                self._require(each.left)
+            if not each.fate and any(key.has_lost_parent(each[:2]) for key in self.parents):
+                yield each._replace(fate=Fate.ADOPTED)
+            else:
+                yield each
+
+    def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
+        """Every change of the mistake, oldest first."""
+        for run in self._mistake.runs(self.shape.table):
+            yield from self._own_steps(run)
+            advance(run.size)
+
+    def frees_keys_later(self, advance: Callable[[int], None]) -> bool:
+        """Whether any row was deleted since, or given another key."""
+        for run in self._later.runs(self.shape.table):
+            for before, after in self._later_steps(run):
+                if before and (not after or any(before[at] != after[at] for at in self.key)):
+                    return True
+            advance(run.size)
+        return False
+
+    def _all_steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
+        """In the order of the log: within a turn, `merge` takes the mistake's first."""
+        own = ((run, self._own_steps) for run in self._mistake.runs(self.shape.table))
+        later = ((run, self._later_steps) for run in self._later.runs(self.shape.table))
+        for run, steps_of in heapq.merge(own, later, key=lambda each: each[0].turn):
+            yield from steps_of(run)
+            advance(run.size)
+
+    def _own_steps(self, run: Run) -> Iterator[Step]:
+        steps: list[Step] = []
+        for before, after in self._images(run):
+            if before and after:
+                steps += map(self._update, before, after)
+            else:
+                self._require((before or after or [[""]])[0])
+                steps += zip_longest(before, after, fillvalue=Image())
+        for each in self.parents:
+            each.note(run.turn, steps)
+        return iter(steps)
+
+    def _later_steps(self, run: Run) -> Iterator[Step]:
+        """They are not undone, so their keys are enough."""
+        try:
+            events = list(self._images(run))
+        except InexactError as error:
+            self._later.unread[self.shape.table] = str(error)
+            return
+        step = UndoStep if run.is_undo else LaterStep
+        for sides in events:
+            for before, after in zip_longest(*sides, fillvalue=Image()):
+                known = before or after
+                if not all([known[at] for at in self.key] or known):
+                    self._later.unread[self.shape.table] = "binlog_row_image was not FULL"
+                elif before and "" in after:
+                    yield step(before, filled(before, after))
+                else:
+                    yield step(before, after)
+
+    def _images(self, run: Run) -> Iterator[tuple[list[Image], list[Image]]]:
+        """The rows before and after each event."""
+        decoder = self._decoders.of(self.shape.table, run.table_map)
+        for rows in decoder.decode_all(run.events):
+            before, after = rows.before, rows.after
+            if len(self._kept) < len(decoder.columns):
+                before = [[image[at] for at in self._kept] for image in before]
+                after = [[image[at] for at in self._kept] for image in after]
+            yield before, after
+
+    def _update(self, before: Image, after: Image) -> Step:
+        if "" in before or "" in after:
+            for at, (old, new) in enumerate(zip(before, after, strict=True)):
+                if not old and (new or at in self.key or not self.key):
+                    raise self._lacking(at)
+            after = filled(before, after)
+        for name in self._referenced:
+            if before[self.places[name]] != after[self.places[name]]:
+                self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
+        return before, after
+
+    def _require(self, image: Image) -> None:
+        if "" in image:
+            raise self._lacking(image.index(""))
+
+    def _lacking(self, at: int) -> RefusedError:
+        return RefusedError(
+            f"the row images of {self.shape.table} lack values of column {self.columns[at].name}, "
+            "because binlog_row_image was not FULL"
+        )

@@ -1,0 +1,114 @@
+"""Takes the transactions to undo as a stream of bytes, and keeps their row events in a file."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import IO, Final
+
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.binlog.table_map import BODY_AT
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.log.event_cutter import EventCutter
+from kingbus.procedures.undo.log.spools import Run, Spool
+from kingbus.rows.row_counts import ROW_EVENTS
+from kingbus.statements.statement import DDL, QUERIES, Statement, Table, statement_of
+from kingbus.texts import plain
+
+_NO_FOREIGN_KEY_CHECKS: Final = 2
+_CASCADES_ARE_LOGGED: Final = 16
+"""Set by MySQL 9.6 and later, unless it runs with `innodb_native_foreign_keys`."""
+_SAVEPOINT: Final = re.compile(r"(SAVEPOINT|ROLLBACK TO) [`\"]?(.*?)[`\"]?", re.DOTALL)
+
+
+@dataclass(slots=True)
+class Use:
+    """How the mistake has changed one table."""
+
+    gtids: list[str] = field(default_factory=list)
+    kinds: set[str] = field(default_factory=set)
+    cascading: set[str] = field(default_factory=set)
+    """The kinds that foreign keys may have passed on without a trace in the log."""
+    turn: int = 0
+    """That of the first transaction that has changed it."""
+    start: int = 0
+    end: int = 0
+    """Its events lie between these places in the file."""
+
+
+class Mistake:
+    """Transactions, oldest first. The methods raise RefusedError and MalformedEventError."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self.uses: dict[Table, Use] = {}
+        self.turns: dict[bytes, int] = {}
+        """The transactions' numbers from 1, by their GTID events."""
+        self.spool = Spool(file)
+        self._cutter = EventCutter(self._read)
+        self._savepoints: dict[str, int] = {}
+        self._gtid = ""
+        self._turn = 0
+
+    def begin(self, gtid: str, *, has_checksums: bool) -> None:
+        self._cutter.name, self._cutter.has_checksums = gtid, has_checksums
+        self._gtid, self._savepoints = gtid, {}
+        self._turn += 1
+        self.spool.begin()
+
+    def take(self, data: bytes) -> None:
+        """The next bytes of the transaction; they may end anywhere."""
+        self._cutter.take(data)
+
+    def end(self) -> None:
+        self._cutter.end()
+
+    def runs(self, table: Table) -> Iterator[Run]:
+        """The row events of a table, oldest first."""
+        use = self.uses[table]
+        return self.spool.runs(table, use.start, use.end)
+
+    def _read(self, event: bytes) -> None:
+        if len(self.turns) < self._turn:
+            self.turns[event] = self._turn
+        type_ = event[EVENT_TYPE_AT]
+        if type_ == EventType.TABLE_MAP:
+            self.spool.note_map(event)
+        elif type_ in ROW_EVENTS:
+            self._keep(event, ROW_EVENTS[type_])
+        elif type_ in QUERIES:
+            self._read_statement(statement_of(event))
+        elif type_ == EventType.INCIDENT:
+            raise RefusedError(f"{self._gtid} is an incident: the source did not log its changes")
+
+    def _keep(self, event: bytes, kind: str) -> None:
+        table = self.spool.table_of(event)
+        if table is None:
+            raise MalformedEventError(f"{self._gtid} has rows of a table that it does not describe")
+        use = self.uses.setdefault(table, Use(turn=self._turn, start=self.spool.size))
+        if self._gtid not in use.gtids[-1:]:
+            use.gtids.append(self._gtid)
+        use.kinds.add(kind)
+        if not event[BODY_AT - 2] & (_NO_FOREIGN_KEY_CHECKS | _CASCADES_ARE_LOGGED):
+            use.cascading.add(kind)
+        self.spool.add(event, self._turn)
+        use.end = self.spool.size
+
+    def _read_statement(self, statement: Statement) -> None:
+        text = statement.text
+        if kind := statement.kind:
+            what = "is DDL" if kind == DDL else "was logged in statement format"
+            raise RefusedError(
+                f"{self._gtid} {what}, so the log lacks the former values: {plain(text, 120)}"
+            )
+        found = _SAVEPOINT.fullmatch(text)
+        if found and found[1] == "SAVEPOINT":
+            self._savepoints[found[2].casefold()] = self.spool.size
+        elif found and found[2].casefold() in self._savepoints:
+            size = self._savepoints[found[2].casefold()]
+            self.spool.cut_back(size)
+            self.uses = {table: use for table, use in self.uses.items() if use.start < size}
+            for use in self.uses.values():
+                use.end = min(use.end, size)
+        elif statement.verb == "ROLLBACK":
+            raise RefusedError(f"{self._gtid} was rolled back, and the log does not say how far")

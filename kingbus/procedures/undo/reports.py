@@ -1,0 +1,48 @@
+"""What an undo has found and done; the fields are those of `--json`."""
+
+from dataclasses import dataclass, field
+
+
+@dataclass(slots=True, kw_only=True)
+class TableReport:
+    """Rows by what the undo does with them. `rows` names the first ones that it leaves alone."""
+
+    table: str
+    insert: int = 0
+    delete: int = 0
+    update: int = 0
+    changed: int = 0
+    undone: int = 0
+    rows: list[dict[str, str]] = field(default_factory=list)
+
+
+@dataclass(slots=True, kw_only=True)
+class Report:
+    """`gtids` are newest first."""
+
+    target: str
+    gtids: list[str] = field(default_factory=list)
+    applied: bool | None = False
+    """None if the answer to COMMIT has not arrived."""
+    tables: list[TableReport] = field(default_factory=list)
+    triggers: list[str] = field(default_factory=list)
+    cascades: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    refused: str | None = None
+    instead: str | None = None
+
+    @property
+    def planned(self) -> int:
+        return sum(each.insert + each.delete + each.update for each in self.tables)
+
+    @property
+    def differing(self) -> int:
+        """Rows that are not as the mistake left them; none if all of it is undone already.
+
+        A single row may well have its former value by chance.
+        """
+        return sum(each.changed + each.undone * bool(self.planned) for each in self.tables)
+
+
+def rows_text(count: int) -> str:
+    return f"{count:,} row{'s' * (count != 1)}"

@@ -1,0 +1,362 @@
+"""The course of an undo: read, check, compare, change, verify, and commit once."""
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from itertools import chain
+from typing import IO, Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import EventHeader
+from kingbus.errors import KingbusError
+from kingbus.procedures.progress import Update
+from kingbus.procedures.undo import hazards
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.history import (
+    Ddl,
+    Found,
+    History,
+    alteration,
+    check_unaltered,
+    time_of,
+)
+from kingbus.procedures.undo.log.decoders import Decoders
+from kingbus.procedures.undo.log.later_log import UNDO_MARK, LaterLog
+from kingbus.procedures.undo.log.logged_tables import LoggedTable
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.log.parent_keys import ParentKeys
+from kingbus.procedures.undo.reports import Report, rows_text
+from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, ServerError, Session
+from kingbus.procedures.undo.shapes import Catalogue, Shape, in_sql, is_granted
+from kingbus.procedures.undo.table_work import TableWork
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import InexactError
+from kingbus.rows.sessions import LAX_MODE
+from kingbus.search.question import transactions
+from kingbus.statements.statement import DELETE, Table
+from kingbus.texts import plain
+
+_ATTEMPTS_MAX: Final = 10
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UndoOptions:
+    """`accepted` has the options of `hazards`; `limit` is for the named rows of each table."""
+
+    gtids: Sequence[str]
+    applies: bool
+    skips_changed: bool
+    accepted: frozenset[str]
+    limit: int
+
+
+class Undo:
+    """Fills the report as it goes. After an error the session must be closed, which rolls back."""
+
+    def __init__(self, session: Session, options: UndoOptions, report: Report) -> None:
+        self._session = session
+        self._options = options
+        self._report = report
+        self._tables: list[TableWork] = []
+        self._own_size = self._size = 0
+        self._is_first = False
+        self._of_ddl: list[hazards.Hazard] = []
+
+    def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
+        """Read the transactions into `file`, and the definitions of their tables."""
+        session, report = self._session, self._report
+        executed = session.executed()
+        lacking = history.lacking(executed, is_mariadb=session.is_mariadb)
+        found = {each["gtid"]: each for each in history.find(self._options.gtids)}
+        report.gtids = list(reversed(found))
+        self._check_server(list(found.values()), executed)
+        mistake = Mistake(file)
+        size = sum(each["size"] for each in found.values())
+        history.read(list(found.values()), mistake, _phase(bar, "reading the log", size))
+        self._own_size = mistake.spool.size
+        self._check_rows(found, mistake)
+        # Read before the search for DDL, and again under lock, so that no change slips between.
+        catalogue = Catalogue(session.ask, is_mariadb=session.is_mariadb)
+        shapes = list(filter(None, map(catalogue.shape, mistake.uses)))
+        executed = session.executed()
+        lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
+        firsts = {table: found[use.gtids[0]] for table, use in mistake.uses.items()}
+        ddl, unseen = history.later_ddl(found[report.gtids[-1]], executed)
+        parents = (key.parent for shape in shapes for key in shape.parents)
+        statements = history.read_ddl(ddl, {table.schema for table in chain(firsts, parents)})
+        check_unaltered(firsts, statements)
+        schemas = {t.schema for t, use in mistake.uses.items() if DELETE in use.cascading}
+        for each, statement in statements:
+            self._of_ddl += hazards.of_later_ddl(each["gtid"], statement, schemas)
+        if lacking or unseen:
+            unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
+            report.warnings.append(
+                f"{unseen}, so later DDL and changes of keys may have gone unnoticed"
+            )
+        later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
+        if hazards.VALUES_ONLY not in self._options.accepted:
+            history.read_later(found[report.gtids[-1]], later, bar)
+            later.is_whole = not unseen
+            later.unread |= _altered_parents(shapes, firsts, statements)
+        self._size = mistake.spool.size
+        self._is_first = later.excludes_undo
+        for table, first in firsts.items():
+            known = [first, *(each for each in ddl if str(table) in each["tables"])]
+            if self._is_newer(table, max(map(time_of, known))):
+                stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
+                self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
+        decoders = Decoders(_columns(catalogue, shapes, later), is_mariadb=session.is_mariadb)
+        for number, shape in enumerate(reversed(shapes)):
+            logged = LoggedTable(mistake, later, shape, decoders, session.ask)
+            self._tables.append(TableWork(session, logged, number))
+            report.triggers += [
+                f"trigger {each.name} on {each.kind.upper()} of {shape.table}"
+                for each in shape.triggers
+            ]
+        keys = (key for shape in shapes for key in (*shape.children, *shape.parents))
+        report.cascades = sorted({str(key) for key in keys if key.may_change_rows})
+        if not is_granted(catalogue.grants, "SELECT", None):
+            report.warnings.append(
+                "foreign keys of tables that this user cannot see are not checked"
+            )
+
+    def run(self, bar: Update) -> None:
+        """Compare, and with `applies` undo."""
+        session, report, options = self._session, self._report, self._options
+        # At READ COMMITTED, INSERT ... SELECT locks nothing of what it reads.
+        level = "REPEATABLE READ" if options.applies else "READ COMMITTED"
+        session.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
+        if options.applies and self._insert_directly(bar):
+            self._commit()
+            return
+        advance = _phase(bar, "sending rows", self._size)
+        for each in self._tables:
+            each.load(advance)
+        if session.has_lax_values:  # they are copied on, and the result is verified
+            session.run(LAX_MODE)
+        warnings = report.warnings
+        for attempts_left in reversed(range(_ATTEMPTS_MAX)):
+            report.tables, report.warnings, report.applied = [], list(warnings), False
+            try:
+                self._attempt(bar)
+            except ServerError as error:
+                if error.code != DEADLOCK or not attempts_left:
+                    raise
+                session.run("ROLLBACK")  # the temporary tables are as loaded again, too
+            else:
+                return
+
+    def close(self) -> None:
+        for each in self._parents():
+            each.close()
+
+    def _parents(self) -> list[ParentKeys]:
+        return [parent for each in self._tables for parent in each.logged.parents]
+
+    def _attempt(self, bar: Update) -> None:
+        session, report, options = self._session, self._report, self._options
+        self._begin()
+        bar(total=len(self._tables) * (3 if options.applies else 1), completed=0)
+        for each in _shown(bar, "comparing", self._tables):
+            report.tables.append(each.compare(locks=options.applies, limit=options.limit))
+        self._judge()
+        if not (options.applies and report.planned):
+            return
+        # No order of tables satisfies keys that form a circle, and none may cascade by accident.
+        session.run("SET foreign_key_checks = 0")
+        # What a trigger does to a row of the mistake is overwritten if that row's turn comes later.
+        ordered = sorted(self._tables, key=lambda each: not each.shape.triggers)
+        for each in _shown(bar, "undoing", ordered):
+            each.apply()
+        for each in _shown(bar, "verifying", ordered):
+            each.verify()
+        self._commit()
+
+    def _check_server(self, found: Sequence[Found], executed: GtidSet) -> None:
+        session = self._session
+        hint = "--target is the server that applications write to"
+        for each in found:
+            if not executed.contains(transactions(each["gtid"])):
+                raise KingbusError(f"{session.address} has not executed {each['gtid']}", hint=hint)
+        read_only, logs, format_, server_id = session.ask(
+            "SELECT @@read_only, @@log_bin AND @@sql_log_bin, @@binlog_format, @@server_id"
+        )[0]
+        wrong = ""
+        if str(read_only) not in {"0", "OFF"}:
+            wrong = "is read-only"
+        elif not logs:
+            wrong = "writes no binary log, so an undo would not replicate"
+        elif found[-1]["server_id"] != server_id and (sources := session.sources()):
+            wrong = f"is set up as a replica of {sources[0]}, which would keep the mistake"
+        if wrong:
+            raise KingbusError(f"{session.address} {wrong}", hint=hint)
+        if format_ != "ROW":
+            try:
+                session.run("SET SESSION binlog_format = ROW")
+            except ServerError as error:
+                error.hint = (
+                    f"binlog_format is {format_}, and an undo must set it to ROW for itself"
+                )
+                raise
+
+    def _check_rows(self, found: Mapping[str, Found], mistake: Mistake) -> None:
+        with_rows = {gtid for use in mistake.uses.values() for gtid in use.gtids}
+        if empty := [gtid for gtid in found if gtid not in with_rows]:
+            text = f"there are no rows in {plain(', '.join(empty), 200)}"
+            hint = "those of an XA COMMIT have the GTID that `kingbus binlog find --table` shows"
+            if not with_rows:
+                raise KingbusError(text, hint=hint)
+            self._report.warnings.append(f"{text} ({hint})")
+
+    def _is_newer(self, table: Table, moment: datetime) -> bool:
+        """The log lacks DDL that ran with sql_log_bin off, so the server is asked too."""
+        return bool(
+            self._session.ask(
+                "SELECT 1 FROM information_schema.tables WHERE table_schema = %s"
+                " AND table_name = %s AND UNIX_TIMESTAMP(create_time) > %s",
+                (table.schema, table.name, moment.timestamp() + 1),
+            )
+        )
+
+    def _doubt_age(
+        self, table: Table, first: Found, stamp: int, history: History, *, is_log_whole: bool
+    ) -> None:
+        """A table's age proves nothing after SET timestamp, or on a server copied since."""
+        uptime = int(self._session.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
+        now, server_id = self._session.ask("SELECT UNIX_TIMESTAMP(), @@server_id")[0]
+        is_explained = stamp < now - uptime - 1 and (
+            stamp < history.created[first["file"]] or server_id != first["server_id"]
+        )
+        text = f"{table} was created or altered since, and the log does not show how"
+        if is_log_whole and is_explained:
+            self._report.warnings.append(f"by its time, {text}")
+        else:
+            does = "goes on, if you know that its columns and their order are the same"
+            self._of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED, does))
+
+    def _begin(self) -> None:
+        """Begin the transaction, which keeps DDL away from the tables."""
+        session = self._session
+        session.run("BEGIN")
+        if not self._options.applies:
+            return
+        for each in self._tables:
+            session.ask(f"SELECT 1 FROM {in_sql(each.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
+        catalogue = Catalogue(session.ask, is_mariadb=session.is_mariadb)
+        for each in self._tables:
+            if catalogue.shape(each.shape.table) != each.shape:
+                raise RefusedError(f"{each.shape.table} was altered a moment ago")
+
+    def _insert_directly(self, bar: Update) -> bool:
+        """The short way for a plain DELETE. If anything is in the way, the long one names it."""
+        if not all(each.is_plain_delete for each in self._tables):
+            return False
+        advance = _phase(bar, "following rows", self._size)
+        if any(each.was_deleted_again(advance) for each in self._tables):
+            return False
+        if not all(each.option in self._options.accepted for each in self._hazards()):
+            return False
+        self._begin()
+        advance = _phase(bar, "undoing", self._own_size)
+        try:
+            tables = [each.insert_directly(advance) for each in self._tables]
+        except ServerError as error:
+            if error.code not in {*DUPLICATE, *NO_PARENT, DEADLOCK}:
+                raise
+        else:
+            if not (
+                self._session.warnings or any(p.is_in_doubt or p.unread for p in self._parents())
+            ):
+                self._report.tables = tables
+                self._report.warnings += self._warnings()
+                return True
+        self._session.run("ROLLBACK")
+        return False
+
+    def _hazards(self) -> Iterable[hazards.Hazard]:
+        yield from self._of_ddl
+        unread = (each.logged.unread.items() for each in self._tables)
+        yield from hazards.of_unread(dict(chain.from_iterable(unread)))
+        tables = [each.shape.table for each in self._tables]
+        for each in self._tables:
+            logged = each.logged
+            yield from hazards.of_cascades(each.shape, logged.use.cascading, logged.updated, tables)
+            yield from hazards.of_triggers(each.shape, each.planned)
+
+    def _warnings(self) -> Iterable[str]:
+        report = self._report
+        yield from (each.text for each in self._hazards() if each.option in self._options.accepted)
+        for each, found in zip(self._tables, report.tables, strict=True):
+            if found.insert and (key := each.logged.rows.reused):
+                yield (
+                    f"deleted rows of {found.table} come back although other rows had their keys "
+                    f"meanwhile, such as {plain(key, 100)}"
+                )
+        if self._is_first and not report.planned and any(each.undone for each in report.tables):
+            yield "the log shows no undo, so other changes have made rows look as before"
+
+    def _judge(self) -> None:
+        report, options = self._report, self._options
+        is_undone = not report.planned and any(
+            each.shape.key and found.undone
+            for each, found in zip(self._tables, report.tables, strict=True)
+        )
+        changed = {found.table for found in report.tables if found.changed}
+        for each in self._tables:
+            each.check(is_proven_undone=is_undone)
+            each.check_parents(changed=changed)
+        report.warnings += self._warnings()
+        against = [h for h in self._hazards() if h.option not in options.accepted]
+        if report.differing and not options.skips_changed:
+            text = f"{rows_text(report.differing)} changed since the mistake"
+            against.append(hazards.Hazard(text, "--skip-changed", "undoes the other rows"))
+            if any(each.has_hidden_changes for each in self._tables):
+                against.append(hazards.REWRITTEN)
+        if against:
+            raise RefusedError(
+                "; ".join(h.text for h in against),
+                hint="; ".join(dict.fromkeys(f"{h.option} {h.does}" for h in against)),
+            )
+
+    def _commit(self) -> None:
+        self._session.run(f"SAVEPOINT `{UNDO_MARK}`")
+        self._report.applied = None
+        self._session.run("COMMIT")
+        self._report.applied = True
+
+
+def _altered_parents(
+    shapes: Iterable[Shape], firsts: Mapping[Table, Found], ddl: Ddl
+) -> dict[Table, str]:
+    """Their row events may have another name or other columns, or not show all of their rows."""
+    return {
+        key.parent: f"it {text}"
+        for shape in shapes
+        for key in shape.parents
+        if (text := alteration(key.parent, firsts[shape.table], ddl))
+    }
+
+
+def _columns(
+    catalogue: Catalogue, shapes: Iterable[Shape], later: LaterLog
+) -> dict[Table, Sequence[Definition]]:
+    """Those of the mistake's tables, and of the parents that have changed since."""
+    columns = {shape.table: shape.columns for shape in shapes}
+    for table in filter(later.has_rows_of, later.tables.keys() - columns.keys()):
+        try:
+            columns[table] = catalogue.columns(table)
+        except InexactError as error:
+            later.unread[table] = str(error)
+    return columns
+
+
+def _phase(bar: Update, description: str, total: int) -> Callable[[int], None]:
+    bar(description=description, total=total, completed=0)
+    return lambda amount: bar(advance=amount)
+
+
+def _shown(bar: Update, verb: str, tables: Sequence[TableWork]) -> Iterable[TableWork]:
+    for each in tables:
+        bar(description=f"{verb} {each.shape.table}")
+        yield each
+        bar(advance=1)

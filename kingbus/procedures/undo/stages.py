@@ -1,0 +1,379 @@
+"""The SQL that compares and undoes the rows of one table, all at once.
+
+Temporary tables hold the rows under a number `n`. Their columns `c0`, `c1`, … have the types of the
+real table `t`, so values are only ever copied and compared within one type.
+
+    p  the plan: what is to be done with each row, and a mask of the columns that count
+    l  the values that the mistake left          f  the former values of updated rows
+    w  whole rows as they are wanted in the end  h  the keys that the planned rows hold now
+    m  marks on rows that leave the plan         d  digests, for a table without a key
+"""
+
+# ruff: noqa: S608 - names are quoted, and values are literals of `kingbus.rows`
+
+from collections.abc import Iterable, Iterator, Sequence
+from enum import IntEnum
+from typing import Final
+
+from kingbus.procedures.undo.log.changes import Change, Fate, compared
+from kingbus.procedures.undo.log.logged_tables import LoggedTable
+from kingbus.procedures.undo.shapes import in_sql, quoted
+from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.statement import DELETE, INSERT, UPDATE
+
+_KEPT, _PUT_BACK, _CLOCK = "012"
+"""In a mask. A clock (ON UPDATE CURRENT_TIMESTAMP) is put back unless it has moved on."""
+_SHOWN_COLUMNS: Final = 4
+_BINARY: Final = ("binary", "blob", "bit", "geom", "point", "line", "polygon", "vector")
+
+
+class Mark(IntEnum):
+    """Why a row is left as it is."""
+
+    UNDONE = 1
+    CHANGED = 2
+    GONE = 3
+    TAKEN = 4
+    BETWEEN = 5
+    AMBIGUOUS = 6
+    REWRITTEN = 7
+    MOVED = 8
+    ADOPTED = 9
+
+
+class Stage:
+    """The statements for one table. Those after `values` depend on the rows that it has seen."""
+
+    def __init__(self, logged: LoggedTable, number: int) -> None:
+        self._logged = logged
+        self._columns, self._key = logged.columns, logged.key
+        self._all = range(len(logged.columns))
+        self._written = [at for at in self._all if not self._columns[at].is_generated]
+        self._masked: set[int] = set()
+        self._tied = 0
+        referenced = (logged.places[c] for key in logged.shape.children for c in key.referenced)
+        self._held = sorted({*self._key, *referenced})
+        schema = logged.shape.table.schema
+        self._names = {each: quoted(schema, f"#kingbus_{each}{number}") for each in "plfwhmd"}
+        self._names["t"] = in_sql(logged.shape.table)
+
+    # -- loading ----------------------------------------------------------------------------
+
+    def create(self) -> Iterator[str]:
+        def table(alias: str, more: str = "") -> str:
+            columns = f"n BIGINT NOT NULL PRIMARY KEY{more}"
+            return f"CREATE TEMPORARY TABLE {self._names[alias]} ({columns}) ENGINE=InnoDB"
+
+        mask = f"mask VARBINARY({len(self._all)})"
+        facts = "copies BIGINT, model BIGINT, fate TINYINT, tied BOOL"
+        yield table("p", f", kind BINARY(6), {mask}, {facts}")
+        yield table("m", ", mark TINYINT")
+        yield table("d", ", digest BIGINT, KEY (digest)")
+        for alias in "lfwh":
+            places = self._held if alias == "h" else self._all
+            columns = "".join(f", {self._column('t', at)} AS c{at}" for at in places)
+            yield (  # the outer join allows NULL everywhere
+                f"{table(alias)} ROW_FORMAT=DYNAMIC SELECT 0 AS n{columns}"
+                f" FROM (SELECT 1) one LEFT JOIN {self._from('t')} ON FALSE LIMIT 0"
+            )
+
+    def insert(self, alias: str) -> str:
+        """The beginning of an INSERT of all columns."""
+        if alias == "t":
+            columns = ", ".join(self._columns[at].quoted for at in self._written)
+            return f"INSERT INTO {self._names['t']} ({columns})"
+        places = self._held if alias == "h" else self._all
+        columns = f" (n{''.join(f', c{at}' for at in places)})" * (alias in "lfwh")
+        return f"INSERT INTO {self._names[alias]}{columns}"
+
+    def values(self, number: int, change: Change) -> Iterator[tuple[str, str]]:
+        """The temporary tables that get a row for this change, and its values."""
+        former, left = change.former, change.left
+        kind, mask = INSERT if former else DELETE, ""
+        if former and left:
+            kind = UPDATE
+            changed = {at for at in self._all if change.is_replaced or former[at] != left[at]}
+            fixed = compared(change, self._logged.clocks)
+            mask = "".join(
+                _PUT_BACK if at in fixed else _CLOCK if at in changed else _KEPT for at in self._all
+            )
+            self._masked |= changed
+            sent = changed.union(self._key)
+            former = [former[at] if at in sent else "NULL" for at in self._all]
+            left = [left[at] if at in sent else "NULL" for at in self._all]
+        self._tied += change.is_tied
+        facts = f"{change.copies},{number - change.copy},{change.fate},{change.is_tied:d}"
+        yield "p", f"{number},'{kind}','{mask}',{facts}"
+        if former:
+            yield "f" if left else "w", f"{number},{','.join(former)}"
+        if left:
+            yield "l", f"{number},{','.join(left)}"
+        if change.is_broken:
+            yield "m", f"{number},{Mark.BETWEEN}"
+        elif change.fate == Fate.MOVED:
+            yield "m", f"{number},{Mark.MOVED}"
+
+    # -- comparing --------------------------------------------------------------------------
+
+    def compare(self, lock: str) -> Iterator[str]:
+        """Mark the rows that are not as the mistake left them, and work out the wanted ones."""
+        yield self.drop_marked()
+        yield from self._compare_by_key(lock) if self._key else self._compare_by_values(lock)
+        yield self.drop_marked()
+        for fate, mark in ((Fate.REWRITTEN, Mark.REWRITTEN), (Fate.ADOPTED, Mark.ADOPTED)):
+            yield f"{self.insert('m')} SELECT n, {mark} FROM {self._from('p')} WHERE fate = {fate}"
+        yield self.drop_marked()
+        if self._held:
+            held = self._list("t" if self._key else "l", self._held)
+            found = self._join("l") if self._key else ""
+            yield f"{self.insert('h')} SELECT p.n, {held} FROM {self._from('pl')} {found}"
+        if self._masked:
+            yield (
+                f"{self.insert('w')} SELECT p.n, {self._list('t', self._all)}"
+                f" FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{UPDATE}'"
+            )
+        for at in sorted(self._masked):
+            still = "".join(f", w.c{c} = w.c{c}" for c in self._self_updating() - {at})
+            yield (
+                f"UPDATE {self._from('pflw')} SET w.c{at} = f.c{at}{still}"
+                f" WHERE {_mask(at)} <> '{_KEPT}' AND {self._same('w', 'l', [at])}"
+            )
+
+    def _compare_by_key(self, lock: str) -> Iterator[str]:
+        mark, absent = f"REPLACE INTO {self._names['m']} SELECT p.n,", self._absent("t")
+        yield (
+            f"{mark} {Mark.UNDONE} FROM {self._from('pw')} {self._join('w')}"
+            f" WHERE {self._same('t', 'w', self._written)}{lock}"
+        )
+        # Unless the log shows its deletion, a cascade or trigger may have given a row another key.
+        unexplained = Mark.GONE if self._logged.is_followed else Mark.UNDONE
+        yield (
+            f"{mark} IF({absent}, IF(p.fate, {Mark.UNDONE}, {unexplained}), {Mark.CHANGED})"
+            f" FROM {self._from('pl')} {self._join('l', 'LEFT JOIN')}"
+            f" WHERE p.kind = '{DELETE}' AND ({absent}"
+            f" OR NOT {self._same('t', 'l', self._written)}){lock}"
+        )
+        if self._masked:
+            yield (
+                f"{mark} CASE WHEN NOT {self._absent('u')} AND {self._same_in_mask('u', 'f')}"
+                f" THEN {Mark.UNDONE} WHEN {absent} THEN {Mark.GONE} ELSE {Mark.CHANGED} END"
+                f" FROM {self._from('pfl')} {self._join('l', 'LEFT JOIN')}"
+                f" {self._join('f', 'LEFT JOIN', 'u')}"
+                f" WHERE {absent} OR NOT {self._same_in_mask('t', 'l')}{lock}"
+            )
+
+    def _compare_by_values(self, lock: str) -> Iterator[str]:
+        for alias in "lw":
+            yield (  # one stands for all equal rows, or the join would square their number
+                f"{self.insert('d')} SELECT p.n, {self._digest(alias)}"
+                f" FROM {self._from('p' + alias)} WHERE p.model = p.n"
+            )
+        for alias, expected, undone in (("l", "p.copies", "0"), ("w", "0", "p.copies")):
+            yield (
+                f"{self.insert('m')} SELECT p.n,"
+                f" IF(IFNULL(x.copies, 0) = {undone}, {Mark.UNDONE}, {Mark.AMBIGUOUS})"
+                f" {self._counted(alias, lock)} <> {expected}"
+            )
+
+    def index_held(self) -> tuple[str, ...]:
+        """Prepares `mark_taken`."""
+        return (
+            f"DELETE FROM {self._names['d']}",
+            f"{self.insert('d')} SELECT p.n, {self._digest('h')} FROM {self._from('ph')}",
+        )
+
+    def mark_taken(self, lock: str, *, inserts: bool) -> Iterator[str]:
+        """Mark rows whose unique values now belong to a row that is not in the plan."""
+        for names in self._logged.shape.unique if self._key else ():
+            places = [self._logged.places.get(name, -1) for name in names]
+            if -1 not in places and (inserts or self._masked.intersection(places)):
+                yield (
+                    f"REPLACE INTO {self._names['m']} SELECT p.n, {Mark.TAKEN}"
+                    f" FROM {self._from('pw')} STRAIGHT_JOIN {self._from('t')}"
+                    f" ON {self._equal('t', 'w', places)} LEFT JOIN {self._by_digest()}"
+                    f" LEFT JOIN {self._by_number('h', 'd')} AND {self._same('t', 'h', self._key)}"
+                    f" GROUP BY p.n HAVING COUNT(h.n) = 0{lock}"
+                )
+
+    def drop_marked(self) -> str:
+        plan = self._names["p"]
+        return f"DELETE {plan} FROM {self._from('m')} STRAIGHT_JOIN {plan} ON {plan}.n = m.n"
+
+    def count_planned(self) -> str:
+        return f"SELECT kind, COUNT(*) FROM {self._from('p')} GROUP BY kind"
+
+    def parts_tied(self) -> str:
+        """Whether some of the tied rows have left the plan, and not all."""
+        return f"SELECT COUNT(*) NOT IN (0, {self._tied}) FROM {self._from('p')} WHERE tied"
+
+    def count_marked(self) -> str:
+        return f"SELECT mark, COUNT(*) FROM {self._from('m')} GROUP BY mark"
+
+    def name_marked(self, limit: int) -> str:
+        return (
+            f"SELECT m.mark, IF(l.n IS NULL, {self._shown('w')}, {self._shown('l')})"
+            f" FROM {self._from('m')} LEFT JOIN {self._by_number('l', 'm')}"
+            f" LEFT JOIN {self._by_number('w', 'm')}"
+            f" ORDER BY m.mark = {Mark.UNDONE}, m.n LIMIT {limit}"
+        )
+
+    # -- changing ---------------------------------------------------------------------------
+
+    def delete_rows(self, kind: str) -> str:
+        """Needs a current schema, as every DELETE with an alias does."""
+        if not self._key:
+            return f"DELETE t FROM {self._by_values('l')}"
+        return f"DELETE t FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{kind}'"
+
+    def update_rows(self) -> str:
+        places = sorted((self._masked | self._self_updating()).intersection(self._written))
+        assigned = ", ".join(f"{self._column('t', at)} = w.c{at}" for at in places)
+        return f"UPDATE {self._from('plw')} {self._join('l')} SET {assigned}"
+
+    def insert_rows(self, kind: str) -> str:
+        return (
+            f"{self.insert('t')} SELECT {self._list('w', self._written)}"
+            f" FROM {self._from('pw')} WHERE p.kind = '{kind}'"
+        )
+
+    # -- verifying: each query names a row that is wrong --------------------------------------
+
+    def wrong_rows(self) -> str:
+        if not self._key:
+            return f"SELECT 'without a key' {self._counted('w', ' FOR UPDATE')} <> p.copies LIMIT 1"
+        return (
+            f"SELECT {self._shown('w')} FROM {self._from('pw')} {self._join('w', 'LEFT JOIN')}"
+            f" WHERE NOT {self._same('t', 'w', self._written)} LIMIT 1 FOR UPDATE"
+        )
+
+    def wrong_copies(self) -> Iterator[str]:
+        """An assignment can alter a value even within one type, as MariaDB does with -0."""
+        if self._masked:
+            yield (
+                f"SELECT {self._shown('f')} FROM {self._from('pfw')}"
+                f" WHERE NOT {self._same_in_mask('w', 'f')} LIMIT 1"
+            )
+
+    def without_parent(self, key: ForeignKey) -> str:
+        places = [self._logged.places.get(name, -1) for name in key.columns]
+        own = [f"t.{quoted(name)}" for name in key.columns]
+        rows, written = self._by_values("w"), "TRUE"
+        if self._key:
+            rows = f"{self._from('pw')} {self._join('w')}"
+            if -1 not in places:
+                written = " OR ".join(f"{_mask(at)} <> '{_KEPT}'" for at in places)
+        return f"SELECT {self._shown('w')} FROM {rows} {_orphans(key, own, written)}"
+
+    def with_orphans(self, key: ForeignKey) -> str:
+        own = [f"h.c{self._logged.places[name]}" for name in key.referenced]
+        return (
+            f"SELECT {self._shown('l')} FROM {self._from('phl')}"
+            f" STRAIGHT_JOIN {in_sql(key.child)} c ON {_pairs('c', key.columns, own)}"
+            f" {_orphans(key, own, 'TRUE')}"
+        )
+
+    def moves(self, names: Iterable[str]) -> bool:
+        """Whether one of these columns is put back in some updated row."""
+        return any(self._logged.places[name] in self._masked for name in names)
+
+    # -- parts ------------------------------------------------------------------------------
+
+    def _self_updating(self) -> set[int]:
+        return {at for at in self._all if self._columns[at].updates_itself}
+
+    def _from(self, aliases: str) -> str:
+        """In a fixed order, because the server has no statistics of temporary tables."""
+        first, rest = aliases[0], aliases[1:]
+        joins = (f" STRAIGHT_JOIN {self._by_number(a, first)}" for a in rest)
+        return f"{self._names[first]} {first}{''.join(joins)}"
+
+    def _by_number(self, alias: str, other: str) -> str:
+        return f"{self._names[alias]} {alias} FORCE INDEX (PRIMARY) ON {alias}.n = {other}.n"
+
+    def _by_digest(self) -> str:
+        return f"{self._names['d']} d FORCE INDEX (digest) ON d.digest = {self._digest('t')}"
+
+    def _join(self, alias: str, how: str = "STRAIGHT_JOIN", real: str = "t") -> str:
+        """With stale statistics, as after a mistake, the server would scan once for each row."""
+        index = f"FORCE INDEX ({quoted(self._logged.shape.key_index)})"
+        return f"{how} {self._names['t']} {real} {index} ON {self._equal(real, alias, self._key)}"
+
+    def _by_values(self, alias: str) -> str:
+        return (
+            f"{self._from('t')} STRAIGHT_JOIN {self._by_digest()}"
+            f" STRAIGHT_JOIN {self._by_number(alias, 'd')}"
+            f" AND {self._same('t', alias, self._written)}"
+        )
+
+    def _counted(self, alias: str, lock: str) -> str:
+        """Ends with the number of rows that equal a planned one."""
+        return (
+            f"FROM {self._from('p')} LEFT JOIN (SELECT d.n, COUNT(*) AS copies"
+            f" FROM {self._by_values(alias)} GROUP BY d.n{lock}) x ON x.n = p.model"
+            f" WHERE p.kind = '{INSERT if alias == 'w' else DELETE}' AND IFNULL(x.copies, 0)"
+        )
+
+    def _column(self, alias: str, at: int) -> str:
+        return f"{alias}.{self._columns[at].quoted}" if alias in "tu" else f"{alias}.c{at}"
+
+    def _list(self, alias: str, places: Iterable[int]) -> str:
+        return ", ".join(self._column(alias, at) for at in places)
+
+    def _exact(self, alias: str, at: int) -> str:
+        return self._columns[at].exact(self._column(alias, at))
+
+    def _absent(self, alias: str) -> str:
+        # IS NULL is also true for a zero date in a column that is NOT NULL.
+        return f"({self._column(alias, self._key[0])} <=> NULL)"
+
+    def _equal(self, one: str, two: str, places: Iterable[int]) -> str:
+        """As an index sees it."""
+        return " AND ".join(f"{self._column(one, at)} = {self._column(two, at)}" for at in places)
+
+    def _same(self, one: str, two: str, places: Iterable[int]) -> str:
+        """Byte for byte."""
+        each = (f"{self._exact(one, at)} <=> {self._exact(two, at)}" for at in places)
+        return f"({' AND '.join(each)})"
+
+    def _same_in_mask(self, one: str, two: str) -> str:
+        each = (
+            f"({_mask(at)} <> '{_PUT_BACK}' OR {self._same(one, two, [at])})"
+            for at in sorted(self._masked)
+        )
+        return f"({' AND '.join(each)})"
+
+    def _digest(self, alias: str) -> str:
+        """Only narrows a search: an index of the values themselves may be too long."""
+        places = self._key or self._written
+        each = (f"CRC32(CAST({self._column(alias, at)} AS BINARY))" for at in places)
+        return f"CRC32(CONCAT_WS(',', {', '.join(each)}))"
+
+    def _shown(self, alias: str) -> str:
+        parts = []
+        for at in self._key or self._written[:_SHOWN_COLUMNS]:
+            column, value = self._columns[at], self._column(alias, at)
+            is_binary = any(word in column.type for word in _BINARY)
+            text = f"CONCAT('0x', HEX({value}))" if is_binary else value
+            name = f"_utf8mb4 X'{column.name.encode().hex()}'"
+            text = f"CONVERT({text} USING utf8mb4) COLLATE utf8mb4_bin"
+            parts.append(f"CONCAT({name}, '=', IFNULL(LEFT({text}, 100), 'NULL'))")
+        return f"CONCAT_WS(', ', {', '.join(parts)})"
+
+
+def _mask(at: int) -> str:
+    return f"SUBSTRING(p.mask, {at + 1}, 1)"
+
+
+def _pairs(alias: str, names: Sequence[str], values: Sequence[str]) -> str:
+    pairs = zip(names, values, strict=True)
+    return " AND ".join(f"{alias}.{quoted(name)} = {value}" for name, value in pairs)
+
+
+def _orphans(key: ForeignKey, values: Sequence[str], condition: str) -> str:
+    """Locks the parents that it finds, as the server's own check would."""
+    given = " AND ".join(f"{value} IS NOT NULL" for value in values)
+    return (
+        f"LEFT JOIN {in_sql(key.parent)} r ON {_pairs('r', key.referenced, values)}"
+        f" WHERE ({condition}) AND {given} AND r.{quoted(key.referenced[0])} <=> NULL"
+        " LIMIT 1 LOCK IN SHARE MODE"
+    )

@@ -1,0 +1,187 @@
+"""Performs the statements of an undo for one table."""
+
+from collections.abc import Callable, Collection, Iterator
+from typing import Final
+
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.hazards import moved_keys
+from kingbus.procedures.undo.log.logged_tables import LoggedTable
+from kingbus.procedures.undo.reports import TableReport
+from kingbus.procedures.undo.session import DUPLICATE, ServerError, Session
+from kingbus.procedures.undo.shapes import quoted
+from kingbus.procedures.undo.stages import Mark, Stage
+from kingbus.statements.statement import DELETE, INSERT, UPDATE
+
+_ROUNDS_MAX: Final = 50
+_REASONS: Final = {
+    Mark.UNDONE: "is as before the mistake already",
+    Mark.CHANGED: "has changed since",
+    Mark.GONE: "was deleted since, or has another key",
+    Mark.TAKEN: "another row now has its key or one of its unique values",
+    Mark.BETWEEN: "was changed by others between the transactions",
+    Mark.AMBIGUOUS: "cannot be told from equal rows",
+    Mark.REWRITTEN: "was changed since, and then again made what the mistake left",
+    Mark.MOVED: "has another key now",
+    Mark.ADOPTED: "the key of its former parent has passed between rows",
+}
+
+
+class TableWork:
+    """The methods raise RefusedError and ServerError."""
+
+    def __init__(self, session: Session, logged: LoggedTable, number: int) -> None:
+        self.logged = logged
+        self.shape = logged.shape
+        self.planned: dict[str, int] = {}
+        """Rows by the kind of statement that undoes them."""
+        self._marked: dict[int, int] = {}
+        self._session = session
+        self._stage = Stage(logged, number)
+
+    @property
+    def is_plain_delete(self) -> bool:
+        """Whether INSERT alone does it: the key then locks, and refuses a row that is there."""
+        return (
+            self.logged.use.kinds == {DELETE}
+            and bool(self.shape.key)
+            and self.shape.shows_triggers
+            and not any(each.kind == INSERT for each in self.shape.triggers)
+            and not any(each.is_generated for each in self.logged.columns)
+        )
+
+    @property
+    def has_hidden_changes(self) -> bool:
+        """Whether rows count as changed although their values do not show it."""
+        return Mark.REWRITTEN in self._marked or Mark.ADOPTED in self._marked
+
+    def was_deleted_again(self, advance: Callable[[int], None]) -> bool:
+        """For a plain DELETE: whether a row may have come back and gone, which no key shows."""
+        logged = self.logged
+        return logged.frees_keys_later(advance) and any(c.fate for c in logged.changes(advance))
+
+    def insert_directly(self, advance: Callable[[int], None]) -> TableReport:
+        rows = (("t", ",".join(before)) for before, _ in self.logged.steps(advance))
+        count = self._session.load({"t": self._stage.insert("t")}, rows)
+        return TableReport(table=str(self.shape.table), insert=count)
+
+    def load(self, advance: Callable[[int], None]) -> None:
+        """Fill the temporary tables, which locks nothing."""
+
+        def rows() -> Iterator[tuple[str, str]]:
+            for number, change in enumerate(self.logged.changes(advance)):
+                yield from self._stage.values(number, change)
+
+        self._session.run(f"USE {quoted(self.shape.table.schema)}", *self._stage.create())
+        self._session.load({alias: self._stage.insert(alias) for alias in "plfwm"}, rows())
+
+    def compare(self, *, locks: bool, limit: int) -> TableReport:
+        session, stage, lock = self._session, self._stage, " FOR UPDATE" * locks
+        session.run(*stage.compare(lock))
+        # A row that stays keeps its unique values, which the next one may have needed.
+        for _ in range(_ROUNDS_MAX):
+            self.planned = {kind.decode(): n for kind, n in session.ask(stage.count_planned())}
+            marking = list(stage.mark_taken(lock, inserts=INSERT in self.planned))
+            if not marking:
+                break
+            session.run(*stage.index_held(), *marking)
+            if not session.run(stage.drop_marked()):
+                break
+        else:
+            raise RefusedError(
+                f"a long chain of rows of {self.shape.table} need each other's unique values, "
+                "and the first of these is taken"
+            )
+        self._marked = {mark: count for mark, count, *_ in session.ask(stage.count_marked())}
+        named = session.ask(stage.name_marked(limit)) if self._marked else []
+        reasons = _REASONS if self.shape.key else _REASONS | {Mark.MOVED: _REASONS[Mark.CHANGED]}
+        return TableReport(
+            table=str(self.shape.table),
+            insert=self.planned.get(INSERT, 0),
+            delete=self.planned.get(DELETE, 0),
+            update=self.planned.get(UPDATE, 0),
+            changed=sum(count for mark, count in self._marked.items() if mark != Mark.UNDONE),
+            undone=self._marked.get(Mark.UNDONE, 0),
+            rows=[{"key": key, "reason": reasons[mark]} for mark, key in named],
+        )
+
+    def check(self, *, is_proven_undone: bool) -> None:
+        """Refuse what no option makes right. The proof is that of other tables."""
+        table = self.shape.table
+        if not self.shape.key and self._marked:
+            if self.planned or self._marked.keys() != {Mark.UNDONE}:
+                raise RefusedError(
+                    f"{table} has no usable key, and its rows are ambiguous: some have changed "
+                    "since, or equal others"
+                )
+            if UPDATE not in self.logged.use.kinds and not is_proven_undone:
+                raise RefusedError(
+                    f"{table} has no usable key, and its rows are ambiguous: it looks undone "
+                    "already, but equal rows or later changes would look the same"
+                )
+        if self.logged.rows.is_entangled and self._session.ask(self._stage.parts_tied())[0][0]:
+            raise RefusedError(
+                f"rows of {table} have taken each other's keys, and some have changed since"
+            )
+        if self.logged.rows.is_entangled and self._cascades():
+            raise RefusedError(
+                f"rows of {table} have taken each other's keys, which a foreign key has passed on"
+            )
+
+    def check_parents(self, *, changed: Collection[str]) -> None:
+        """`changed` are the tables in which some rows would not be undone."""
+        for each in self.logged.parents:
+            if self.planned and each.needs_parents_undone and str(each.key.parent) in changed:
+                raise RefusedError(
+                    f"rows of {self.shape.table} could get the wrong parent: keys of "
+                    f"{each.key.parent} have passed to other rows, and some have changed since"
+                )
+
+    def apply(self) -> None:
+        """In the order that frees unique values before they are needed."""
+        if DELETE in self.planned:
+            count = self._session.run(self._stage.delete_rows(DELETE))
+            if count > self.planned[DELETE]:
+                raise RefusedError(f"more rows of {self.shape.table} would go than were added")
+        if UPDATE in self.planned:
+            self._update()
+        if INSERT in self.planned:
+            self._session.run(self._stage.insert_rows(INSERT))
+
+    def _cascades(self) -> bool:
+        return bool(moved_keys(self.shape, self.logged.use.cascading, self.logged.updated))
+
+    def _update(self) -> None:
+        session, stage = self._session, self._stage
+        if self._cascades():
+            checks = "SET foreign_key_checks = "
+            session.run(f"{checks}1", stage.update_rows(), f"{checks}0")
+            return
+        try:
+            session.run(stage.update_rows())
+        except ServerError as error:
+            if error.code not in DUPLICATE or any(each.may_write for each in self.shape.triggers):
+                raise
+            # The server checks row by row, so no order of updates swaps two unique values.
+            session.run(stage.delete_rows(UPDATE), stage.insert_rows(UPDATE))
+
+    def verify(self) -> None:
+        """Read the result back, and check the foreign keys, which were not in force."""
+        if not self.planned:
+            return
+        stage, shape = self._stage, self.shape
+        triggers = ", ".join(each.name for each in shape.triggers)
+        cause = f"; see trigger {triggers}" if triggers else ""
+        checks = [(stage.wrong_rows(), f"would not have its former values{cause}")]
+        checks += [(each, "has a value that SQL cannot assign") for each in stage.wrong_copies()]
+        checks += [
+            (stage.without_parent(key), f"would refer to a row that is gone: {key}")
+            for key in shape.parents
+        ]
+        checks += [
+            (stage.with_orphans(key), f"is referred to by rows that stay: {key}")
+            for key in shape.children
+            if DELETE in self.planned or stage.moves(key.referenced)
+        ]
+        for query, what in checks:
+            if wrong := self._session.ask(query):
+                raise RefusedError(f"a row of {shape.table} ({wrong[0][0]}) {what}")

@@ -1,0 +1,374 @@
+"""The next step of `source failover --promote`, for what relay and servers report."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.promotion import rights, statements
+from kingbus.procedures.promotion.observations import (
+    Link,
+    Old,
+    PromotionError,
+    Reach,
+    RelayState,
+    SemiSync,
+    ServerState,
+    Verdict,
+)
+from kingbus.procedures.promotion.relay import relay_state
+from kingbus.procedures.promotion.steps import Kind, Scene, next_step, upstream_links
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.privileges import privileges_in
+
+A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
+MYSQL, MARIADB = Dialect.of("mysql", "8.4.2"), Dialect.of("mariadb", "10.11.18-MariaDB")
+READ_ONLY = frozenset(("read_only", "super_read_only"))
+ON = SemiSync(word="source", settings={"enabled": "ON", "timeout": "600000"}, is_active=True)
+OFF = SemiSync(word="source", settings={"enabled": "OFF", "timeout": "10000"})
+SWITCHED = frozenset({(Kind.SEMI_SYNC, "")})
+DETACHED = SWITCHED | {(Kind.DETACH, "")}
+
+
+def upto(last: int) -> GtidSet:
+    return GtidSet.parse(f"{A}:1-{last}")
+
+
+RELAYED = Link(address="relay:3390", received=upto(9))
+DIRECT = Link(name="direct", address="vip:3306", source_uuid=A, received=upto(9))
+ELSEWHERE = Link(name="other", address="other:3306", received=GtidSet())
+OLD = ServerState(
+    address="old:3306",
+    dialect=MYSQL,
+    uuid=A,
+    server_id=1,
+    executed=upto(9),
+    semi_sync=ON,
+    privileges=frozenset({"ALL PRIVILEGES"}),
+)
+NEW = replace(OLD, address="new:3306", uuid="b", guards=READ_ONLY, semi_sync=OFF, links=(RELAYED,))
+RELAY = RelayState(
+    is_changed=False,
+    executed=upto(9),
+    asks_for_semi_sync=True,
+    is_semi_sync_active=True,
+    former="old:3306",
+    former_uuid=A,
+    former_semi_sync=ON.settings,
+    own=frozenset({"relay:3390"}),
+    upstream=frozenset({"old:3306", A}),
+)
+CHANGED = replace(RELAY, is_changed=True)
+LOST = Old(reach=Reach.LOST)
+LAGS = Verdict(verdict="behind", missing=5, seconds_behind=60)
+
+
+def old(**changes: Any) -> Old:
+    return Old(reach=Reach.ANSWERS, state=replace(OLD, **changes))
+
+
+def new(*links: Link, **changes: Any) -> ServerState:
+    return replace(NEW, links=links, **changes)
+
+
+def scene(**changes: Any) -> Scene:
+    return replace(
+        Scene(relay=RELAY, verdict=Verdict(verdict="ready"), old=LOST, new=NEW), **changes
+    )
+
+
+UNASKED = Verdict(verdict="unreachable")
+READY = new(RELAYED, semi_sync=ON)
+STOPPED = {"receives": "No", "applies": False}
+LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locked=True)
+
+
+@pytest.mark.parametrize(
+    ("kind", "given_"),
+    [
+        (Kind.INSTALL, scene(old=old(), new=new(RELAYED, semi_sync=None))),
+        (Kind.FENCE, scene(old=old())),
+        (Kind.FENCE, scene(old=old(guards=frozenset({"read_only"})))),
+        (Kind.FENCE, scene(old=old(), relay=CHANGED)),
+        (Kind.FENCE, scene(old=replace(LOCKED, is_locked=False))),
+        (Kind.EXPEL, scene(old=replace(LOCKED, has_writers=True))),
+        # Writes go on while the candidate is far behind, unless it does not gain on them.
+        (Kind.WAIT, scene(old=old(), verdict=LAGS)),
+        (Kind.FENCE, scene(old=old(), verdict=LAGS, is_late=True)),
+        (Kind.WAIT, scene(old=old(guards=READ_ONLY, executed=upto(10)))),
+        (Kind.SEMI_SYNC, scene(old=old(guards=READ_ONLY, executed=upto(10)), accepts_loss=True)),
+        (Kind.START, scene(verdict=LAGS, new=new(replace(RELAYED, **STOPPED)))),
+        (Kind.ATTACH, scene(verdict=LAGS, new=new(DIRECT))),
+        (Kind.ATTACH, scene(verdict=LAGS, is_starved=True)),
+        (Kind.WAIT, scene(verdict=LAGS, is_starved=True, new=new(RELAYED, executed=upto(4)))),
+        (Kind.RELEASE, scene(verdict=LAGS, new=new(RELAYED, semi_sync=replace(ON, waiting=1)))),
+        (Kind.APPLY, scene(new=new(replace(DIRECT, received=upto(10), **STOPPED)))),
+        (Kind.CUT, scene(new=new(DIRECT))),
+        # The relay has changed to a direct replica before, which has yet to get the rest.
+        (
+            Kind.WAIT,
+            scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12)), new=new(DIRECT)),
+        ),
+        (
+            Kind.START,
+            scene(
+                relay=CHANGED,
+                old=old(guards=READ_ONLY, executed=upto(12)),
+                new=new(replace(DIRECT, **STOPPED)),
+            ),
+        ),
+        (Kind.WAIT, scene(new=new(replace(DIRECT, received=upto(10), receives="No")))),
+        (Kind.SEMI_SYNC, scene()),
+        (Kind.CHANGE, scene(relay=replace(RELAY, asks_for_semi_sync=False))),
+        (Kind.CHANGE, scene(relay=replace(RELAY, former_semi_sync=OFF.settings))),
+        (Kind.CHANGE, scene(new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
+        (Kind.DETACH, scene(relay=CHANGED, new=new(RELAYED, semi_sync=ON), done=SWITCHED)),
+        (Kind.OPEN, scene(relay=CHANGED, new=new(ELSEWHERE, semi_sync=ON), done=DETACHED)),
+        # The receiver has the only connection that its account may open.
+        (Kind.DETACH, scene(relay=CHANGED, verdict=UNASKED, new=READY, done=SWITCHED)),
+        (Kind.WAIT, scene(relay=replace(CHANGED, status="error"), verdict=UNASKED, new=READY)),
+        (Kind.WAIT, scene(verdict=UNASKED, new=READY, done=SWITCHED)),
+        (
+            Kind.WAIT,
+            scene(relay=CHANGED, new=new(semi_sync=replace(ON, is_active=False)), done=SWITCHED),
+        ),
+        (
+            Kind.WAIT,
+            scene(
+                relay=replace(CHANGED, status="connecting"), new=new(semi_sync=ON), done=SWITCHED
+            ),
+        ),
+        (Kind.DONE, scene(relay=CHANGED, new=new(semi_sync=ON, guards=frozenset()))),
+    ],
+)
+def test_the_next_step(kind: Kind, given_: Scene) -> None:
+    assert next_step(given_).kind is kind
+
+
+@pytest.mark.parametrize(
+    ("text", "given_"),
+    [
+        ("errant", scene(verdict=Verdict(verdict="unfit", reason="errant"), old=old())),
+        ("is alive", scene(old=Old(reach=Reach.HIDDEN))),
+        ("log_slave_updates=OFF", scene(new=new(dialect=MARIADB, unlogged="log_slave_updates"))),
+        (
+            "binary log lacks the end",
+            scene(
+                relay=replace(RELAY, executed=GtidSet.parse("0-1-5")),
+                new=new(
+                    replace(RELAYED, received=None),
+                    dialect=MARIADB,
+                    executed=GtidSet.parse("0-1-5"),
+                ),
+                verdict=LAGS,
+                is_starved=True,
+            ),
+        ),
+        ("own primary", scene(new=new(is_in_group=True))),
+        ("RELOAD", scene(new=new(privileges=frozenset({"SUPER"})))),
+        ("old:3306: SYSTEM_VARIABLES_ADMIN", scene(old=old(privileges=frozenset()))),
+        ("is stopped", scene(relay=replace(RELAY, status="stopped"), old=old(executed=upto(10)))),
+        (
+            "Duplicate",
+            scene(
+                verdict=LAGS,
+                new=new(replace(RELAYED, applies=False, apply_error="Duplicate")),
+                done=frozenset({(Kind.START, "")}),
+            ),
+        ),
+    ],
+)
+def test_refusals(text: str, given_: Scene) -> None:
+    with pytest.raises(PromotionError, match=text):
+        next_step(given_)
+
+
+_SETS = st.sampled_from([upto(9), upto(10)])
+_GUARDS = st.sampled_from([frozenset[str](), READ_ONLY])
+_LINKS = st.builds(
+    replace,
+    st.sampled_from([RELAYED, DIRECT, ELSEWHERE]),
+    receives=st.sampled_from(["Yes", "No"]),
+    applies=st.booleans(),
+    received=_SETS,
+)
+
+
+@given(
+    st.builds(
+        scene,
+        relay=st.builds(
+            replace,
+            st.sampled_from([RELAY, CHANGED]),
+            status=st.sampled_from(["running", "connecting"]),
+            is_semi_sync_active=st.booleans(),
+        ),
+        verdict=st.sampled_from([Verdict(verdict="ready"), LAGS]),
+        old=st.just(LOST) | st.builds(old, guards=_GUARDS, executed=_SETS),
+        new=st.builds(
+            replace,
+            st.just(NEW),
+            links=st.lists(_LINKS, max_size=2, unique_by=lambda link: link.name).map(tuple),
+            guards=_GUARDS,
+            semi_sync=st.sampled_from([None, OFF, ON]),
+        ),
+        done=st.sampled_from([frozenset(), SWITCHED]),
+    )
+)
+def test_nothing_is_given_up_too_early(now: Scene) -> None:
+    try:
+        step = next_step(now)
+    except PromotionError:
+        return  # a refusal gives nothing up
+    ours = [link for link in now.new.links if link.name != ELSEWHERE.name]
+    assert all(link in ours for link in step.links)
+    if step.kind not in {Kind.CHANGE, Kind.DETACH, Kind.OPEN, Kind.DONE}:
+        return
+    assert not now.verdict.missing
+    assert now.new.semi_sync == ON
+    assert now.old.state is None or now.old.state.guards
+    for link in ours:
+        assert link.name != DIRECT.name or (link.receives, link.received) == ("No", upto(9))
+    assert now.relay.is_changed == (step.kind is not Kind.CHANGE)
+    if step.kind is not Kind.DONE and (ours or now.new.guards):
+        assert now.old.state is None or now.old.state.executed == upto(9)
+    if step.kind in {Kind.OPEN, Kind.DONE}:
+        assert (ours, now.relay.status, now.relay.is_semi_sync_active) == ([], "running", True)
+
+
+def test_privileges_are_read_from_grants() -> None:
+    grants = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
+    grants.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
+    rights.check_candidate(new(privileges=privileges_in(grants)), installs=False)
+    with pytest.raises(PromotionError, match=r"INSERT ON mysql\.plugin"):
+        rights.check_candidate(new(privileges=privileges_in(grants)), installs=True)
+    grants.append("GRANT SELECT, INSERT ON `mysql`.* TO `a`@`%`")
+    rights.check_candidate(new(privileges=privileges_in(grants)), installs=True)
+
+
+def test_a_source_does_not_wait_for_more_replicas_than_it_has() -> None:
+    two = {"wait_for_replica_count": "2"}
+    own = replace(OFF, settings={"wait_for_replica_count": "1"})
+    assert statements.fitting(two, own, is_pulled_from=False) == own.settings
+    assert statements.fitting(two, replace(own, clients=1), is_pulled_from=False) == two
+
+
+@pytest.mark.parametrize(
+    ("more", "is_changed"),
+    [
+        ({"current_addr": "new:1", "retired": [{"mysql_addr": "old:1"}]}, True),
+        ({"current_addr": "old:1", "retired": [{"mysql_addr": "older:1"}]}, False),
+        # 0.2.0, which names the candidate that it has tried last.
+        ({"current_addr": "new:1"}, False),
+        ({"current_addr": None, "mysql_addr": "new:1", "mysql_addrs": ["new:1", "old:1"]}, True),
+    ],
+)
+def test_the_old_source_is_known_before_and_after_the_change(
+    more: dict[str, Any], is_changed: bool
+) -> None:
+    status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": False}
+    status |= {"semi_sync_active": False, "syncer_uuid": A, "syncer_id": 7}
+    status |= {"mysql_addr": "old:1", "mysql_addrs": ["old:1", "new:1"]}
+    found = relay_state(status | more, [], to="new:1")
+    assert (found.is_changed, found.former) == (is_changed, "old:1")
+
+
+@pytest.mark.parametrize(
+    ("own", "predecessors", "known"), [("OFF", "ON", "OFF"), ("", "ON", "ON"), ("", "OFF", "")]
+)
+def test_a_demoted_predecessor_says_nothing_of_semi_sync(
+    own: str, predecessors: str, known: str
+) -> None:
+    status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": True}
+    status |= {"semi_sync_active": False, "syncer_uuid": A, "syncer_id": 7, "current_addr": "old:1"}
+    status |= {"source_semi_sync": {"enabled": own} if own else None, "mysql_addrs": []}
+    status["retired"] = [{"mysql_addr": "older:1", "semi_sync": {"enabled": predecessors}}]
+    settings = relay_state(status, [], to="new:1").former_semi_sync
+    assert settings == ({"enabled": known} if known else None)
+
+
+FOLLOWING = Link(address="up:3306", received=upto(9))
+ALONE = replace(CHANGED, former="", former_uuid="", upstream=frozenset())
+"""The relay has always pulled from the candidate."""
+
+
+def following(link: Link = FOLLOWING, relay: RelayState = ALONE, **changes: Any) -> Scene:
+    """The candidate replicates from a server that the relay does not pull from."""
+    upstream = replace(old(address=link.address, **changes), address=link.address)
+    former = old(guards=READ_ONLY) if relay.former else Old(reach=Reach.GONE)
+    return scene(
+        relay=relay, old=former, new=new(link, semi_sync=ON), upstreams=(upstream,), done=SWITCHED
+    )
+
+
+@pytest.mark.parametrize(
+    ("relay", "links", "wanted"),
+    [
+        (ALONE, [FOLLOWING], [FOLLOWING]),
+        (RELAY, [FOLLOWING], [FOLLOWING]),
+        (CHANGED, [FOLLOWING], [FOLLOWING]),
+        (replace(ALONE, upstream=frozenset({A})), [DIRECT, ELSEWHERE], [DIRECT]),
+        (RELAY, [DIRECT, FOLLOWING], []),
+        (RELAY, [RELAYED, ELSEWHERE], []),
+        (RELAY, [RELAYED], []),
+        (ALONE, [ELSEWHERE], []),
+    ],
+)
+def test_the_upstream_is_distinguished_from_servers_with_other_data(
+    relay: RelayState, links: list[Link], wanted: list[Link]
+) -> None:
+    assert list(upstream_links(relay, new(*links))) == wanted
+
+
+@pytest.mark.parametrize("relay", [ALONE, RELAY, CHANGED])
+@pytest.mark.parametrize(
+    ("kind", "link", "upstream"),
+    [
+        (Kind.FENCE, {}, {}),
+        (Kind.FENCE, STOPPED, {}),
+        (Kind.FENCE, {}, {"executed": upto(12)}),
+        (Kind.START, STOPPED, {"executed": upto(12)}),
+        (Kind.WAIT, {"receives": "Connecting"}, {"executed": upto(12)}),
+        (Kind.WAIT, {"seconds_behind": 60}, {"executed": upto(12)}),
+        (Kind.WAIT, {}, {"executed": upto(12), "guards": READ_ONLY}),
+        (Kind.CUT, {}, {"guards": READ_ONLY}),
+    ],
+)
+def test_the_upstream_is_stopped_and_drained_first(
+    relay: RelayState, kind: Kind, link: dict[str, Any], upstream: dict[str, Any]
+) -> None:
+    now = following(replace(FOLLOWING, **link), relay, **upstream)
+    step = next_step(now)
+    assert (step.kind, step.old) == (kind, now.upstreams[0] if kind is Kind.FENCE else None)
+
+
+def test_each_statement_of_an_attachment_has_its_own_undo() -> None:
+    server, node = new(RELAYED, dialect=MARIADB), Address.parse("relay:3391")
+    each = statements.attaching(server, [RELAYED], node, user="u", password="p", tls=False)
+    removal = statements.detaching(MARIADB, [statements.CHANNEL])
+    assert list(each.values()) == [["START SLAVE ''"], removal, []]
+    assert statements.can_attach(server, node)
+    assert not statements.can_attach(server, Address.parse(RELAYED.address))
+
+
+@pytest.mark.parametrize(
+    ("given_", "words"),
+    [
+        *(
+            (replace(following(), upstreams=(Old(reach=reach, address="up:3306"),)), "is alive")
+            for reach in (Reach.HIDDEN, Reach.LOST)
+        ),
+        (following(links=(ELSEWHERE,)), "up:3306 replicates from other:3306, which is alive"),
+        (scene(relay=ALONE, new=new(ELSEWHERE)), "other:3306, which is alive"),
+        (scene(new=new(ELSEWHERE)), "other:3306, which is alive"),
+        (scene(relay=CHANGED, old=old(guards=READ_ONLY, executed=upto(12))), f"lack: {A}:10-12"),
+    ],
+)
+def test_no_second_writer_and_no_commit_is_left_behind(given_: Scene, words: str) -> None:
+    with pytest.raises(PromotionError, match=words):
+        next_step(given_)
+    assert next_step(replace(given_, accepts_loss=True))

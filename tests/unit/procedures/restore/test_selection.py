@@ -1,0 +1,83 @@
+"""What `--only` refuses, because the server's GTID set would hide it."""
+
+import pytest
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.filtering.outbox import UnfilterableError, WrongTablesError
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.procedures.restore import selection
+from kingbus.procedures.restore.target_status import Replication, TargetError
+from kingbus.recovery.plan import one_transaction
+from kingbus.replicas.dump.transaction_bounds import unfilterable
+from kingbus.servers.foreign_keys import keys_of
+from kingbus.statements.programs import program_of
+
+BACKUP, LATER = GtidSet.parse("0-1-4"), GtidSet.parse("0-1-9")
+RECORD = {"only": ["a.*", "b.t"], "since": "0-1-4"}
+
+
+@pytest.mark.parametrize("only", [[], ["a.*"], ["a.*", "b.*"]])
+def test_a_later_run_needs_the_same_tables(only: list[str]) -> None:
+    with pytest.raises(TargetError, match="has got only"):
+        selection.filtered_since(RECORD, only, LATER, reseeded="")
+
+
+def test_the_tables_may_change_until_something_is_applied() -> None:
+    assert selection.filtered_since(RECORD, ["c.*"], BACKUP, reseeded="") == BACKUP
+    assert selection.filtered_since(RECORD, ["b.t", "a.*"], LATER, reseeded="") == BACKUP
+
+
+@pytest.mark.parametrize(
+    ("only", "rule", "hint"),
+    [
+        ("a.*", "SET NULL", "--only 'a.*,b.`p q`'"),
+        ("a.*", "", "all privileges"),
+        ("a.*", "RESTRICT", "ALTER TABLE `a`.`c` DROP FOREIGN KEY `k`"),
+        ("b.*", "CASCADE", "DROP FOREIGN KEY"),
+    ],
+)
+def test_keys_across_the_list_are_refused(only: str, rule: str, hint: str) -> None:
+    rules = [("a", "c", "k", "NO ACTION", rule)] if rule else []
+    keys = keys_of([("a", "c", "k", "b", "p q", 1, "p", "id")], rules)
+    selection.check_keys(TablePatterns.parse("a.*,b.*"), keys)
+    with pytest.raises(TargetError) as refused:
+        selection.check_keys(TablePatterns.parse(only), keys)
+    assert hint in refused.value.hint
+
+
+def test_a_new_cascading_key_cannot_be_left_out() -> None:
+    survey = {"unfilterable": [{"gtid": "0-1-5", "reason": "", "is_lasting": True}]}
+    with pytest.raises(TargetError):
+        selection.check_transactions(survey, BACKUP, one_transaction("0-1-5"))
+
+
+@pytest.mark.parametrize("kind", [UnfilterableError, WrongTablesError])
+def test_the_end_of_a_dump_gets_advice_for_a_recovery(kind: type[UnfilterableError]) -> None:
+    error = unfilterable(kind("why"), (b"\x11" * 16, "", 7), "f", 4, by_gtid=True)
+    with pytest.raises(TargetError, match=":7 cannot be filtered by --only: why") as refused:
+        selection.check_replication(Replication(receive_error=error.message), is_filtered=True)
+    assert ("--without" in refused.value.hint) is (kind is UnfilterableError)
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        ("CREATE ALGORITHM=MERGE DEFINER=`event`@`%` SQL SECURITY DEFINER VIEW v AS", "view a.v"),
+        ("DROP TRIGGER IF EXISTS b.t", "trigger b.t"),
+        ("CREATE TABLE event (view INT)", None),
+    ],
+)
+def test_programs_are_named(text: str, named: str | None) -> None:
+    found = program_of(text.encode(), database="a", sql_mode=0, charset=0)
+    assert (found and f"{found[0]} {found[1].db}.{found[1].table}") == named
+
+
+def test_nothing_is_left_out_for_a_reason_that_was_not_shown() -> None:
+    reasons = {"0-1-5": "a statement", "0-1-6": "a rename", "0-1-7": "a statement"}
+    found = [{"gtid": gtid, "reason": why, "is_lasting": False} for gtid, why in reasons.items()]
+    survey = {"unfilterable": found, "definitions": {}}
+    with pytest.raises(TargetError, match="a statement") as refused:
+        selection.check_transactions(survey, BACKUP, GtidSet())
+    assert "--without 0-1-5,0-1-7." in refused.value.hint
+    _, second = selection.warnings(survey, LATER, GtidSet())
+    assert second.endswith("a rename")

@@ -1,0 +1,44 @@
+"""A transaction's bytes may arrive in any pieces."""
+
+import io
+
+import pytest
+
+from kingbus.binlog.checksum import with_crc
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.header import EventHeader
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.statements.statement import Table
+
+
+def event(type_: int, body: bytes) -> bytes:
+    size = 23 + len(body)
+    header = EventHeader(timestamp=0, type=type_, server_id=1, size=size, log_pos=0, flags=0)
+    return with_crc(header.encode() + body)
+
+
+def rows(text: bytes) -> bytes:
+    table_map = event(EventType.TABLE_MAP, bytes(8) + b"\1s\0\1t\0")
+    return table_map + event(EventType.DELETE_ROWS, bytes(8) + text)
+
+
+def kept(data: bytes) -> list[bytes]:
+    mistake = Mistake(io.BytesIO())
+    mistake.begin("0-1-1", has_checksums=True)
+    for at in range(0, len(data), 7):
+        mistake.take(data[at : at + 7])
+    mistake.end()
+    return [each[-1:] for run in mistake.runs(Table("s", "t")) for each in run.events]
+
+
+def test_rows_that_were_rolled_back_to_a_savepoint_do_not_count() -> None:
+    save = event(EventType.QUERY, bytes(14) + b"SAVEPOINT `p`")
+    back = event(EventType.QUERY, bytes(14) + b"ROLLBACK TO `P`")
+    assert kept(rows(b"a") + save + rows(b"b") + back + rows(b"c")) == [b"a", b"c"]
+
+
+@pytest.mark.parametrize("data", [rows(b"a")[:-1], rows(b"a")[:-4] + bytes(4)], ids=["cut", "crc"])
+def test_damage_is_noticed(data: bytes) -> None:
+    with pytest.raises(MalformedEventError):
+        kept(data)

@@ -1,0 +1,102 @@
+"""Net changes lead back to the table as it was, whatever happened on the way."""
+
+import re
+
+import pytest
+from hypothesis import given, seed
+from hypothesis import strategies as st
+
+from kingbus.procedures.undo.log.changes import (
+    Change,
+    Fate,
+    KeyedRows,
+    LaterStep,
+    Step,
+    UndoStep,
+    keyless_changes,
+)
+
+KEYS = st.sampled_from(["", "1", "2", "3", "4"])
+
+
+@seed(1)
+@given(st.lists(st.tuples(KEYS, KEYS, st.sampled_from("ab")), max_size=30))
+def test_any_history_is_taken_back(moves: list[tuple[str, str, str]]) -> None:
+    original = {key: [key, "a"] for key in "12"}
+    table = dict(original)
+    steps: list[Step] = []
+    for old, new, value in moves:
+        if (old in table or new) and (new == old or new not in table):
+            steps.append((table.pop(old, []), [new, value] if new else []))
+            if new:
+                table[new] = [new, value]
+    changes = list(KeyedRows([0]).changes(steps))
+    for each in changes:
+        assert not each.is_broken
+        assert not each.left or table.pop(each.left[0]) == each.left
+    rows = [*table.values(), *(each.former for each in changes if each.former)]
+    assert sorted(rows) == list(original.values())
+
+
+def test_work_of_others_between_two_transactions_stays_or_is_a_conflict() -> None:
+    first = (["1", "a", "b"], ["1", "x", "b"])
+    (kept,) = KeyedRows([0]).changes([first, (["1", "x", "theirs"], [])])
+    assert kept == Change(["1", "a", "theirs"], [])
+    (conflict,) = KeyedRows([0]).changes([first, (["1", "theirs", "b"], [])])
+    assert conflict.is_broken
+
+
+def test_only_the_newest_of_two_deleted_rows_gets_their_key() -> None:
+    changes = KeyedRows([0]).changes([(["1", "a"], []), (["1", "b"], [])])
+    assert [each.is_broken for each in changes] == [True, False]
+
+
+def test_rows_without_a_key_are_counted() -> None:
+    changes = keyless_changes([(["a"], ["b"]), (["b"], []), (["a"], [])])
+    assert list(changes) == [Change(["a"], [], copies=2, copy=number) for number in (0, 1)]
+
+
+def history(text: str) -> list[Step]:
+    """`1ab>1xb` is a mistake in a row of three columns; `~` is others' work, `<` an undo."""
+    kinds = {">": lambda *sides: sides, "~": LaterStep, "<": UndoStep}
+    return [
+        kinds[sign](list(before), list(after))
+        for before, sign, after in re.findall(r"(\w*)([>~<])(\w*)", text)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("steps", "fate"),
+    [
+        ("1ab>1xb 1xb~1xc ~2xb 2xb~", Fate.LEFT),
+        ("1ab>1xb 1xb~1yb 1yb~1xb", Fate.REWRITTEN),
+        ("1ab>1xb 1xb~ ~1xb", Fate.REWRITTEN),
+        ("1ab>1xb 1xb~2xb ~1ab", Fate.MOVED),
+        ("1ab>2ab 2ab~1ab", Fate.REWRITTEN),
+        (">1ab 1ab~2ab 2ab~3ab", Fate.MOVED),
+        (">1ab 1ab~2ab 2ab~", Fate.REWRITTEN),
+        ("1ab> ~1ab 1ab~", Fate.REWRITTEN),
+        ("1ab> ~1zz 1zz~", Fate.LEFT),
+        ("1ab> >1xy 1xy~ ~1xy", Fate.REWRITTEN),
+        ("~1ab 1ab>1xb 1xb~1xc 1xc>1xd", Fate.LEFT),
+        ("1ab>1xb ~1xc", Fate.REWRITTEN),
+        ("1ab>1xb 1xb~7xb 7xb>", Fate.MOVED),
+        ("1ab>1xb 1xb~1yb 1yb<1xb", Fate.LEFT),
+        ("1ab>1xb 1xb~ <1xb", Fate.LEFT),
+        ("1ab>1xb 1xb<1ab 1ab~1xb 1xb~1xc 1xc<1xb", Fate.REWRITTEN),
+        ("1ab> <1ab 1ab<", Fate.LEFT),
+    ],
+)
+def test_rows_are_followed_through_later_steps(steps: str, fate: Fate) -> None:
+    assert [each.fate for each in KeyedRows([0]).changes(history(steps))] == [fate]
+
+
+def test_a_row_without_a_key_that_was_undone_once_is_rewritten() -> None:
+    changes = keyless_changes(history("a> >b c> ~a a~ b~ ~b"))
+    assert [each.fate for each in changes] == [Fate.REWRITTEN, Fate.REWRITTEN, Fate.LEFT]
+
+
+def test_a_row_of_others_at_a_key_of_the_mistake_is_a_row_of_its_own() -> None:
+    first, second = KeyedRows([0]).changes(history(">4a 4a~ ~4z 4z>"))
+    assert first.is_broken
+    assert second == Change(["4", "z"], [])
