@@ -297,7 +297,7 @@ _MACHINES: Final = {
 
 
 def _diverged(meaning: str, severity: Severity = "degraded") -> Kind:
-    """A stop of `source.decision`. The ways on may lose data, so its action lists them all."""
+    """A stop of `source.choice.decision`. A remedy may lose data, so the action lists them all."""
     action = "choose among the commands that kingbus status shows for this server"
     return Kind(severity, _DIVERGED, meaning, action, is_broken=True)
 

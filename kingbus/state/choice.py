@@ -1,8 +1,8 @@
 """Who the source is: the chosen server, why it was chosen, and the servers that it has replaced.
 
 The choice is an entry of the log, so every leader pulls from the same server, and a session with
-any other is ignored. `source/choice/decision.py` decides when it changes. The list of addresses in the
-source's configuration only says where candidates are found.
+any other is ignored. `source/choice/decision.py` decides when it changes. The list of addresses in
+the source's configuration only says where candidates are found.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Asks `source.decision` about a server, with little to write."""
+"""Asks `source.choice.decision` about a server, with little to write."""
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig

@@ -39,7 +39,9 @@ def test_a_circle_between_subfolders_is_refused(tidy):
 
 def test_a_package_says_what_its_modules_contain():
     """Its docstring names each of them."""
-    packages = [path for path in (ROOT / "kingbus").glob("*/__init__.py") if path.parts[-2] != "pb"]
+    patterns = ("*", "archive/*", "procedures/**", "replicas/*", "servers/*", "source/*")
+    found = {path for part in patterns for path in ROOT.glob(f"kingbus/{part}/__init__.py")}
+    packages = [path for path in sorted(found) if path.parts[-2] != "pb"]
     assert len(packages) >= 15
     for package in packages:
         modules = {path.stem for path in package.parent.glob("*.py")} - {"__init__"}

@@ -1,8 +1,8 @@
 """Failover to another source on an operator's request.
 
 Owns the order of the steps, which makes them safe: drain the old source, hold the receiver so that
-nothing more arrives, let the new source catch up, store the choice. `source.decision` decides
-whether each step is complete.
+nothing more arrives, let the new source catch up, store the choice. `source.choice.decision`
+decides whether each step is complete.
 
 The choice is one entry of the log; the hold exists only in this process. So if this leader dies,
 the next one pulls from the old source before that entry, and from the new one after it.
