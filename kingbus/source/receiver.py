@@ -1,7 +1,7 @@
 """The receiver: pulls from the source while this node leads.
 
 It connects to the chosen source, retries, and has the status that operators see. The steps of a
-session are in `sessions`; beside it `lookout` watches the other servers. A session also ends when
+session are in `sessions`; beside it `monitor` watches the other servers. A session also ends when
 this node stops leading, when the configuration or the choice changes, and when an operator stops
 the receiver.
 
@@ -60,7 +60,7 @@ from kingbus.source.choice.inquiry import Connect, Identity, Inquiry
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.group_role import OtherMemberError
 from kingbus.source.monitor.lapses import Lapse, Lapses
-from kingbus.source.monitor.lookout import Link, Lookout, Pace, divergence
+from kingbus.source.monitor.monitor import Monitor, Pace, SessionState, divergence
 from kingbus.source.monitor.watch import SemiSyncInstalledError
 from kingbus.source.sessions import NotPulledError, Retry, Sessions
 from kingbus.source.stream.pump import ReserveFullError
@@ -169,7 +169,7 @@ class Receiver:
             connect=connect,
         )
         self.candidates = Candidates(relay=relay, inquiry=self.inquiry, records=self.records)
-        self._lookout = Lookout(
+        self._monitor = Monitor(
             relay=relay,
             inquiry=self.inquiry,
             records=self.records,
@@ -192,7 +192,7 @@ class Receiver:
             identity=identity,
             inquiry=self.inquiry,
             records=self.records,
-            noticed=self._lookout.wake,
+            noticed=self._monitor.wake,
             is_full=is_full,
             lowest_version=lowest_version,
             going_on=self._goes_on,
@@ -208,7 +208,7 @@ class Receiver:
         self._stop: Problem | None = None
         """How the source has diverged from the relay, if that is the error."""
         self._failures = self._unanswered = 0
-        """See `Link`."""
+        """See `SessionState`."""
         self._has_run = False
         """Whether events have arrived in this attempt."""
         self._pulling = trio.CancelScope()
@@ -234,7 +234,7 @@ class Receiver:
             and choice.address != self._sessions.address
         ):
             return ReceiverStatus(status="connecting", address=choice.address, choice=choice)
-        is_safe, broken = self._promise(config)
+        is_safe, broken = self._semi_sync_guarantee(config)
         own = filter(None, [self._stop, broken, self._weakness(config)])
         error = self._trouble() or self._warnings()
         return ReceiverStatus(
@@ -251,7 +251,7 @@ class Receiver:
                     action=for_channel(each.action, self._channel_name),
                     advice=for_channel(each.advice, self._channel_name),
                 )
-                for each in (*self._lookout.problems(), *own)
+                for each in (*self._monitor.problems(), *own)
             ),
             commits_are_safe=is_safe,
             lapse=self._sessions.lapses.last,
@@ -290,7 +290,7 @@ class Receiver:
         text = self._error
         if not text and silent >= self._timings.silent:
             text = f"{self._sessions.address}: no answer for {silent:.0f} s"
-        return "; ".join([text, *self._lookout.reasons()]) if text else ""
+        return "; ".join([text, *self._monitor.reasons()]) if text else ""
 
     def _silent_seconds(self) -> float:
         """For how long the source has not answered a login, or sent anything in a dump."""
@@ -299,13 +299,13 @@ class Receiver:
             since = pump.waiting_since
         return 0.0 if since is None else trio.current_time() - since
 
-    def link(self) -> Link:
+    def link(self) -> SessionState:
         """How the receiver is getting on with the chosen source."""
         pump, is_running = self._sessions.pump, self._status == "running"
         quiet_at = pump.quiet_at if pump is not None and is_running else None
         # A source that has answered and now searches its files is slow, not gone.
         is_searching = not self._has_run and (pump is not None or self.inquiry.comparing > 0)
-        return Link(
+        return SessionState(
             is_running=is_running,
             is_quiet=quiet_at is not None
             and trio.current_time() - quiet_at < 2 * HEARTBEAT_SECONDS,
@@ -315,7 +315,9 @@ class Receiver:
             read_only=self._sessions.read_only,
         )
 
-    def _promise(self, config: SourceConfig | None) -> tuple[bool | None, Problem | None]:
+    def _semi_sync_guarantee(
+        self, config: SourceConfig | None
+    ) -> tuple[bool | None, Problem | None]:
         """Whether a commit that the source confirms now is in the relay, and if not, why."""
         if config is None or not config.semi_sync:
             return None, None
@@ -341,7 +343,7 @@ class Receiver:
         return broken is None and pump.acknowledger.is_used, broken
 
     def _weakness(self, config: SourceConfig | None) -> Problem | None:
-        """The source's settings under which the promise would end."""
+        """The source's settings under which the semi-sync guarantee would end."""
         sessions = self._sessions
         if config is None or not config.semi_sync or not sessions.pulses or sessions.read_only:
             return None
@@ -431,7 +433,7 @@ class Receiver:
 
     async def run(self) -> None:
         """Pulls whenever this node leads and the receiver is started."""
-        async with trio.open_nursery() as self._sessions.parting.nursery:
+        async with trio.open_nursery() as self._sessions.handoff.nursery:
             while True:
                 term = await self._node.leadership.wait_ready()
                 self.records.forget_choice()
@@ -444,7 +446,7 @@ class Receiver:
 
     async def parted(self) -> None:
         """After this node has led: wait until the source no longer needs its connection."""
-        await self._sessions.parting.ended()
+        await self._sessions.handoff.ended()
 
     async def _lead(self) -> None:
         while True:
@@ -457,7 +459,7 @@ class Receiver:
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._pull_from_each_choice, config)
-                    nursery.start_soon(self._lookout.run, config)
+                    nursery.start_soon(self._monitor.run, config)
                     nursery.start_soon(self._notice_silence)
                     await self._wait_for_change(config)
                     nursery.cancel_scope.cancel()
@@ -486,16 +488,16 @@ class Receiver:
             if self._status == "running" and self._silent_seconds() >= self._timings.silent:
                 self._code = "unreachable"
                 self._show("connecting")
-                self._lookout.wake()
+                self._monitor.wake()
 
     async def _pull_from_each_choice(self, config: SourceConfig) -> None:
-        """Starts again whenever the lookout has chosen another source."""
+        """Starts again whenever the monitor has chosen another source."""
         self._sessions.following.forget()
         self.records.forget_differences()
         while True:
             with trio.CancelScope() as self._pulling:
                 await self._pull(config)
-            self._lookout.forget()
+            self._monitor.forget()
 
     async def _pull(self, config: SourceConfig) -> None:
         """Runs sessions with the chosen source."""
@@ -516,7 +518,7 @@ class Receiver:
                 fatal_backoff.reset()
             if isinstance(error, OtherMemberError | SemiSyncInstalledError):
                 _log.info("connecting again", reason=str(error), **self._named)
-                self._lookout.forget()
+                self._monitor.forget()
                 continue
             if isinstance(error, ReserveFullError):
                 self._fault = "reserve-full"
@@ -540,7 +542,7 @@ class Receiver:
             stops = isinstance(error, SourceRefusedError | SourceUnfitError) or (
                 decision is not None and decision.action == "stop"
             )
-            needs_operator = stops or is_behind or any(self._lookout.problems())
+            needs_operator = stops or is_behind or any(self._monitor.problems())
             status = "error" if needs_operator else "connecting"
             self._show(status, error.explain(), self._divergence(config, error))
             if stops and not is_behind:
@@ -557,7 +559,7 @@ class Receiver:
         if self._status == "running":  # the last session was
             self._show("connecting")
         try:
-            await self._sessions.run(config, lambda: self._lookout.standing(config))
+            await self._sessions.run(config, lambda: self._monitor.health(config))
         except KingbusError as error:
             differs = error.differs if isinstance(error, HistoryDiffersError) else None
             if isinstance(error, NotPulledError):
@@ -581,7 +583,7 @@ class Receiver:
         return None
 
     def _count(self, error: KingbusError) -> None:
-        """Note a failure for the status and the lookout. A dump that ends is none yet."""
+        """Note a failure for the status and the monitor. A dump that ends is none yet."""
         self._code = error.decision.code if isinstance(error, NotPulledError) else ""
         self._hint = error.hint if isinstance(error, NotPulledError) else ""
         if isinstance(error, NotPulledError):
@@ -595,7 +597,7 @@ class Receiver:
         if not self._has_run and (is_unanswered or is_of_source):
             self._failures += 1
             self._unanswered = self._unanswered + 1 if is_unanswered else 0
-        self._lookout.wake()
+        self._monitor.wake()
 
     async def _is_dealt_with(self, error: SourceError) -> bool:
         """Whether the next session can start immediately, because it does something different."""
@@ -615,9 +617,9 @@ class Receiver:
             self._has_run, self._code = True, "source"
             self._failures = self._unanswered = 0
             self._sessions.retry.events_came()
-            self._lookout.logged_in()
+            self._monitor.logged_in()
             self._show("running")
-            self._lookout.wake()
+            self._monitor.wake()
 
     async def ask_info(self, config: SourceConfig, password: str) -> SourceInfo:
         """Ask the chosen source about itself. Raises SourceCheckError."""

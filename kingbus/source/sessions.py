@@ -58,7 +58,7 @@ from kingbus.servers.wire.commands import (
     mariadb_position,
     reachable,
 )
-from kingbus.source.choice.decision import Decision, Occasion, Standing, decide
+from kingbus.source.choice.decision import Context, Decision, Health, decide
 from kingbus.source.choice.history import WITHOUT_GTIDS, HistoryDiffersError, differing
 from kingbus.source.choice.inquiry import Examined, Identity, Inquiry, Login
 from kingbus.source.choice.mode_change import kept_settings
@@ -69,7 +69,7 @@ from kingbus.source.monitor.watch import SourceWatch, beside
 from kingbus.source.stream.dated_stream import DatedStream
 from kingbus.source.stream.pipeline import SessionOverError
 from kingbus.source.stream.pump import Pump
-from kingbus.source.stream.semi_sync_exit import Parting
+from kingbus.source.stream.semi_sync_exit import Handoff
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.choice import FAILOVER, NAMED, amended
 from kingbus.state.command import in_older_words, version_needed
@@ -171,7 +171,7 @@ class Sessions:
         self._named = named
         self.retry = Retry()
         self.following = Following(relay=relay, inquiry=inquiry, records=records)
-        self.parting = Parting()
+        self.handoff = Handoff()
         self.address = ""
         """The address in use or tried last."""
         self.asked_at: float | None = None
@@ -197,24 +197,22 @@ class Sessions:
         self.proposed = 0
         """Proposals of all finished sessions."""
 
-    async def run(self, config: SourceConfig, standing: Callable[[], Standing]) -> None:
+    async def run(self, config: SourceConfig, health: Callable[[], Health]) -> None:
         """Runs one session with the chosen source; always raises what ended it."""
         address = self._records.choice(config).address
         if self.address != address:
             self.address = address
             _log.info("connecting", source=address)
 
-        def occasion() -> Occasion:
+        def context() -> Context:
             # If the address leads to another server, the chosen one cannot be reached.
-            now = standing()
-            return Occasion(
-                standing="doubtful" if now == "working" else now, resumes=self._resumes()
-            )
+            now = health()
+            return Context(health="doubtful" if now == "working" else now, resumes=self._resumes())
 
         login = Login(config=config, address=address)
         self.asked_at = trio.current_time()
         try:
-            examined, connection = await self._inquiry.for_dump(login, occasion)
+            examined, connection = await self._inquiry.for_dump(login, context)
         finally:
             self.asked_at = None
         if connection is None:
@@ -236,7 +234,7 @@ class Sessions:
             if self._relay.state.is_empty:
                 first_file = await start_file(config, connection)
             session = await self._begin_session(config, info)
-            self._decide_again(login, examined, occasion())
+            self._decide_again(login, examined, context())
             self._metrics.sessions.inc()
             await self._dump(config, connection, info, session, first_file)
         finally:
@@ -254,7 +252,7 @@ class Sessions:
         # MariaDB starts the next dump only after this one has ended.
         is_mysql = self._relay.state.flavor != MARIADB
         if has_semi_sync and is_mysql and not self._node.leadership.is_ready:
-            self.parting.begin(connection)
+            self.handoff.begin(connection)
         else:
             connection.close()
 
@@ -287,14 +285,14 @@ class Sessions:
             return 1 << 30 | int(config.trial[:7], 16), config.trial
         return self._identity.server_id_of(config), self._identity.server_uuid_of(config)
 
-    def _decide_again(self, login: Login, examined: Examined, occasion: Occasion) -> None:
+    def _decide_again(self, login: Login, examined: Examined, context: Context) -> None:
         """Batches of an earlier session may have been applied since the decision."""
         if examined.known.is_empty or self._inquiry.needed() == examined.known.needed:
             return
         known = replace(
             self._inquiry.known(login), choice=examined.known.choice, source=examined.known.source
         )
-        decision = decide(known, replace(examined.report, proof=None), occasion)
+        decision = decide(known, replace(examined.report, proof=None), context)
         if not decision.pulls:
             raise NotPulledError(decision)
 

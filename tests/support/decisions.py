@@ -3,7 +3,7 @@
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.decision import Decision, Known, Occasion, Proof, Report, decide
+from kingbus.source.choice.decision import Context, Decision, Known, Proof, ServerReport, decide
 
 
 def as_source(
@@ -29,4 +29,4 @@ def as_source(
         own_id=own_id,
         own_uuid=own_uuid,
     )
-    return decide(stored, Report(address=info.address, info=info, proof=Proof()), Occasion())
+    return decide(stored, ServerReport(address=info.address, info=info, proof=Proof()), Context())

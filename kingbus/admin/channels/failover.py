@@ -38,7 +38,7 @@ from kingbus.servers.server_info import (
     replica_word,
 )
 from kingbus.source.choice.candidates import Compared, seconds_to_wait
-from kingbus.source.choice.decision import UNCOMPARED, Decision, Former, Occasion, suspects_of
+from kingbus.source.choice.decision import UNCOMPARED, Context, Decision, Former, suspects_of
 from kingbus.source.choice.history import never_received
 from kingbus.source.choice.inquiry import Examined, Login
 from kingbus.source.choice.records import choice_after
@@ -89,15 +89,15 @@ class SourceFailover:
         self, stored: SourceConfig, password: str, request: schema.CompareCandidates
     ) -> list[Compared]:
         """The outcome of a failover to each stored candidate, or to `request.to` alone."""
-        occasion = _occasion(request)
+        context = _context(request)
         addresses = candidates_of(stored, self._relay.state.source)
         logins = [
             _login(stored, password, each, request, is_trusted=request.send_password)
             for each in ([request.to] if request.to else addresses)
         ]
         if request.to and not request.accept_loss:
-            occasion = await self._with_others(logins[0], occasion)
-        return await self._receiver.candidates.compare(logins, occasion)
+            context = await self._with_others(logins[0], context)
+        return await self._receiver.candidates.compare(logins, context)
 
     async def fail_over(
         self, stored: SourceConfig, password: str, request: schema.Failover
@@ -122,18 +122,18 @@ class SourceFailover:
             raise BadRequestError("no other candidate is stored", hint="name one: --to HOST:PORT")
         # Naming a server as the source means trusting it with the source's password.
         login = _login(stored, password, address, request, is_trusted=True)
-        occasion = _occasion(request)
-        examined = await self._examine(login, occasion)
+        context = _context(request)
+        examined = await self._examine(login, context)
         if self._is_done(stored, examined):
             raise ConflictError(f"the cluster already pulls from {address}")
         _refuse_unless(examined.decision, _MAY_PASS)
-        first = await self._with_others(login, occasion)
+        first = await self._with_others(login, context)
         if not request.accept_loss:
             await self._drain(login, first)
         with self._receiver.held():
             mark = await self._wait_for_receiver(stored)
             last = await self._asked_again(login, first)
-            examined = await self._wait_until_fit(login, occasion if request.accept_loss else last)
+            examined = await self._wait_until_fit(login, context if request.accept_loss else last)
             info = examined.report.info
             assert info is not None
             _refuse_other_role(stored, info)
@@ -167,8 +167,8 @@ class SourceFailover:
 
     # -- the old source -----------------------------------------------------------------------
 
-    async def _with_others(self, login: Login, occasion: Occasion) -> Occasion:
-        """The occasion with what the old source and the other stored candidates have."""
+    async def _with_others(self, login: Login, context: Context) -> Context:
+        """The context with what the old source and the other stored candidates have."""
         chosen = self._receiver.records.choice(login.config).address
         others: list[SourceInfo] = []
 
@@ -182,7 +182,7 @@ class SourceFailover:
             former = await self._former(replace(login, address=chosen))
             if former.info is not None:
                 nursery.cancel_scope.cancel()
-        return replace(occasion, former=former, others=tuple(others))
+        return replace(context, former=former, others=tuple(others))
 
     async def _former(self, login: Login) -> Former:
         """What the source has. If it cannot be asked, its dump shows whether it is alive."""
@@ -222,27 +222,27 @@ class SourceFailover:
             await trio.sleep(_POLL_SECONDS)
         scope.cancel()
 
-    async def _asked_again(self, login: Login, occasion: Occasion) -> Occasion:
+    async def _asked_again(self, login: Login, context: Context) -> Context:
         """Updated with what the old source has now, if it answered before."""
-        before = occasion.former
+        before = context.former
         if before is None or before.info is None:
-            return occasion
+            return context
         now = await self._former(replace(login, address=before.address))
         if now.info is None:
-            return occasion
+            return context
         is_written_to = (
             not now.info.read_only and now.info.gtid_executed != before.info.gtid_executed
         )
-        return replace(occasion, former=replace(now, is_written_to=is_written_to))
+        return replace(context, former=replace(now, is_written_to=is_written_to))
 
-    async def _drain(self, login: Login, occasion: Occasion) -> None:
+    async def _drain(self, login: Login, context: Context) -> None:
         """Wait a moment until nothing is left at the old source; raises if something is."""
-        former, began = occasion.former, trio.current_time()
+        former, began = context.former, trio.current_time()
         if former is not None and former.info is not None and not former.info.read_only:
             await trio.sleep(QUIET_SECONDS)
-            occasion = await self._asked_again(login, occasion)
-        while former is not None and (former.info or former.doubt or occasion.others):
-            decision = (await self._examine(login, occasion)).decision
+            context = await self._asked_again(login, context)
+        while former is not None and (former.info or former.doubt or context.others):
+            decision = (await self._examine(login, context)).decision
             if decision.code != "undrained":
                 _refuse_unless(decision, _MAY_PASS)
                 return
@@ -253,7 +253,7 @@ class SourceFailover:
                     f"failover --to {shell_word(login.address)} --accept-loss",
                 )
             is_hopeless = former.info is None or (
-                occasion.former is not None and occasion.former.is_written_to
+                context.former is not None and context.former.is_written_to
             )
             if is_hopeless or trio.current_time() - began >= DRAIN_SECONDS_MAX:
                 raise SourceRefusedError(decision.text, hint=decision.hint)
@@ -272,10 +272,10 @@ class SourceFailover:
 
     # -- the new source -----------------------------------------------------------------------
 
-    async def _examine(self, login: Login, occasion: Occasion) -> Examined:
+    async def _examine(self, login: Login, context: Context) -> Examined:
         try:
             with trio.fail_after(CHECK_SECONDS_MAX):
-                return await self._receiver.candidates.examine(login, occasion, waits=False)
+                return await self._receiver.candidates.examine(login, context, waits=False)
         except trio.TooSlowError:
             raise SourceRefusedError(
                 f"{login.address} did not answer within {CHECK_SECONDS_MAX:.0f} s",
@@ -305,11 +305,11 @@ class SourceFailover:
             await self._propose(Command(source_config=stored))
         return self._relay.state.source_config
 
-    async def _wait_until_fit(self, login: Login, occasion: Occasion) -> Examined:
+    async def _wait_until_fit(self, login: Login, context: Context) -> Examined:
         """Wait until the server has everything in the relay, which receives nothing more."""
         give_up_at = trio.current_time() + WAIT_SECONDS_MAX
         while True:
-            examined = await self._examine(login, occasion)
+            examined = await self._examine(login, context)
             decision, info = examined.decision, examined.report.info
             if decision.pulls:
                 return examined
@@ -357,8 +357,8 @@ def _login(
     )
 
 
-def _occasion(request: schema.Accepting) -> Occasion:
-    return Occasion(is_failover=True, is_operator=True, accepts_unproven=request.accept_unproven)
+def _context(request: schema.Accepting) -> Context:
+    return Context(is_failover=True, is_operator=True, accepts_unproven=request.accept_unproven)
 
 
 def _refuse_unless(decision: Decision, codes: Iterable[str]) -> None:

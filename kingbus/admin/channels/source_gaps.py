@@ -17,7 +17,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import POSITION, SourceInfo
 from kingbus.source.choice.candidates import ASK_SECONDS_MAX, SourceCheckError
-from kingbus.source.choice.decision import Occasion, can_give_up, missing_at
+from kingbus.source.choice.decision import Context, can_give_up, missing_at
 from kingbus.source.choice.history import (
     HistoryDiffersError,
     gap_behind,
@@ -128,9 +128,9 @@ class SourceGaps:
         logins, found = self._logins(stored, password), {}
 
         async def check(login: Login) -> None:
-            occasion = Occasion(is_failover=True)
+            context = Context(is_failover=True)
             found[login.address] = await self._receiver.inquiry.examine(
-                login, lambda: occasion, waits=False
+                login, lambda: context, waits=False
             )
             if _missing(found[login.address]) == gtids and login is logins[0]:
                 nursery.cancel_scope.cancel()

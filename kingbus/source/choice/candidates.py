@@ -23,7 +23,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import ANSWER_SECONDS, SourceInfo, unanswered, warnings_of
 from kingbus.servers.wire.clear_login import SEND_PASSWORD, PasswordWithheldError
-from kingbus.source.choice.decision import UNCOMPARED, Occasion, missing_at, wrong_settings
+from kingbus.source.choice.decision import UNCOMPARED, Context, missing_at, wrong_settings
 from kingbus.source.choice.history import never_received
 from kingbus.source.choice.inquiry import Examined, Inquiry, Login, until_ready
 from kingbus.source.choice.records import SourceRecords
@@ -187,10 +187,10 @@ class Candidates:
         self._records = records
         self.refused: Login | None = None
 
-    async def examine(self, login: Login, occasion: Occasion, *, waits: bool = True) -> Examined:
+    async def examine(self, login: Login, context: Context, *, waits: bool = True) -> Examined:
         """The decision for a request that may change the source; a difference goes on record."""
         examined = await self._inquiry.examine(
-            login, lambda: occasion, compare_seconds=COMPARE_SECONDS_MAX, waits=waits
+            login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=waits
         )
         if examined.decision.differs is not None:
             await self._records.remember(examined.decision.differs)
@@ -208,11 +208,11 @@ class Candidates:
         receiver waits longer. It may be slow to look up the client's name in DNS.
         """
         chosen, first = self._records.choice(config).address, None
-        occasion = Occasion(standing="lost", is_operator=True)
+        context = Context(health="lost", is_operator=True)
         with trio.move_on_after(CHECK_SECONDS_MAX):
             for address in dict.fromkeys([chosen, *config.addresses]):
                 login = Login(config=config, address=address, password=Secret(password))
-                examined = await until_ready(partial(self.examine, login, occasion))
+                examined = await until_ready(partial(self.examine, login, context))
                 decision, info = examined.decision, examined.report.info
                 if info is not None and (decision.pulls or decision.code in {UNCOMPARED, "loop"}):
                     if decision.pulls:
@@ -263,13 +263,13 @@ class Candidates:
             return self._inquiry.binlog_size
         return 0
 
-    async def compare(self, logins: Sequence[Login], occasion: Occasion) -> list[Compared]:
+    async def compare(self, logins: Sequence[Login], context: Context) -> list[Compared]:
         """What a failover to each of them would come to, best first; each server once."""
         found: dict[str, Compared] = {}
 
         async def examine_one(login: Login) -> None:
             examined = await self._inquiry.examine(
-                login, lambda: occasion, compare_seconds=COMPARE_SECONDS_MAX, waits=False
+                login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=False
             )
             found[login.address] = compared(examined)
 

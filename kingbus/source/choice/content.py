@@ -80,7 +80,7 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Witness:
+class TransactionSample:
     """A transaction, from the relay or from a server."""
 
     event: bytes
@@ -123,8 +123,8 @@ class Witness:
         return format_gtid(*self.gtid)
 
 
-class WitnessReader:
-    """Makes a Witness of the events of one transaction."""
+class SampleReader:
+    """Makes a TransactionSample of the events of one transaction."""
 
     def __init__(self, gtid_event: bytes, *, server_version: str) -> None:
         """Events have no checksums. `server_version` is that of their file."""
@@ -140,8 +140,10 @@ class WitnessReader:
         )
 
     @property
-    def witness(self) -> Witness:
-        return Witness(event=self._event, changes=tuple(self._changes), is_whole=self._is_whole)
+    def sample(self) -> TransactionSample:
+        return TransactionSample(
+            event=self._event, changes=tuple(self._changes), is_whole=self._is_whole
+        )
 
     def take(self, event: bytes) -> bool:
         """Add the next event, or its beginning. Returns whether more are needed."""
@@ -205,7 +207,7 @@ def _table_of(event: bytes) -> tuple[bytes, bytes]:
     return (table.schema + b"." + table.name).lower(), event[table.types_at : table.metadata_end]
 
 
-def is_another(stored: Witness, found: Witness, *, is_origin: bool) -> bool:
+def is_another(stored: TransactionSample, found: TransactionSample, *, is_origin: bool) -> bool:
     """Whether a server has another transaction under the GTID of the stored one.
 
     `is_origin`: this server wrote it, and the relay received it from there.
@@ -235,21 +237,21 @@ def _differ(one: bytes, other: bytes, *, is_whole: bool) -> bool:
     return one != other if is_whole else not (one.startswith(other) or other.startswith(one))
 
 
-def fingerprint_of(witness: Witness) -> Fingerprint:
+def fingerprint_of(sample: TransactionSample) -> Fingerprint:
     """What `has_fingerprint` needs of a transaction. It holds none of the user's data."""
-    if not witness.changes:
-        return Fingerprint(event=witness.event)
-    first = witness.changes[0]
+    if not sample.changes:
+        return Fingerprint(event=sample.event)
+    first = sample.changes[0]
     form, data = (
         hashlib.blake2b(each, digest_size=8).digest()
         for each in (first.form, first.table + first.data[:_FINGERPRINT_BYTES])
     )
-    return Fingerprint(event=witness.event, time=first.time, form=form, data=data)
+    return Fingerprint(event=sample.event, time=first.time, form=form, data=data)
 
 
-def has_fingerprint(found: Witness, known: Fingerprint) -> bool:
+def has_fingerprint(found: TransactionSample, known: Fingerprint) -> bool:
     """Whether a server's transaction is demonstrably the one of this fingerprint."""
-    if (committed := Witness(event=known.event).committed) and found.committed:
+    if (committed := TransactionSample(event=known.event).committed) and found.committed:
         return committed == found.committed
     theirs = fingerprint_of(found)
     # Rows that are written in another form can only be known by their time.

@@ -1,7 +1,7 @@
 """Decides whether the relay pulls from a server: continue, change, wait or stop. Pure.
 
-`decide` takes what is stored (`Known`), what a server reports (`Report`) and why it is asked
-(`Occasion`). The first rule of `RULES` that applies is the answer. The receiver, the lookout, and
+`decide` takes what is stored (`Known`), what a server reports (`ServerReport`) and why it is asked
+(`Context`). The first rule of `RULES` that applies is the answer. The receiver, the monitor, and
 the commands `source check`, `start`, `candidates` and `failover` all ask here, and `status` and
 `doctor` show the answers. docs/reference/source-decision.md has the same table, and a test holds
 the two together.
@@ -39,8 +39,8 @@ from kingbus.source.choice.history import (
     own_of,
     purged_gap,
     record_of_loss,
+    remedies,
     skipped,
-    ways_on,
 )
 from kingbus.state.choice import (
     FAILOVER,
@@ -57,7 +57,7 @@ from kingbus.texts import shell_word, unmarked
 Action: TypeAlias = Literal["continue", "change", "wait", "stop"]
 """`wait` may end by itself; `stop` needs an operator."""
 
-Standing: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
+Health: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
 """Of the chosen source. `doubtful`: the last attempt failed, or it has been silent for seconds;
 `demoted`: it replicates although it used to take writes; `lost`: it has not answered for long.
 One that has only become read-only is `doubtful`."""
@@ -134,7 +134,7 @@ class Proof:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class ServerReport:
     """What was found at an address, on one connection."""
 
     address: str
@@ -161,10 +161,10 @@ class Former:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Occasion:
+class Context:
     """Why a server is asked, and what else is known by then."""
 
-    standing: Standing = "working"
+    health: Health = "working"
     is_failover: bool = False
     """An operator names this server."""
     is_operator: bool = False
@@ -211,7 +211,7 @@ class Decision:
         return self.action in {"continue", "change"}
 
 
-class Finding(NamedTuple):
+class Ruling(NamedTuple):
     """The result of a rule that applies."""
 
     text: str = ""
@@ -222,10 +222,10 @@ class Finding(NamedTuple):
 class Rule(NamedTuple):
     code: str
     action: Action
-    finding: "Callable[[_Case], Finding | None]"
+    finding: "Callable[[_Case], Ruling | None]"
 
 
-def decide(known: Known, report: Report, occasion: Occasion) -> Decision:
+def decide(known: Known, report: ServerReport, context: Context) -> Decision:
     """What to do about the server of a report. The code of a change is the reason of the choice."""
     failure = report.failure
     if failure is not None:
@@ -237,7 +237,7 @@ def decide(known: Known, report: Report, occasion: Occasion) -> Decision:
             action=action, code=code, text=str(failure), advice=failure.hint, problem=problem
         )
     assert report.info is not None
-    case = _Case(known, report, report.info, occasion)
+    case = _Case(known, report, report.info, context)
     for rule in RULES:
         found = rule.finding(case)
         if found is not None:
@@ -324,8 +324,10 @@ def suspects_of(known: Known, info: SourceInfo) -> GtidSet:
 class _Case:
     """The conditions that the rules are written in terms of."""
 
-    def __init__(self, known: Known, report: Report, info: SourceInfo, occasion: Occasion) -> None:
-        self.known, self.report, self.info, self.occasion = known, report, info, occasion
+    def __init__(
+        self, known: Known, report: ServerReport, info: SourceInfo, context: Context
+    ) -> None:
+        self.known, self.report, self.info, self.context = known, report, info, context
         self.choice, self.address = known.choice, report.address
         self.uuid = info.server_uuid.lower()
         self.proof = report.proof or Proof()
@@ -333,10 +335,10 @@ class _Case:
         self.has_sets = not (self.by_position or known.is_empty)
         self.is_at_address = report.address == self.choice.address
         self.is_chosen = self.is_at_address and self.choice.server_uuid in {"", self.uuid}
-        self.is_named = occasion.is_failover or (
+        self.is_named = context.is_failover or (
             self.is_chosen and self.choice.is_new and self.choice.reason in {NAMED, FAILOVER}
         )
-        self.needs_claim = not (self.is_chosen or occasion.is_failover)
+        self.needs_claim = not (self.is_chosen or context.is_failover)
         """It would become the source although no operator has named it."""
         self.retired = next(
             (each for each in self.choice.retired if each.server_uuid == self.uuid), None
@@ -412,58 +414,58 @@ class _Case:
     @cached_property
     def claim(self) -> str:
         """Why it may replace the source although no operator has named it; "" if it may not."""
-        standing, is_working = self.occasion.standing, self.occasion.standing == "working"
+        health, is_working = self.context.health, self.context.health == "working"
         if self.is_at_address:
             # Applications go there too. A stand-in behind a proxy gives way to the primary.
             is_due = not is_working or (self.choice.is_replica and self.is_promoted)
             if self.report.is_attached or not (
-                is_due or (self.occasion.is_stalled and self.is_peer)
+                is_due or (self.context.is_stalled and self.is_peer)
             ):
                 return ""
             return PEER if self.is_peer else MOVED
         if self.is_peer:
-            is_due = not is_working or self.occasion.is_better_member or self.occasion.is_stalled
+            is_due = not is_working or self.context.is_better_member or self.context.is_stalled
             return PEER if is_due else ""
         if is_working or not self.is_promoted or not self._may_return():
             return ""
-        if standing == "demoted" and self.lacks:
+        if health == "demoted" and self.lacks:
             return PROMOTED  # its writes may arrive through the source, which has more than it
         # A writable standby whose replication is stopped looks the same until somebody writes.
-        is_lost = standing == "lost" and not awaits_promotion(self.choice)
+        is_lost = health == "lost" and not awaits_promotion(self.choice)
         return PROMOTED if self.written or self.feeds_source or is_lost else ""
 
     @cached_property
     def feeds_source(self) -> bool:
         """Whether its commits reach the relay through a source that has become its replica."""
-        former = self.occasion.former
+        former = self.context.former
         if former is None or former.info is None or not former.info.read_only:
             return False
-        has_arrived = bool(self.occasion.has_committed.intersect(self.known.executed))
-        return self.occasion.standing == "demoted" and has_arrived
+        has_arrived = bool(self.context.has_committed.intersect(self.known.executed))
+        return self.context.health == "demoted" and has_arrived
 
     def _may_return(self) -> bool:
         """Whether it was never retired, or has demonstrably been promoted again."""
         if self.retired is None:
             return True
-        if self.choice.reason != FAILOVER and self.occasion.standing == "demoted":
+        if self.choice.reason != FAILOVER and self.context.health == "demoted":
             return True  # its successor is a replica again
         shared = self.known.executed.intersect(self.info.gtid_executed)
         has_followed = written_by_others(self.uuid, shared) > self.retired.of_others
-        if has_followed and self.occasion.standing == "demoted":
+        if has_followed and self.context.health == "demoted":
             return True  # whatever it lacks has to be named
         return has_followed and not self.lacks
 
     @cached_property
     def stranded(self) -> GtidSet:
         """Its own transactions that are not on their way to the relay."""
-        former = self.occasion.former
+        former = self.context.former
         if self.is_twin or not self.needs_claim or self.claim:
             return GtidSet()
         if former is None or former.info is None:
             return GtidSet() if is_on_purpose(self.known) else self.written
         may_get_them = self.choice.is_replica or former.info.replication == "running"
         is_unfed = former.info.replication in {"stopped", "none"} or (
-            former.info.replication != "running" and self.occasion.is_stalled
+            former.info.replication != "running" and self.context.is_stalled
         )
         if may_get_them and not (former.is_attached or is_unfed):
             return GtidSet()  # the source replicates from it
@@ -486,12 +488,12 @@ class _Case:
 # Can it be pulled from at all? ------------------------------------------------------------------
 
 
-def _unfit(case: _Case) -> Finding | None:
+def _unfit(case: _Case) -> Ruling | None:
     reason = next((text for _, text in wrong_settings(case.known, case.info)), "")
-    return Finding(f"{case.address}: {reason}") if reason else None
+    return Ruling(f"{case.address}: {reason}") if reason else None
 
 
-def _cut_off(case: _Case) -> Finding | None:
+def _cut_off(case: _Case) -> Ruling | None:
     known, group = case.known, case.info.group
     reason = case.info.galera_problem or (group.problem if group is not None else "")
     if not reason and not case.is_named:
@@ -502,15 +504,15 @@ def _cut_off(case: _Case) -> Finding | None:
     if not reason:
         return None
     hint = f"Let it join again: START GROUP_REPLICATION. If it replaces the group: {case.failover}"
-    return Finding(
+    return Ruling(
         f"{case.address}: {reason}", hint if group is not None and not group.members else ""
     )
 
 
-def _other_server(case: _Case) -> Finding | None:
+def _other_server(case: _Case) -> Ruling | None:
     if not case.by_position or case.known.is_empty or is_present(case.info, case.known.source):
         return None
-    return Finding(
+    return Ruling(
         f"{case.address} is not the server that the relay was pulling from; without GTIDs the "
         "relay cannot tell where to resume",
         "Start again with an empty relay.",
@@ -520,7 +522,7 @@ def _other_server(case: _Case) -> Finding | None:
 # May it be the source? --------------------------------------------------------------------------
 
 
-def _loop(case: _Case) -> Finding | None:
+def _loop(case: _Case) -> Ruling | None:
     if (
         case.is_chosen
         and case.report.is_attached
@@ -530,25 +532,25 @@ def _loop(case: _Case) -> Finding | None:
     return None
 
 
-def _attached(case: _Case) -> Finding:
-    return Finding(f"{case.address} replicates from this relay; it can be used once it is promoted")
+def _attached(case: _Case) -> Ruling:
+    return Ruling(f"{case.address} replicates from this relay; it can be used once it is promoted")
 
 
-def _second_writer(case: _Case) -> Finding | None:
+def _second_writer(case: _Case) -> Ruling | None:
     if case.info.read_only or not case.stranded:
         return None
     # One of two primaries that replicate from each other shows itself only by going on writing.
-    goes_on = bool(case.stranded.intersect(case.occasion.has_committed))
+    goes_on = bool(case.stranded.intersect(case.context.has_committed))
     if not (case.retired is not None or case.is_promoted or goes_on):
         return None
     stop = read_only_statement(case.info)
     if case.retired is not None:
-        return Finding(
+        return Ruling(
             f"{case.address} is a second writer: it was replaced as the source, and has committed "
             f"transactions that no replica gets: {case.named(case.stranded)}",
             f"Stop its writes at once, at {case.address}: `{stop}`",
         )
-    return Finding(
+    return Ruling(
         f"{case.address} is a second writer: it takes writes beside the source, and has committed "
         f"transactions that no replica gets: {case.named(case.stranded)}",
         f"If it is the primary now, make the source read-only (`{stop}`), and: `{case.failover}`. "
@@ -557,10 +559,10 @@ def _second_writer(case: _Case) -> Finding | None:
     )
 
 
-def _stranded(case: _Case) -> Finding | None:
+def _stranded(case: _Case) -> Ruling | None:
     if case.retired is None or not case.stranded:
         return None
-    return Finding(
+    return Ruling(
         f"{case.address}, a former source, has transactions that no replica has: "
         f"{case.named(case.stranded)}",
         "Read them from its binary log, repeat at the source what matters, and rebuild it. Or "
@@ -568,13 +570,13 @@ def _stranded(case: _Case) -> Finding | None:
     )
 
 
-def _filtered(case: _Case) -> Finding | None:
+def _filtered(case: _Case) -> Ruling | None:
     key = replica_key("" if case.info.flavor == MARIADB else case.uuid, case.info.server_id)
     user = filtered_as(case.choice, key)
     # A client that gives the source's id as its own must not stop the receiver.
     if not user or is_present(case.info, case.known.source):
         return None
-    return Finding(
+    return Ruling(
         f"{case.address} has replicated as user {user}, with --tables: its GTID set is complete, "
         "but it lacks the changes of all other tables",
         "Use another server. Or reseed it from a full copy, attach it with a user without "
@@ -582,9 +584,9 @@ def _filtered(case: _Case) -> Finding | None:
     )
 
 
-def _ahead(case: _Case) -> Finding | None:
-    former = case.occasion.former
-    if not case.needs_claim or case.claim or not case.occasion.is_stalled or former is None:
+def _ahead(case: _Case) -> Ruling | None:
+    former = case.context.former
+    if not case.needs_claim or case.claim or not case.context.is_stalled or former is None:
         return None
     if former.info is None or not former.info.read_only or case.is_twin:
         return None
@@ -592,48 +594,48 @@ def _ahead(case: _Case) -> Finding | None:
     extra = extra.subtract(own_of(case.info, extra)).subtract(former.info.gtid_executed)
     if not extra:
         return None
-    return Finding(
+    return Ruling(
         f"{case.address} has transactions that the read-only source does not get: "
         f"{case.named(extra)}",
         f"Fail over to the server that wrote them, or to this one: `{case.failover}`",
     )
 
 
-def _retired(case: _Case) -> Finding | None:
+def _retired(case: _Case) -> Ruling | None:
     if case.needs_claim and not case.claim and case.retired is not None and not case.is_at_address:
-        return Finding(f"{case.address} was replaced as the source", f"To go back: {case.failover}")
+        return Ruling(f"{case.address} was replaced as the source", f"To go back: {case.failover}")
     return None
 
 
-def _standby(case: _Case) -> Finding | None:
+def _standby(case: _Case) -> Ruling | None:
     if not case.needs_claim or case.claim:
         return None
     if case.report.is_attached:
         return _attached(case)
     if case.is_promoted or case.is_peer:
-        return Finding(f"{case.address} is not written to, and the source is not lost")
-    return Finding(f"{case.address} is a standby; it can be used once it is promoted")
+        return Ruling(f"{case.address} is not written to, and the source is not lost")
+    return Ruling(f"{case.address} is a standby; it can be used once it is promoted")
 
 
 # Is its history the relay's? --------------------------------------------------------------------
 
 
-def _differs(differs: HistoryDiffers) -> Finding:
-    return Finding(differs.reason, ways_on(differs), differs)
+def _differs(differs: HistoryDiffers) -> Ruling:
+    return Ruling(differs.reason, remedies(differs), differs)
 
 
-def _on_record(case: _Case) -> Finding | None:
+def _on_record(case: _Case) -> Ruling | None:
     differs = case.known.differs_of(case.uuid)
     if differs is None:
         return None
-    if case.occasion.is_operator and not case.lacks:
+    if case.context.is_operator and not case.lacks:
         is_open = case.report.proof is None or case.proof.is_back
-        if is_open or case.occasion.accepts_unproven:
+        if is_open or case.context.accepts_unproven:
             return None
     return _differs(differs)
 
 
-def _gap(case: _Case) -> Finding | None:
+def _gap(case: _Case) -> Ruling | None:
     info = case.info
     had = case.known.executed if case.has_sets else case.needed
     before = case.known.before_start
@@ -652,20 +654,20 @@ def _gap(case: _Case) -> Finding | None:
     else:
         why = f"; with {info.unlogged}=OFF it never logged what it applied" * bool(info.unlogged)
         text = f"that the relay lacks: {missing}{why}"
-    return Finding(
+    return Ruling(
         f"the source has purged transactions {text}",
         "Pull from a source that still has them, or accept that they are lost to every replica "
         f"that lacks them: `kingbus source accept-gap {named}`",
     )
 
 
-def _stray(case: _Case) -> Finding | None:
+def _stray(case: _Case) -> Ruling | None:
     if case.lost or not case.lacks or not (case.is_promoted or case.is_past) or case.is_member:
         return None
     if not (case.has_sets and can_give_up(case.info, case.lacks)):
         return None
     is_open = case.info.replication == "unseen" and not (case.written or case.is_past)
-    if is_open and case.occasion.is_failover:
+    if is_open and case.context.is_failover:
         return None  # its replication may only be stopped, and the operator may wait for it
     if case.is_past:
         way = "has all that came later, so it will not get them. Choose another server."
@@ -678,14 +680,14 @@ def _stray(case: _Case) -> Finding | None:
         )
     if case.info.flavor != MARIADB:
         way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
-    return Finding(
+    return Ruling(
         f"the relay has transactions that the source lacks: {case.lacks}",
         f"{case.address} {way} Or see what they changed, and leave that on the replicas: "
         f"`kingbus source give-up {case.lacks}`",
     )
 
 
-def _lagging(case: _Case) -> Finding | None:
+def _lagging(case: _Case) -> Ruling | None:
     if case.lost or not case.lacks:
         return None
     hint = ""
@@ -696,7 +698,7 @@ def _lagging(case: _Case) -> Finding | None:
             hint += (
                 f" Or see what they changed, and do without: kingbus source give-up {case.lacks}"
             )
-    return Finding(f"the relay has transactions that the source lacks: {case.lacks}", hint)
+    return Ruling(f"the relay has transactions that the source lacks: {case.lacks}", hint)
 
 
 def _obstacle(case: _Case) -> str:
@@ -730,26 +732,26 @@ def can_give_up(info: SourceInfo, gtids: GtidSet) -> bool:
     return not (own_of(info, gtids) or info.is_galera)
 
 
-def _uncompared(case: _Case) -> Finding | None:
+def _uncompared(case: _Case) -> Ruling | None:
     if not case.has_sets or case.report.proof is not None:
         return None
-    is_trusted = case.occasion.accepts_unproven or (
+    is_trusted = case.context.accepts_unproven or (
         case.is_chosen and case.choice.unproven_at == case.known.executed.count() > 0
     )
-    is_shown = case.occasion.resumes and is_present(case.info, case.known.source)
+    is_shown = case.context.resumes and is_present(case.info, case.known.source)
     if not case.lost and (is_trusted or is_shown):
         return None
-    return Finding(f"{case.address} has not shown its last transactions yet")
+    return Ruling(f"{case.address} has not shown its last transactions yet")
 
 
-def _lost(case: _Case) -> Finding | None:
+def _lost(case: _Case) -> Ruling | None:
     if not case.lost:
         return None
     lost = case.lost.union(case.proof.replaced)
     return _differs(record_of_loss(case.info, lost, case.known.source))
 
 
-def _replaced(case: _Case) -> Finding | None:
+def _replaced(case: _Case) -> Ruling | None:
     gtids = case.proof.replaced
     if not gtids:
         return None
@@ -759,25 +761,25 @@ def _replaced(case: _Case) -> Finding | None:
     )
 
 
-def _abandoned(case: _Case) -> Finding | None:
+def _abandoned(case: _Case) -> Ruling | None:
     if not case.proof.abandoned:
         return None
-    return Finding(
+    return Ruling(
         f"{case.address} still has {case.proof.abandoned} as it was before the source lost it; the "
         "replicas have another transaction under that GTID",
         "Rebuild it from one of them, or choose another server (`kingbus source candidates`)",
     )
 
 
-def _errant(case: _Case) -> Finding | None:
+def _errant(case: _Case) -> Ruling | None:
     errant = case.proof.errant
-    if case.occasion.is_failover and not case.is_promoted and not case.is_twin:
+    if case.context.is_failover and not case.is_promoted and not case.is_twin:
         # Nobody should have written there yet.
         errant = errant.union(written_by(case.uuid, suspects_of(case.known, case.info)))
     if not errant:
         return None
     effect = "never get them" if case.info.flavor == MARIADB else "apply them too late"
-    return Finding(
+    return Ruling(
         f"{case.address} has errant transactions, which did not come from the source: {errant}. "
         f"Replicas would {effect}, and might differ from it",
         "Choose another server (`kingbus source candidates`), or rebuild this one. If its binary "
@@ -786,10 +788,10 @@ def _errant(case: _Case) -> Finding | None:
     )
 
 
-def _unproven(case: _Case) -> Finding | None:
+def _unproven(case: _Case) -> Ruling | None:
     if not case.proof.refusal:
         return None
-    return Finding(
+    return Ruling(
         f"{case.address}: {case.proof.refusal}",
         "Choose another server (`kingbus source candidates`). If you know that its data equals "
         f"that of the replicas: `kingbus source failover --to {shell_word(case.address)} "
@@ -800,15 +802,15 @@ def _unproven(case: _Case) -> Finding | None:
 # Would a change lose anything? ------------------------------------------------------------------
 
 
-def _undrained(case: _Case) -> Finding | None:
-    former = case.occasion.former
+def _undrained(case: _Case) -> Ruling | None:
+    former = case.context.former
     if former is None or case.is_chosen or case.is_twin or not case.has_sets:
         return None
     if case.needs_claim and case.claim != PROMOTED:
         return None
     lose = f"To go on without them: {case.failover} --accept-loss"
     if former.doubt:
-        return Finding(f"the old source may have more transactions: {former.doubt}", lose)
+        return Ruling(f"the old source may have more transactions: {former.doubt}", lose)
     if former.info is None or case.known.differs_of(former.info.server_uuid) is not None:
         return None
     left = case.left_at(former.info)
@@ -821,21 +823,21 @@ def _undrained(case: _Case) -> Finding | None:
     else:
         return None
     if former.info.read_only:
-        return Finding(text, f"Wait for them: {case.failover} --wait 120s. {lose}")
-    return Finding(
+        return Ruling(text, f"Wait for them: {case.failover} --wait 120s. {lose}")
+    return Ruling(
         text,
         f"Make it read-only and repeat, or have that done: {case.failover} --promote USER. {lose}",
     )
 
 
-def _elsewhere(case: _Case) -> Finding | None:
+def _elsewhere(case: _Case) -> Ruling | None:
     if not case.has_sets or case.is_twin or case.known.source is None:
         return None
-    if case.occasion.former is not None and case.occasion.former.info is not None:
+    if case.context.former is not None and case.context.former.info is not None:
         return None  # it has all that the others have of it
-    for other in case.occasion.others:
+    for other in case.context.others:
         if left := written_by(case.known.source.source_uuid, case.left_at(other)):
-            return Finding(
+            return Ruling(
                 f"{other.address} has transactions of the old source that {case.address} and the "
                 f"relay lack: {left}",
                 "Take that server instead: "
@@ -845,8 +847,8 @@ def _elsewhere(case: _Case) -> Finding | None:
     return None
 
 
-def _because(reason: str) -> Callable[[_Case], Finding | None]:
-    return lambda case: Finding() if case.needs_claim and case.claim == reason else None
+def _because(reason: str) -> Callable[[_Case], Ruling | None]:
+    return lambda case: Ruling() if case.needs_claim and case.claim == reason else None
 
 
 RULES: Final = (
@@ -875,7 +877,7 @@ RULES: Final = (
     Rule(PEER, "change", _because(PEER)),
     Rule(MOVED, "change", _because(MOVED)),
     Rule(PROMOTED, "change", _because(PROMOTED)),
-    Rule(FAILOVER, "change", lambda case: None if case.is_chosen else Finding()),
-    Rule("source", "continue", lambda _case: Finding()),
+    Rule(FAILOVER, "change", lambda case: None if case.is_chosen else Ruling()),
+    Rule("source", "continue", lambda _case: Ruling()),
 )
 """In their order, after `unreachable` and `refused`, which need no `SourceInfo`."""

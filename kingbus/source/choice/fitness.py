@@ -18,7 +18,7 @@ from kingbus.servers.group import OUTSIDE
 from kingbus.servers.semi_sync import breach, loopholes
 from kingbus.servers.server_info import GTID, SourceInfo, warnings_of
 from kingbus.servers.survey import Survey
-from kingbus.source.choice.decision import Known, Occasion, Report, decide, wrong_settings
+from kingbus.source.choice.decision import Context, Known, ServerReport, decide, wrong_settings
 
 RETENTION_SECONDS_MIN: Final = 86400.0
 """An interruption of a night must not become a gap."""
@@ -65,7 +65,7 @@ def checks_of(
     config = SourceConfig(mode=mode, flavor=flavor or info.flavor)
     known = Known(config=config, choice=SourceChoice(address=info.address), own_id=own_id)
     refused = dict(wrong_settings(known, info))
-    decision = decide(known, Report(address=info.address, info=info), Occasion())
+    decision = decide(known, ServerReport(address=info.address, info=info), Context())
     if decision.code == "cut-off":
         refused["replication_group"] = decision.text.removeprefix(f"{info.address}: ")
     return [

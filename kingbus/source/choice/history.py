@@ -31,11 +31,11 @@ class HistoryDiffersError(SourceMissesError):
     """The source's history differs from what the relay stored of it; an operator has to decide."""
 
     def __init__(self, differs: HistoryDiffers) -> None:
-        super().__init__(differs.reason, hint=unmarked(ways_on(differs)))
+        super().__init__(differs.reason, hint=unmarked(remedies(differs)))
         self.differs = differs
 
 
-def ways_on(differs: HistoryDiffers) -> str:
+def remedies(differs: HistoryDiffers) -> str:
     """What an operator can choose from, with the commands in backticks."""
     if WITHOUT_GTIDS in differs.reason:
         return (
@@ -70,7 +70,7 @@ def problem_of(differs: HistoryDiffers) -> Problem:
         code=HISTORY_DIFFERS,
         subject=differs.source_address,
         text=differs.reason,
-        action=ways_on(differs),
+        action=remedies(differs),
     )
 
 

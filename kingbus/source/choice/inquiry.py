@@ -38,11 +38,11 @@ from kingbus.servers.server_info import (
 )
 from kingbus.source.choice.decision import (
     UNCOMPARED,
+    Context,
     Decision,
     Known,
-    Occasion,
     Proof,
-    Report,
+    ServerReport,
     decide,
 )
 from kingbus.source.choice.history import has_written, with_applied
@@ -105,7 +105,7 @@ class Examined:
     """A decision and its inputs."""
 
     known: Known
-    report: Report
+    report: ServerReport
     decision: Decision
 
 
@@ -293,7 +293,7 @@ class Inquiry:
     async def examine(
         self,
         login: Login,
-        occasion: Callable[[], Occasion],
+        context: Callable[[], Context],
         *,
         compare_seconds: float = math.inf,
         waits: bool = True,
@@ -306,20 +306,20 @@ class Inquiry:
         which puts the relay into the server's list of replicas for that moment.
         """
         examined, connection = await self._examine(
-            login, occasion, compare_seconds=compare_seconds, waits=waits, registers=registers
+            login, context, compare_seconds=compare_seconds, waits=waits, registers=registers
         )
         assert connection is None
         return examined
 
     async def for_dump(
-        self, login: Login, occasion: Callable[[], Occasion]
+        self, login: Login, context: Callable[[], Context]
     ) -> tuple[Examined, SourceConnection | None]:
         """The decision and, if it is to pull, the connection on which it was made."""
         kept: SourceConnection | None = None
 
         async def examine() -> Examined:
             nonlocal kept
-            examined, kept = await self._examine(login, occasion, keeps=True)
+            examined, kept = await self._examine(login, context, keeps=True)
             return examined
 
         examined = await until_ready(examine)
@@ -328,7 +328,7 @@ class Inquiry:
     async def _examine(
         self,
         login: Login,
-        occasion: Callable[[], Occasion],
+        context: Callable[[], Context],
         *,
         compare_seconds: float = math.inf,
         waits: bool = True,
@@ -337,9 +337,9 @@ class Inquiry:
     ) -> tuple[Examined, SourceConnection | None]:
         needs = self._needs()
 
-        def decided(report: Report) -> Examined:
+        def decided(report: ServerReport) -> Examined:
             known = self.known(login, needs)
-            return Examined(known=known, report=report, decision=decide(known, report, occasion()))
+            return Examined(known=known, report=report, decision=decide(known, report, context()))
 
         connection: SourceConnection | None = None
         info: SourceInfo | None = None
@@ -351,7 +351,7 @@ class Inquiry:
             info = replace(info, replication=await connection.replication(self._file_names()))
             found = decided(await self._report(info))
             for _ in range(LAG_TRIES - 1 if waits else 0):
-                if not self._may_catch_up(found, occasion()):
+                if not self._may_catch_up(found, context()):
                     break
                 await trio.sleep(LAG_PAUSE_SECONDS)
                 executed, purged, owned = await connection.gtid_sets()
@@ -375,16 +375,16 @@ class Inquiry:
                 return found, kept
             return found, None
         except KingbusError as error:
-            return decided(Report(address=login.address, info=info, failure=error)), None
+            return decided(ServerReport(address=login.address, info=info, failure=error)), None
         finally:
             if connection is not None:
                 connection.close()
 
-    def _may_catch_up(self, found: Examined, occasion: Occasion) -> bool:
+    def _may_catch_up(self, found: Examined, context: Context) -> bool:
         """Whether the server lacks transactions, even if the decision has another reason."""
         if found.decision.code == UNCOMPARED:
             supposed = replace(found.report, proof=Proof())
-            return decide(found.known, supposed, occasion).code in _MAY_CATCH_UP
+            return decide(found.known, supposed, context).code in _MAY_CATCH_UP
         return found.decision.code in _MAY_CATCH_UP
 
     def _file_names(self) -> list[str]:
@@ -393,8 +393,10 @@ class Inquiry:
             name for row in self._relay.state.files[-1:] for name in (row.name, row.served_name)
         ]
 
-    async def _report(self, info: SourceInfo) -> Report:
-        return Report(address=info.address, info=info, is_attached=await self._is_attached(info))
+    async def _report(self, info: SourceInfo) -> ServerReport:
+        return ServerReport(
+            address=info.address, info=info, is_attached=await self._is_attached(info)
+        )
 
     async def _is_attached(self, info: SourceInfo) -> bool:
         """The list of replicas is some seconds old. The server's own answer takes precedence."""

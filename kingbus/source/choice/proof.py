@@ -22,7 +22,12 @@ from kingbus.pb.command_pb2 import Fingerprint
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceInfo, is_present
-from kingbus.source.choice.content import Witness, fingerprint_of, has_fingerprint, is_another
+from kingbus.source.choice.content import (
+    TransactionSample,
+    fingerprint_of,
+    has_fingerprint,
+    is_another,
+)
 from kingbus.source.choice.decision import Known, Proof, suspects_of
 from kingbus.source.choice.history import (
     ENDS_MAX,
@@ -47,7 +52,7 @@ from kingbus.state.gaps import before_files
 
 SEARCH_SECONDS_MAX: Final = 20.0
 """The limit for finding all that differs once something does; after that, fewer are named."""
-WITNESS_TRIES: Final = 2
+SAMPLE_TRIES: Final = 2
 """A dump that is killed, or whose server shuts down, may end like one that has nothing to send."""
 EMPTY_ONES_MAX: Final = 16
 """The most heartbeats to skip that the server has as empty transactions."""
@@ -101,7 +106,7 @@ class Prover:
             if stored is not None and self._counts(stored[0]) and gtid != found.compared:
                 shown = await self._shown(stored[0])
                 # A former source that was rebuilt counts its old GTIDs, but has none of them.
-                if shown.witness is not None or found.compared is None:
+                if shown.sample is not None or found.compared is None:
                     found = await self._judged(stored, shown)
         if not found.has_fault and not is_present(info, known.source):
             errant, abandoned = await self._errant_before_own(), await self._abandoned()
@@ -113,7 +118,7 @@ class Prover:
         for gtid in ends_of(self._left_out)[:2]:
             stored = await find_stored(self._relay, *gtid)
             if stored and self._left_out.contains_gtid(*gtid) and has_in_files(gtid, self._info):
-                theirs = (await self._shown(stored[0])).witness
+                theirs = (await self._shown(stored[0])).sample
                 return theirs is not None and not theirs.is_empty
         return False
 
@@ -133,7 +138,7 @@ class Prover:
             if stored is None or not self._counts(stored[0]):
                 continue
             shown = await self._shown(stored[0])
-            last = server_ends(shown.before).get(key, 0) if shown.witness is not None else 0
+            last = server_ends(shown.before).get(key, 0) if shown.sample is not None else 0
             if start.end_of(key) < last < first and not had.contains_gtid(key, "", last):
                 found.add(key, "", last, last)
         return found
@@ -141,9 +146,9 @@ class Prover:
     async def _abandoned(self) -> str:
         """A lost transaction that the server has. The relay's files no longer show those."""
         for fingerprint in self._known.choice.abandoned:
-            lost = Witness(event=fingerprint.event)
+            lost = TransactionSample(event=fingerprint.event)
             if has_in_files(lost.gtid, self._info):
-                theirs = (await self._shown(lost)).witness
+                theirs = (await self._shown(lost)).sample
                 if theirs is not None and has_fingerprint(theirs, fingerprint):
                     return str(lost)
         return ""
@@ -155,7 +160,7 @@ class Prover:
         stack.enter_context(contextlib.suppress(KingbusError))
         return stack
 
-    def _counts(self, stored: Witness) -> bool:
+    def _counts(self, stored: TransactionSample) -> bool:
         """Whether the server must have the same transaction, and can show it."""
         gtid, state = stored.gtid, self._relay.state
         if state.accepted_gap and not state.gap_keeps_files:
@@ -180,10 +185,10 @@ class Prover:
             shown = await self._shown(stored[0], also=suspects)
             self.proof = None
             # An empty transaction was added later, so what comes before it may be in order.
-            is_in_place = shown.witness is not None and not shown.witness.is_empty
+            is_in_place = shown.sample is not None and not shown.sample.is_empty
             if is_in_place and (errant := self._errant(shown, suspects)):
                 return Proof(errant=errant)
-            if shown.witness is None or not (shown.witness.is_empty and stored[0].is_housekeeping):
+            if shown.sample is None or not (shown.sample.is_empty and stored[0].is_housekeeping):
                 return await self._judged(stored, shown)
             passed.add(stored[0].gtid)
         return Proof()
@@ -201,14 +206,14 @@ class Prover:
 
     async def _judged(self, stored: Stored, shown: Shown) -> Proof:
         """The result for one transaction; if it differs, with those before it that differ too."""
-        witness = stored[0]
-        if shown.witness is None:
-            return Proof(refusal=f"{witness} could not be compared: {shown.refusal}")
-        is_harmless = shown.witness.is_empty and witness.is_housekeeping
-        if is_harmless or not self._differs(stored, shown.witness):
-            return Proof(compared=witness.gtid)
-        uuid, tag, last = witness.gtid
-        self._note(uuid, tag, last, last, is_emptied=shown.witness.is_empty)
+        sample = stored[0]
+        if shown.sample is None:
+            return Proof(refusal=f"{sample} could not be compared: {shown.refusal}")
+        is_harmless = shown.sample.is_empty and sample.is_housekeeping
+        if is_harmless or not self._differs(stored, shown.sample):
+            return Proof(compared=sample.gtid)
+        uuid, tag, last = sample.gtid
+        self._note(uuid, tag, last, last, is_emptied=shown.sample.is_empty)
         with self._searching():
             await self._find_first(uuid, tag, last)
         assert self.proof is not None
@@ -241,12 +246,12 @@ class Prover:
                 self._note(uuid, tag, first - 1, first - 1, is_emptied=False)
                 await self._find_first(uuid, tag, first - 1)
 
-    async def _other_under(self, gtid: tuple[bytes, str, int]) -> Witness | None:
+    async def _other_under(self, gtid: tuple[bytes, str, int]) -> TransactionSample | None:
         """The server's transaction under this GTID, if it is known to be another one."""
         stored = await find_stored(self._relay, *gtid)
         if stored is None or not self._counts(stored[0]):
             return None
-        theirs = (await self._shown(stored[0])).witness
+        theirs = (await self._shown(stored[0])).sample
         return theirs if theirs is not None and self._differs(stored, theirs) else None
 
     async def _has_back(self, lost: GtidSet) -> bool:
@@ -261,27 +266,27 @@ class Prover:
                 continue  # nothing came before it
             if stored is None or not has_in_files(gtid, self._info):
                 return False
-            theirs = (await self._shown(stored[0])).witness
+            theirs = (await self._shown(stored[0])).sample
             if theirs is None or self._differs(stored, theirs):
                 return False
         return True
 
-    def _differs(self, stored: Stored, theirs: Witness) -> bool:
-        (witness, file), state, info = stored, self._relay.state, self._info
-        if witness.is_empty:
+    def _differs(self, stored: Stored, theirs: TransactionSample) -> bool:
+        (sample, file), state, info = stored, self._relay.state, self._info
+        if sample.is_empty:
             return False
         if theirs.is_empty:  # a replica logs no rows for a statement that has changed none
-            return not witness.committed or witness.committed != theirs.committed
+            return not sample.committed or sample.committed != theirs.committed
         one = GtidSet()
-        one.add(*witness.gtid, witness.gtid[2])
+        one.add(*sample.gtid, sample.gtid[2])
         is_writer = bool(written_by(info.server_uuid, one)) and not info.is_galera
         is_origin = is_writer and is_present(info, state.source) and file.epoch == state.epoch
-        return is_another(witness, theirs, is_origin=is_origin)
+        return is_another(sample, theirs, is_origin=is_origin)
 
-    async def _shown(self, stored: Witness, also: GtidSet | None = None) -> Shown:
+    async def _shown(self, stored: TransactionSample, also: GtidSet | None = None) -> Shown:
         """The server's copy of a stored transaction."""
         also = GtidSet() if also is None else also
-        for _ in range(WITNESS_TRIES):
+        for _ in range(SAMPLE_TRIES):
             shown = Shown()
             connection, now = await self._reach()
             try:
@@ -296,6 +301,6 @@ class Prover:
                 connection.close()
                 if errant := self._errant(shown, also):
                     self.proof = Proof(errant=errant)  # if the rest takes too long
-            if shown.witness is not None:
+            if shown.sample is not None:
                 break
         return shown

@@ -11,7 +11,13 @@ from kingbus.pb.command_pb2 import Command, HistoryDiffers, SourceChoice, Source
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
 from kingbus.servers.server_info import is_present
-from kingbus.source.choice.decision import Decision, Known, Report, awaits_promotion, takes_writes
+from kingbus.source.choice.decision import (
+    Decision,
+    Known,
+    ServerReport,
+    awaits_promotion,
+    takes_writes,
+)
 from kingbus.state.choice import (
     FAILOVER,
     PEER,
@@ -31,7 +37,7 @@ class ChoiceChangedError(KingbusError):
     """Another choice was stored while this one was being made."""
 
 
-def choice_after(known: Known, report: Report, decision: Decision) -> SourceChoice:
+def choice_after(known: Known, report: ServerReport, decision: Decision) -> SourceChoice:
     """The choice that follows from a decision to pull; the present one if nothing changes."""
     choice, info = known.choice, report.info
     assert info is not None
@@ -60,7 +66,7 @@ def choice_after(known: Known, report: Report, decision: Decision) -> SourceChoi
     return _for_new_source(found, known, report)
 
 
-def _for_new_source(choice: SourceChoice, known: Known, report: Report) -> SourceChoice:
+def _for_new_source(choice: SourceChoice, known: Known, report: ServerReport) -> SourceChoice:
     """With what was given up for this server. What it has after all must reach every replica."""
     info = report.info
     assert info is not None
@@ -121,7 +127,7 @@ class SourceRecords:
         if self._relay.state.choice != proposed:
             raise ChoiceChangedError("another source was chosen meanwhile")
 
-    async def follow(self, known: Known, report: Report, decision: Decision) -> None:
+    async def follow(self, known: Known, report: ServerReport, decision: Decision) -> None:
         """Store what follows from a decision to pull. Raises as `choose` does."""
         choice = choice_after(known, report, decision)
         if choice is not known.choice or (self.is_logged and self._relay.state.choice is None):

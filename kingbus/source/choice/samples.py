@@ -33,7 +33,12 @@ from kingbus.relay.served_rows import PurgedWhileReadingError, Row, gtids_of
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.wire.commands import by_position, by_set
-from kingbus.source.choice.content import CONTENT_BYTES_MAX, GTID_EVENTS, Witness, WitnessReader
+from kingbus.source.choice.content import (
+    CONTENT_BYTES_MAX,
+    GTID_EVENTS,
+    SampleReader,
+    TransactionSample,
+)
 from kingbus.source.choice.history import position_at
 
 READ_BYTES: Final = 256 << 10
@@ -44,7 +49,7 @@ _EVENT_BYTES_MAX: Final = 2 * CONTENT_BYTES_MAX
 _REQUEST_CODES: Final = frozenset((1236, 1773))
 """Errors about what a dump asks for. The session's dump asks for something else."""
 
-Stored: TypeAlias = tuple[Witness, FileRow]
+Stored: TypeAlias = tuple[TransactionSample, FileRow]
 """A stored transaction and its file."""
 
 
@@ -52,7 +57,7 @@ Stored: TypeAlias = tuple[Witness, FileRow]
 
 
 async def last_stored(
-    log: ChannelLog, counts: Callable[[Witness], bool] = lambda _witness: True
+    log: ChannelLog, counts: Callable[[TransactionSample], bool] = lambda _sample: True
 ) -> Stored | None:
     """The last visible transaction with a GTID that `counts`, and its file; None if there is none
     among the last thousand.
@@ -67,9 +72,9 @@ async def last_stored(
                     return None
                 starts = batch.transaction_packets
                 for packet in reversed(starts[starts < row.row.packets][-left:].tolist()):
-                    witness, left = _stored_at(batch, packet, row, file), left - 1
-                    if counts(witness):
-                        return witness, file
+                    sample, left = _stored_at(batch, packet, row, file), left - 1
+                    if counts(sample):
+                        return sample, file
                 if not left:
                     return None
             if row.row.start_position <= max(file.start_position, file.cut_position):
@@ -95,15 +100,15 @@ async def find_stored(log: ChannelLog, uuid: bytes, tag: str, number: int) -> St
             if row.row.file != file.ordinal:
                 return None
             if gtids_of(row.row.gtids).contains_gtid(uuid, tag, number):
-                witness = await _in_row(log, row, file, (uuid, tag, number))
-                return None if witness is None else (witness, file)
+                sample = await _in_row(log, row, file, (uuid, tag, number))
+                return None if sample is None else (sample, file)
         after = rows[-1].index
     return None
 
 
 async def _in_row(
     log: ChannelLog, row: Row, file: FileRow, gtid: tuple[bytes, str, int]
-) -> Witness | None:
+) -> TransactionSample | None:
     batch = await _batch(log, row)
     if batch is None:
         return None
@@ -123,16 +128,16 @@ async def _batch(log: ChannelLog, row: Row) -> ServedBatch | None:
         return None
 
 
-def _stored_at(batch: ServedBatch, first: int, row: Row, file: FileRow) -> Witness:
+def _stored_at(batch: ServedBatch, first: int, row: Row, file: FileRow) -> TransactionSample:
     """The transaction that begins with this packet, as far as the batch has it."""
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-    reader = WitnessReader(
+    reader = SampleReader(
         _bare(batch.event(first), crc_bytes), server_version=file.start.server_version
     )
     for packet in range(first + 1, row.row.packets):
         if batch.goes_on_behind(packet) or not reader.take(_bare(batch.event(packet), crc_bytes)):
             break
-    return reader.witness
+    return reader.sample
 
 
 def _bare(event: bytes | memoryview, crc_bytes: int) -> bytes:
@@ -147,7 +152,7 @@ def _bare(event: bytes | memoryview, crc_bytes: int) -> bytes:
 class Shown:
     """What a server has sent when it was asked for a transaction."""
 
-    witness: Witness | None = None
+    sample: TransactionSample | None = None
     """None if it did not send that one."""
     before: GtidSet = field(default_factory=GtidSet)
     """Transactions that come before it in the server's binary log: of MySQL those that were asked
@@ -157,7 +162,7 @@ class Shown:
 
 
 def ask_for(
-    stored: Witness, info: SourceInfo, executed: GtidSet, *, server_id: int, also: GtidSet
+    stored: TransactionSample, info: SourceInfo, executed: GtidSet, *, server_id: int, also: GtidSet
 ) -> tuple[str | None, int, bytes]:
     """A dump that starts with this transaction and ends at the end of the log. MySQL sends the
     transactions in `also` too, wherever they are.
@@ -192,7 +197,9 @@ def _before(uuid: bytes, number: int, info: SourceInfo, executed: GtidSet) -> Po
     return Position(last)
 
 
-async def read_shown(connection: SourceConnection, expected: Witness, shown: Shown) -> None:
+async def read_shown(
+    connection: SourceConnection, expected: TransactionSample, shown: Shown
+) -> None:
     """Fill `shown` from a dump that `ask_for` has asked for; it stays valid if this is cancelled.
 
     Raises SourceUnreachableError if the dump breaks off, and SourceRefusedError if the user may not
@@ -200,7 +207,7 @@ async def read_shown(connection: SourceConnection, expected: Witness, shown: Sho
     """
     packets = _Packets(connection, expected)
     crc_bytes, version = 0, ""
-    reader: WitnessReader | None = None
+    reader: SampleReader | None = None
     while (payload := await packets.next())[:1] == b"\0":
         if len(payload) <= HEADER_BYTES:
             raise MalformedEventError(f"an event of {len(payload) - 1} bytes")
@@ -214,9 +221,9 @@ async def read_shown(connection: SourceConnection, expected: Witness, shown: Sho
         elif event[4] == EventType.GTID_LIST:
             shown.before.update(decode_gtid_list(event, crc_bytes=crc_bytes))
         elif event[4] in GTID_EVENTS:
-            found = Witness(event=_bare(event, crc_bytes))
+            found = TransactionSample(event=_bare(event, crc_bytes))
             if found.gtid == expected.gtid:
-                reader = WitnessReader(found.event, server_version=version)
+                reader = SampleReader(found.event, server_version=version)
             elif found.gtid[:2] == expected.gtid[:2] and found.gtid[2] > expected.gtid[2]:
                 shown.refusal = f"it sent {found} instead"
                 return
@@ -227,13 +234,13 @@ async def read_shown(connection: SourceConnection, expected: Witness, shown: Sho
     elif reader is None:
         shown.refusal = "it sent nothing"
     else:
-        shown.witness = reader.witness
+        shown.sample = reader.sample
 
 
 class _Packets:
     """The packets of a dump. Of an event with several, only the first is returned."""
 
-    def __init__(self, connection: SourceConnection, expected: Witness) -> None:
+    def __init__(self, connection: SourceConnection, expected: TransactionSample) -> None:
         self._connection = connection
         self._wanted = expected
         self._data = bytearray()
@@ -265,7 +272,7 @@ class _Packets:
             await trio.lowlevel.checkpoint()
 
 
-def _refusal(packet: bytes, address: str, expected: Witness) -> str:
+def _refusal(packet: bytes, address: str, expected: TransactionSample) -> str:
     """The text of an ERR packet about this one dump; raises for any other."""
     code, state, text = error_fields(packet)
     reason = f"{address}: {expected} could not be compared: {text} (error {code})"

@@ -3,7 +3,7 @@
 | module | contains |
 |---|---|
 | `watch` | changes at the source |
-| `lookout`, `group_role` | the other servers, and a group's members |
+| `monitor`, `group_role` | the other servers, and a group's members |
 | `login_check` | whether the source would accept the next login |
 | `lapses` | how many commits were confirmed without semi-sync |
 """

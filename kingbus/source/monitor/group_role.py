@@ -17,7 +17,7 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import PRIMARY, SECONDARY, Group
 from kingbus.servers.server_info import POSITION
 from kingbus.source.choice.candidates import CHECK_SECONDS_MAX
-from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.decision import Context
 from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
@@ -142,7 +142,7 @@ class Following:
         # The source has just named this member, which the log may not have yet.
         login, examined = Login(config=config, address=address, is_trusted=True), None
         with trio.move_on_after(CHECK_SECONDS_MAX):
-            examined = await self._inquiry.examine(login, lambda: Occasion(is_better_member=True))
+            examined = await self._inquiry.examine(login, lambda: Context(is_better_member=True))
         if examined is None:
             return f"{address}: no answer within {CHECK_SECONDS_MAX:.0f} s"
         info, decision = examined.report.info, examined.decision

@@ -1,6 +1,6 @@
 """Whether the source would accept the receiver's next login. Pure.
 
-A dump outlives a change of its user's password, a lock and a revoked privilege. The lookout logs
+A dump outlives a change of its user's password, a lock and a revoked privilege. The monitor logs
 in anew for each poll, so it finds out first. This module remembers a refusal, and decides when to
 try again.
 """

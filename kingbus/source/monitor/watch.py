@@ -159,7 +159,7 @@ class SourceWatch:
             min(ASK_SECONDS, GROUP_SECONDS) if is_member else ASK_SECONDS
         )
         config = self._relay.state.source_config
-        with_semi_sync = True  # without a promise to check, its settings are asked for only once
+        with_semi_sync = True  # without a guarantee to check, its settings are asked for only once
         while True:
             await self._pulsed(await connection.pulse(with_semi_sync=with_semi_sync))
             with_semi_sync = config is not None and config.semi_sync

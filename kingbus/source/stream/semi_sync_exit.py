@@ -17,13 +17,13 @@ from kingbus.servers.server_info import SourceUnreachableError
 WAKE_SECONDS: Final = 0.05
 """Not shorter: a wake-up just before the new dump is registered would be the last, and the thread
 would then sleep for a second."""
-PARTING_SECONDS_MAX: Final = 1.5
+HANDOFF_SECONDS_MAX: Final = 1.5
 """There may be no next leader."""
 NOTHING: Final = acknowledgement("", 0)
 """A position before every binlog file, so it acknowledges no transaction."""
 
 
-class Parting:
+class Handoff:
     """The connections of one receiver that are being ended. They run in `nursery`."""
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class Parting:
 
 async def _part(connection: SourceConnection, ended: trio.Event) -> None:
     try:
-        with trio.move_on_after(PARTING_SECONDS_MAX), suppress(SourceUnreachableError):
+        with trio.move_on_after(HANDOFF_SECONDS_MAX), suppress(SourceUnreachableError):
             while True:
                 await trio.sleep(WAKE_SECONDS)
                 await connection.send(NOTHING)

@@ -37,10 +37,10 @@ from kingbus.security.authority import Lineage, Trust
 from kingbus.security.secrets import ClusterSecret
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
 from kingbus.source.choice.candidates import Candidates, Compared
-from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.decision import Context
 from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.monitor.lookout import Link
+from kingbus.source.monitor.monitor import SessionState
 from kingbus.state import command as codec
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.at_rest import AtRestStatus
@@ -291,10 +291,10 @@ class FakeComparison(Candidates):
         self.known: list[Compared] = []
         self.later: list[list[Compared]] = []
 
-    async def compare(self, logins: Iterable[Login], occasion: Occasion) -> list[Compared]:
+    async def compare(self, logins: Iterable[Login], context: Context) -> list[Compared]:
         self.asked.append([each.address for each in logins])
         if not self.known:
-            return await super().compare(logins, occasion)
+            return await super().compare(logins, context)
         found = [each for each in self.known if each.address in self.asked[-1]]
         if self.later:
             self.known = self.later.pop(0)
@@ -390,8 +390,8 @@ class FakeReceiver:
         assert self.holds
         await self.halts()
 
-    def link(self) -> Link:
-        return Link(failures=1)
+    def link(self) -> SessionState:
+        return SessionState(failures=1)
 
     async def _connect(self, address: str, *, password: Any, **_: object) -> FakeConnection:
         self.checked.append((address, password.reveal()))

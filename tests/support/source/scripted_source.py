@@ -23,7 +23,7 @@ from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.replicas.server.served_properties import ClusterIdentity
 from kingbus.replicas.wire.streams import SendingSink
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret
-from kingbus.source.monitor.lookout import Pace
+from kingbus.source.monitor.monitor import Pace
 from kingbus.source.receiver import Receiver, Timings
 from tests.support.events import BinlogFile, query
 from tests.support.replicas.served_properties import MemorySource

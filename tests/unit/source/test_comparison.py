@@ -8,7 +8,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import Group
 from kingbus.source.choice.candidates import Compared, best_first, compared
-from kingbus.source.choice.decision import Known, Occasion, Proof, Report, decide
+from kingbus.source.choice.decision import Context, Known, Proof, ServerReport, decide
 from kingbus.source.choice.history import lacking
 from kingbus.source.choice.inquiry import Examined
 from kingbus.state.relay_state import RelayState
@@ -35,8 +35,8 @@ def judge(
         needed=state.executed if had is None else had,
         is_empty=False,
     )
-    report = Report(address=told.address, info=told, is_attached=is_replica, proof=Proof())
-    decision = decide(known, report, Occasion(is_failover=True))
+    report = ServerReport(address=told.address, info=told, is_attached=is_replica, proof=Proof())
+    decision = decide(known, report, Context(is_failover=True))
     return compared(Examined(known=known, report=report, decision=decision))
 
 

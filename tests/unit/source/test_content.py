@@ -5,8 +5,8 @@ import pytest
 from kingbus.binlog.event_types import EventType
 from kingbus.source.choice.content import (
     CONTENT_BYTES_MAX,
-    Witness,
-    WitnessReader,
+    SampleReader,
+    TransactionSample,
     fingerprint_of,
     has_fingerprint,
     is_another,
@@ -33,12 +33,12 @@ def rows(
     ]
 
 
-def read(parts: list, *, time: int = 1_700_000_000, version: str = "5.7.44") -> Witness:
+def read(parts: list, *, time: int = 1_700_000_000, version: str = "5.7.44") -> TransactionSample:
     file = BinlogFile("bin.000001", version=OLD, created=time).transaction(bytes(16), 1, parts)
     first, *rest = (each.event[:-4] for each in file.events)
-    reader = WitnessReader(first, server_version=version)
+    reader = SampleReader(first, server_version=version)
     all(map(reader.take, rest))
-    return reader.witness
+    return reader.sample
 
 
 def statement(text: bytes) -> list:
@@ -61,7 +61,9 @@ STORED = [BEGIN, *rows(b"row1row2"), XID]
         (read(STORED, time=1_700_000_005), True),
     ],
 )
-def test_rows_are_compared_by_table_values_and_time(found: Witness, is_other: bool) -> None:
+def test_rows_are_compared_by_table_values_and_time(
+    found: TransactionSample, is_other: bool
+) -> None:
     assert is_another(read(STORED), found, is_origin=False) == is_other
 
 
@@ -109,7 +111,7 @@ def test_what_may_be_replaced_by_an_empty_transaction_without_a_word() -> None:
         (read([BEGIN, XID]), False),
     ],
 )
-def test_a_fingerprint_finds_a_transaction_again(found: Witness, is_same: bool) -> None:
+def test_a_fingerprint_finds_a_transaction_again(found: TransactionSample, is_same: bool) -> None:
     fingerprint = fingerprint_of(read(STORED))
     assert has_fingerprint(found, fingerprint) == is_same
     assert b"row1" not in fingerprint.SerializeToString()

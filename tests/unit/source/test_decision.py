@@ -18,12 +18,12 @@ from kingbus.servers.group import Group
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
 from kingbus.source.choice.decision import (
     RULES,
+    Context,
     Decision,
     Former,
     Known,
-    Occasion,
     Proof,
-    Report,
+    ServerReport,
     decide,
     is_on_purpose,
     missing_at,
@@ -59,7 +59,7 @@ def asked(
     domains: frozenset[int] = frozenset(),
     is_attached: bool = False,
     proof: Proof | None = SAME,
-    **occasion: Any,
+    **context: Any,
 ) -> Decision:
     """The relay has `has`, and pulls from `source`."""
     executed = GtidSet.parse(has) if isinstance(has, str) else has
@@ -81,13 +81,13 @@ def asked(
         live_domains=domains,
         differing={differing: HistoryDiffers(source_uuid=differing, reason="x")},
     )
-    report = Report(address=told.address, info=told, is_attached=is_attached, proof=proof)
-    return decide(known, report, Occasion(**occasion))
+    report = ServerReport(address=told.address, info=told, is_attached=is_attached, proof=proof)
+    return decide(known, report, Context(**context))
 
 
 def failed(error: Exception) -> Decision:
     known = Known(config=SourceConfig(), choice=SourceChoice())
-    return decide(known, Report(address="a:1", failure=error), Occasion())
+    return decide(known, ServerReport(address="a:1", failure=error), Context())
 
 
 REPLACED = {"source": B, "choice": {"reason": "failover", "retired": [{"server_uuid": A}]}}
@@ -103,15 +103,15 @@ EXAMPLES = {
     "loop": lambda: asked(server(A), is_attached=True),
     "second-writer": lambda: asked(server(A, f"{A}:1-6"), **REPLACED),
     "stranded": lambda: asked(server(A, f"{A}:1-6", read_only=True), **REPLACED),
-    "filtered": lambda: asked(server(B), choice=FILTERED, standing="lost"),
+    "filtered": lambda: asked(server(B), choice=FILTERED, health="lost"),
     "ahead": lambda: asked(
         server(C, f"{A}:1-5,{B}:1", read_only=True),
-        standing="doubtful",
+        health="doubtful",
         is_stalled=True,
         former=Former(address="a:1", info=server(A, read_only=True)),
     ),
-    "retired": lambda: asked(server(A), **REPLACED, standing="lost"),
-    "standby": lambda: asked(server(B, read_only=True), standing="lost"),
+    "retired": lambda: asked(server(A), **REPLACED, health="lost"),
+    "standby": lambda: asked(server(B, read_only=True), health="lost"),
     "on-record": lambda: asked(server(A), differing=A),
     "gap": lambda: asked(server(A, f"{A}:1-9", f"{A}:1-7")),
     "errant": lambda: asked(server(B, f"{A}:1-5,{B}:1", read_only=True), **NAMED),
@@ -127,10 +127,10 @@ EXAMPLES = {
     "abandoned": lambda: asked(server(B), **NAMED, proof=Proof(abandoned=str(ONE))),
     "unproven": lambda: asked(server(B), **NAMED, proof=Proof(refusal="no")),
     "peer": lambda: asked(
-        server(B, read_only=True), choice={"is_replica": True}, standing="doubtful"
+        server(B, read_only=True), choice={"is_replica": True}, health="doubtful"
     ),
-    "moved": lambda: asked(server(B, address="a:1"), standing="doubtful"),
-    "promoted": lambda: asked(server(B), standing="lost"),
+    "moved": lambda: asked(server(B, address="a:1"), health="doubtful"),
+    "promoted": lambda: asked(server(B), health="lost"),
     "failover": lambda: asked(server(A), **REPLACED, **NAMED),
     "source": lambda: asked(server(A), proof=None, resumes=True),
 }
@@ -153,7 +153,7 @@ def test_each_row_of_the_manual_has_a_case(code: str, action: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("told", "standing", "is_taken"),
+    ("told", "health", "is_taken"),
     [
         (server(B), "lost", True),
         (server(B), "doubtful", False),
@@ -167,28 +167,28 @@ def test_each_row_of_the_manual_has_a_case(code: str, action: str) -> None:
         (server(B, read_only=True, replication="none"), "lost", False),
     ],
 )
-def test_only_a_promoted_server_takes_over(told: SourceInfo, standing: str, is_taken: bool) -> None:
-    assert asked(told, standing=standing).pulls == is_taken
+def test_only_a_promoted_server_takes_over(told: SourceInfo, health: str, is_taken: bool) -> None:
+    assert asked(told, health=health).pulls == is_taken
 
 
 def test_a_retired_server_returns_only_after_it_has_followed_its_successor() -> None:
     later = f"{A}:1-5,{B}:1"
-    assert asked(server(A, later), **REPLACED, has=later, standing="lost").code == "promoted"
-    assert asked(server(A), **REPLACED, has=later, standing="lost").code == "retired"
+    assert asked(server(A, later), **REPLACED, has=later, health="lost").code == "promoted"
+    assert asked(server(A), **REPLACED, has=later, health="lost").code == "retired"
     # The successor's first transaction arrives while the retired server is being asked.
-    assert not asked(server(A), **REPLACED, has=later, had=f"{A}:1-5", standing="lost").pulls
-    assert asked(server(A, f"{A}:1-6"), **REPLACED, standing="demoted").code == "second-writer"
+    assert not asked(server(A), **REPLACED, has=later, had=f"{A}:1-5", health="lost").pulls
+    assert asked(server(A, f"{A}:1-6"), **REPLACED, health="demoted").code == "second-writer"
     by_itself = {"reason": "promoted", "retired": [{"server_uuid": A}]}
-    assert asked(server(A, f"{A}:1-6"), source=B, choice=by_itself, standing="demoted").pulls
+    assert asked(server(A, f"{A}:1-6"), source=B, choice=by_itself, health="demoted").pulls
 
 
 def test_a_replica_stands_in_only_for_a_replica_and_without_semi_sync() -> None:
     reader, on_purpose = server(B, read_only=True, replication="running"), {"is_replica": True}
-    assert asked(reader, choice=on_purpose, standing="lost").code == "peer"
+    assert asked(reader, choice=on_purpose, health="lost").code == "peer"
     assert asked(reader, choice=on_purpose, is_stalled=True).code == "peer"
     assert not asked(reader, choice=on_purpose).pulls
-    assert not asked(reader, choice=on_purpose, config={"semi_sync": True}, standing="lost").pulls
-    assert not asked(reader, choice=on_purpose, standing="lost", is_attached=True).pulls
+    assert not asked(reader, choice=on_purpose, config={"semi_sync": True}, health="lost").pulls
+    assert not asked(reader, choice=on_purpose, health="lost", is_attached=True).pulls
 
 
 def test_a_server_is_trusted_without_a_comparison_only_until_it_has_sent_something() -> None:
@@ -203,7 +203,7 @@ def test_a_mariadb_server_that_has_missed_a_whole_domain_is_not_taken() -> None:
     old = server(one, "1-1-100", version="10.11.18-MariaDB")
     relay = {"source": two, "has": "1-1-100,2-2-500", "config": {"flavor": "mariadb"}}
     retired = {"reason": "failover", "retired": [{"server_uuid": one}]}
-    assert asked(old, **relay, choice=retired, standing="lost").code == "retired"
+    assert asked(old, **relay, choice=retired, health="lost").code == "retired"
     assert asked(old, **relay, **NAMED).pulls
     assert asked(old, **relay, **NAMED, domains=frozenset({1, 2})).code == "lagging"
     seeded = replace(old, applied=Position.parse("2-2-500"))
@@ -294,7 +294,7 @@ def test_the_numbers_of_an_accepted_gap_are_no_sign_of_a_second_writer() -> None
 def test_the_relay_leaves_a_demoted_source_that_keeps_up_with_its_successor() -> None:
     both = f"{A}:1-5,{B}:1-2"
     former = Former(address="a:1", info=server(A, both, read_only=True, replication="running"))
-    now = {"has": both, "standing": "demoted", "former": former}
+    now = {"has": both, "health": "demoted", "former": former}
     assert asked(server(B, both), **now).code == "standby"
     assert asked(server(B, both), **now, has_committed=GtidSet.parse(f"{B}:2")).code == "promoted"
 
@@ -380,14 +380,14 @@ class Estate:
         told, source = self.info(at), self.source
         if told is None:
             return failed(SourceUnreachableError("down"))
-        report = Report(
+        report = ServerReport(
             address=told.address, info=told, is_attached=at.upstream is self and not at.is_stopped
         )
-        standing = "doubtful" if source.read_only else "working"
+        health = "doubtful" if source.read_only else "working"
         if source.upstream is not None and not source.is_stopped and not self.choice.is_replica:
-            standing = "demoted"
-        occasion = Occasion(
-            standing=standing if source.is_up else "lost",
+            health = "demoted"
+        context = Context(
+            health=health if source.is_up else "lost",
             is_failover=is_failover,
             is_stalled=True,
             former=Former(
@@ -396,10 +396,10 @@ class Estate:
                 is_attached=source.upstream is self,
             ),
         )
-        decision = decide(known, report, occasion)
+        decision = decide(known, report, context)
         if decision.code == "uncompared":
             report = replace(report, proof=self.proof(at, suspects_of(known, told)))
-            decision = decide(known, report, occasion)
+            decision = decide(known, report, context)
         if decision.pulls:
             self.choice = choice_after(known, report, decision)
         return decision
@@ -504,7 +504,7 @@ def test_a_former_source_that_took_over_again_too_early_is_named() -> None:
     again = server(A, f"{A}:1-6,{B}:1-2")
     has = f"{A}:1-6,{B}:1-3"
 
-    decision = asked(again, **REPLACED, has=has, standing="demoted", config={"semi_sync": True})
+    decision = asked(again, **REPLACED, has=has, health="demoted", config={"semi_sync": True})
 
     assert decision.code == "stray"
     assert "Switch semi-sync off there" in decision.hint
@@ -521,7 +521,7 @@ def test_a_primary_does_not_lack_its_own_commit_that_waits_for_the_relay() -> No
 def test_a_source_keeps_its_role_at_another_address(reason: str, *, was_replica: bool) -> None:
     choice = SourceChoice(address="vip:1", server_uuid=A, reason=reason, is_replica=was_replica)
     known = Known(config=SourceConfig(), choice=choice)
-    report = Report(address="a:1", info=server(A, read_only=True, replication="running"))
+    report = ServerReport(address="a:1", info=server(A, read_only=True, replication="running"))
     moved = choice_after(known, report, Decision(action="change", code="peer"))
     assert (moved.address, moved.is_replica) == ("a:1", was_replica)
     assert not is_on_purpose(replace(known, choice=moved))

@@ -8,7 +8,7 @@ import pytest
 
 from kingbus.mysql import programs
 from kingbus.source.choice import inquiry
-from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.decision import Context
 from kingbus.source.monitor import group_role, watch
 from kingbus.sql import system_variables
 from kingbus.sql.source_list import SourceNode
@@ -95,7 +95,7 @@ async def test_a_group_that_regains_its_majority_needs_no_operator() -> None:
         await pull.until(lambda: pull.receiver.status().code == "cut-off")
         await pull.until_status("connecting", f"{other.address}: it is UNREACHABLE")
         login = inquiry.Login(config=pull.config(first.address), address=first.address)
-        (found,) = await pull.receiver.candidates.compare([login], Occasion(is_failover=True))
+        (found,) = await pull.receiver.candidates.compare([login], Context(is_failover=True))
         assert found.verdict == "unreachable"
         for each in (first, other):
             see(each, [first, other])

@@ -5,7 +5,7 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.source.choice.content import Witness, is_another
+from kingbus.source.choice.content import TransactionSample, is_another
 from kingbus.source.choice.history import (
     HistoryDiffersError,
     differing,
@@ -20,9 +20,9 @@ from kingbus.source.choice.samples import ask_for
 from tests.support.decisions import as_source
 from tests.support.events import OLD
 from tests.support.mariadb_events import some_of_everything
+from tests.support.source.samples import OWN, sample
 from tests.support.source.server_info import OTHER, gtids, mariadb_info, source_info
 from tests.support.source.server_info import UUID as SOURCE
-from tests.support.source.witnesses import OWN, witness
 
 KNOWN = ReceiverSession(source_uuid=SOURCE, epoch=1)
 
@@ -112,15 +112,15 @@ def test_nodes_of_a_galera_cluster_write_under_one_server_id() -> None:
     assert not lost_by(mariadb_info(server_id=1, gtid_executed=now, is_galera=True), had, known)
 
 
-def test_a_witness_says_whose_transaction_it_is() -> None:
+def test_a_sample_says_whose_transaction_it_is() -> None:
     """Of MySQL and of MariaDB."""
-    assert witness().gtid == (OWN, "", 3)
-    assert str(witness()) == f"{SOURCE}:3"
+    assert sample().gtid == (OWN, "", 3)
+    assert str(sample()) == f"{SOURCE}:3"
 
 
-def stamped(original: int, immediate: int | None = None) -> Witness:
+def stamped(original: int, immediate: int | None = None) -> TransactionSample:
     """A GTID event with these times of commit."""
-    event = bytearray(witness(OLD).event[:44])
+    event = bytearray(sample(OLD).event[:44])
     event += bytes(61 - len(event)) if len(event) < 61 else b""
     event[4] = 33
     first = original if immediate is None else immediate
@@ -128,7 +128,7 @@ def stamped(original: int, immediate: int | None = None) -> Witness:
     event[61:] = (first | flag).to_bytes(7, "little")
     if immediate is not None:
         event += original.to_bytes(7, "little")
-    return Witness(event=bytes(event) + b"\xfc\x00\x01")
+    return TransactionSample(event=bytes(event) + b"\xfc\x00\x01")
 
 
 def test_the_original_commit_s_time_is_the_same_everywhere() -> None:
@@ -144,17 +144,17 @@ def test_the_original_commit_s_time_is_the_same_everywhere() -> None:
         (stamped(17), stamped(17, immediate=99), False, False),  # a replica's own event of it
         (stamped(17), stamped(17, immediate=99), True, False),  # it got the transaction back
         (stamped(17), stamped(18, immediate=99), False, True),
-        (witness(OLD), witness(OLD, created=1_800_000_000), True, True),
+        (sample(OLD), sample(OLD, created=1_800_000_000), True, True),
         (
-            witness(OLD),
-            witness(OLD, created=1_800_000_000),
+            sample(OLD),
+            sample(OLD, created=1_800_000_000),
             False,
             False,
         ),  # only its content can tell
     ],
 )
 def test_one_transaction_shows_whether_the_history_is_another(
-    stored: Witness, found: Witness, is_origin: bool, other: bool
+    stored: TransactionSample, found: TransactionSample, is_origin: bool, other: bool
 ) -> None:
     """The server it came from has it byte for byte, others have the time of the commit."""
     assert is_another(stored, found, is_origin=is_origin) is other
@@ -171,7 +171,7 @@ def test_only_what_a_source_has_in_its_files_is_asked_for() -> None:
 def test_a_source_is_asked_for_exactly_one_transaction() -> None:
     """By a set that lacks only it; the dump ends with the log."""
     told, command, body = ask_for(
-        witness(), source_info(), gtids(f"{SOURCE}:1-3"), server_id=7, also=GtidSet()
+        sample(), source_info(), gtids(f"{SOURCE}:1-3"), server_id=7, also=GtidSet()
     )
     assert (told, command) == (None, 0x1E)
     assert body[:6] == bytes.fromhex("0100 07000000")
@@ -181,7 +181,7 @@ def test_a_source_is_asked_for_exactly_one_transaction() -> None:
 def test_mariadb_is_told_the_position_before_it() -> None:
     """The last GTID of the domain before it, whoever wrote it, and the end of the others."""
     events = [each.event for each in some_of_everything().events if each.event[4] == 162]
-    stored = Witness(event=events[-1][:-4])
+    stored = TransactionSample(event=events[-1][:-4])
     key, _, number = stored.gtid
     domain, server = split_key(key)
     before = f"{domain}-77-{number - 1}"

@@ -13,7 +13,7 @@ from kingbus.admin.service import forwarding
 from kingbus.servers.questions import Questions
 from kingbus.source.choice import candidates
 from kingbus.source.choice.candidates import SourceCheckError
-from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.decision import Context
 from kingbus.source.choice.inquiry import Inquiry, Login
 from tests.support.source.scripted_source import PASSWORD, Pull
 
@@ -48,7 +48,7 @@ async def test_so_are_candidates(
 ) -> None:
     began, config = trio.current_time(), pull.config(ADDRESS, connect_timeout=stored)
     (found,) = await pull.receiver.candidates.compare(
-        [Login(config=config, address=ADDRESS)], Occasion()
+        [Login(config=config, address=ADDRESS)], Context()
     )
     assert trio.current_time() - began > seconds - 0.1
     assert found.reason.endswith(f"within {seconds} s") and found.hint

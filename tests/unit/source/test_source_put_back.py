@@ -120,7 +120,7 @@ async def test_what_other_servers_gave_back_hides_nothing() -> None:
         assert pull.node.state.differing.against(SOURCE_UUID)
 
 
-async def test_the_ways_on_are_those_of_the_channel() -> None:
+async def test_the_remedies_are_those_of_the_channel() -> None:
     """Without its name the commands would be about the default channel's source."""
     file = file_of(ALL)
     source = source_with(file, "1-5")

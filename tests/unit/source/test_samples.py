@@ -9,11 +9,11 @@ from kingbus.mysql.packet import encode_payload
 from kingbus.replicas.dump.request import DumpRefusedError
 from kingbus.servers.server_info import SourceRefusedError, SourceUnreachableError
 from kingbus.source.choice import inquiry
-from kingbus.source.choice.decision import Occasion
+from kingbus.source.choice.decision import Context
 from kingbus.source.choice.samples import Shown, read_shown
 from tests.support.source.restored_source import ALL, OTHER, file_of, now_has, source_with
+from tests.support.source.samples import sample
 from tests.support.source.scripted_source import SOURCE_UUID, ScriptedSource, pulling
-from tests.support.source.witnesses import witness
 
 KILLED = DumpRefusedError(1317, "70100", "Query execution was interrupted")
 SAME_UUID = "A replica with the same server_uuid/server_id as this replica has connected"
@@ -52,22 +52,22 @@ def refusal(code: int, text: str = "no") -> bytes:
 )
 async def test_a_dump_that_breaks_off_is_no_answer(data: bytes, error: type[Exception]) -> None:
     with pytest.raises(error, match=f"db:3306: .*{SOURCE_UUID}:3"):
-        await read_shown(Sent(data), witness(), Shown())
+        await read_shown(Sent(data), sample(), Shown())
 
 
 @pytest.mark.parametrize(
     "data",
     [
         encode_payload(b"\xfe\0\0\2\0", 1)[0],
-        encode_payload(b"\0" + witness(number=4).event, 1)[0],
+        encode_payload(b"\0" + sample(number=4).event, 1)[0],
         refusal(1236, PURGED),
         refusal(1235),
     ],
 )
 async def test_a_source_may_not_show_the_transaction(data: bytes) -> None:
     shown = Shown()
-    await read_shown(Sent(data), witness(), shown)
-    assert shown.witness is None and shown.refusal
+    await read_shown(Sent(data), sample(), shown)
+    assert shown.sample is None and shown.refusal
 
 
 class Disturbed(ScriptedSource):
@@ -141,5 +141,5 @@ async def test_another_server_at_the_address_does_not_answer_for_the_source(monk
         await pull.until_whole(file)
         source.instead = instead
         login = inquiry.Login(config=pull.config(source.address), address=source.address)
-        examined = await pull.receiver.inquiry.examine(login, Occasion)
+        examined = await pull.receiver.inquiry.examine(login, Context)
         assert "became another server" in examined.decision.text

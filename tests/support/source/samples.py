@@ -1,17 +1,19 @@
-"""Builds the witness of a transaction."""
+"""Builds the sample of a transaction."""
 
 from uuid import UUID
 
-from kingbus.source.choice.content import Witness
+from kingbus.source.choice.content import TransactionSample
 from tests.support.events import MODERN, BinlogFile, query
 from tests.support.source.server_info import UUID as SOURCE
 
 OWN = UUID(SOURCE).bytes
 
 
-def witness(version: str = MODERN, *, number: int = 3, created: int = 1_700_000_000) -> Witness:
+def sample(
+    version: str = MODERN, *, number: int = 3, created: int = 1_700_000_000
+) -> TransactionSample:
     """The GTID event of a transaction as a server of that version writes it."""
     file = BinlogFile("bin.000001", version=version, created=created).begin()
     at = len(file.events)
     file.transaction(OWN, number, [(2, query(b"CREATE TABLE t (a INT)"))])
-    return Witness(event=file.events[at].event[:-4])
+    return TransactionSample(event=file.events[at].event[:-4])

@@ -22,10 +22,10 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import candidates_of, members_of
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, replica_word
 from kingbus.source.choice.decision import (
+    Context,
     Decision,
     Former,
-    Occasion,
-    Standing,
+    Health,
     awaits_promotion,
     is_on_purpose,
     takes_writes,
@@ -60,7 +60,7 @@ class Pace:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Link:
+class SessionState:
     """The state of the receiver's connection to the chosen source."""
 
     is_running: bool = False
@@ -89,7 +89,7 @@ class Commits:
             self.settled, self.latest, self.seen_at = self.latest.subtract(self.first), own, now
 
 
-class Lookout:
+class Monitor:
     """For one channel; `run` it while the receiver is started on the leader."""
 
     def __init__(
@@ -98,7 +98,7 @@ class Lookout:
         relay: ChannelLog,
         inquiry: Inquiry,
         records: SourceRecords,
-        link: Callable[[], Link],
+        link: Callable[[], SessionState],
         is_full: Callable[[], bool],
         changed: Callable[[], None],
         pace: Pace,
@@ -164,7 +164,7 @@ class Lookout:
 
     # -- what was seen ------------------------------------------------------------------------
 
-    def standing(self, config: SourceConfig) -> Standing:
+    def health(self, config: SourceConfig) -> Health:
         """The health of the chosen source."""
         link, choice = self._link(), self._records.choice(config)
         if link.unanswered >= FAILURES_MAX or link.silent_seconds >= self._pace.lost:
@@ -290,7 +290,7 @@ class Lookout:
                     is_refused = (await self._poll(config, choice, address)).code == "refused"
                     if is_refused and address != choice.address:
                         await trio.sleep(pace.refused)
-            if self.standing(config) != "working" or address in self._ahead_since:
+            if self.health(config) != "working" or address in self._ahead_since:
                 await trio.sleep(pace.troubled)
             else:
                 is_awaited = address != choice.address or self._source is None
@@ -301,7 +301,7 @@ class Lookout:
         self._other_logins.pop(address, None)
 
     def _is_due(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
-        is_working = self.standing(config) == "working"
+        is_working = self.health(config) == "working"
         if self._is_full():
             return False
         check = self._login_check()
@@ -322,7 +322,7 @@ class Lookout:
         registers = address == choice.address and trio.current_time() >= check.privilege_at
         seen = await self._inquiry.examine(
             Login(config=config, address=address),
-            lambda: self._occasion(config, address),
+            lambda: self._context(config, address),
             waits=False,
             registers=registers,
         )
@@ -380,17 +380,17 @@ class Lookout:
         else:
             commits.note(own, now=now, delay=self._pace.doubt)
 
-    def _occasion(self, config: SourceConfig, address: str) -> Occasion:
-        standing, former = self.standing(config), None
-        if self._source is not None and standing != "lost":
+    def _context(self, config: SourceConfig, address: str) -> Context:
+        health, former = self.health(config), None
+        if self._source is not None and health != "lost":
             report = self._source.report
             info = report.info if self._link().is_running else None
             former = Former(address=report.address, info=info, is_attached=report.is_attached)
         since, had = self._ahead_since.get(address, (0.0, -1))
         is_long = trio.current_time() - since >= self._pace.doubt
         is_known = address in self._commits
-        return Occasion(
-            standing=standing,
+        return Context(
+            health=health,
             resumes=self._link().is_running,  # its own session shows the source's history
             is_stalled=is_long and had == self._relay.state.executed.count(),
             has_committed=self._commits[address][1].settled if is_known else GtidSet(),
@@ -411,6 +411,6 @@ def _note_login(check: LoginCheck, seen: Examined, *, with_privilege: bool) -> N
 
 
 def divergence(address: str, decision: Decision) -> Problem:
-    """The ways on may lose data, so the action has all of them."""
+    """The remedies may lose data, so the action has all of them."""
     text = decision.text if address in decision.text else f"{address}: {decision.text}"
     return Problem(code=decision.problem, subject=address, text=text, action=decision.advice)
