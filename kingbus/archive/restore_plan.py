@@ -17,8 +17,9 @@ from kingbus.archive.errors import ArchiveError
 from kingbus.archive.origin import numbered, unpacked
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.units import format_size
+from kingbus.mysql.versions import flavor_of
 from kingbus.pb.command_pb2 import FilteredReplica, ReceiverSession
-from kingbus.servers.server_info import GTID, flavor_of
+from kingbus.servers.server_info import GTID
 from kingbus.state.backups import Backup
 from kingbus.state.by_position import has_only_gtids, passed_on
 

@@ -645,3 +645,10 @@ def format_gtid(uuid: bytes, tag: str, number: int) -> str:
         domain, server = split_key(uuid)
         return f"{domain}-{server}-{number}"
     return f"{UUID(bytes=uuid)}:{tag}:{number}" if tag else f"{UUID(bytes=uuid)}:{number}"
+
+
+def each_gtid(gtids: GtidSet) -> Iterator[str]:
+    """Yield the GTIDs of a small set one by one."""
+    for uuid, tag, first, last in gtids.runs():
+        for number in range(first, last + 1):
+            yield format_gtid(uuid, tag, number)

@@ -2,7 +2,6 @@
 
 import math
 import os
-import re
 from typing import Annotated
 
 import typer
@@ -13,6 +12,7 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import seconds_of
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, TokenFile
 from kingbus.cli.common.output import complain, say
+from kingbus.mysql.versions import version_of
 
 replica_group = typer.Typer(name="replica", help="Replicas of the relay.", no_args_is_help=True)
 
@@ -141,12 +141,13 @@ def _statements(
     password = os.environ.get("KINGBUS_SERVER_PASSWORD") or PASSWORD
     if replica_version.isdecimal():
         replica_version += ".0"
-    if replica_version and not re.search(r"\d+\.\d+|(?i:mariadb)", replica_version):
+    named = version_of(replica_version)
+    if replica_version and not (named.numbers or named.is_mariadb):
         raise UsageError(f"--replica-version {replica_version} is no version", hint=_VERSION_HINT)
     if replica_version == "8.0":
         complain(f"kingbus: 8.0 is taken as its first release; {_VERSION_HINT}")
     version = replica_version or sources["version"]
-    if "mariadb" in version.lower() and sources["flavor"] != MARIADB:
+    if version_of(version).is_mariadb and sources["flavor"] != MARIADB:
         raise UsageError(
             "MariaDB does not know the GTIDs of a MySQL source",
             hint="attach it by file and position, as its backup names them",
@@ -159,7 +160,7 @@ def _statements(
     if net_timeout is not None:
         if net_timeout < 1:
             raise UsageError("--net-timeout must be at least 1s")
-        scope = "GLOBAL" if dialect.is_mariadb or dialect.version < (8,) else "PERSIST"
+        scope = dialect.lasting_scope
         settings = [f"SET {scope} {dialect.net_timeout} = {net_timeout}"]
         word = "SOURCE" if attach.startswith("CHANGE REPLICATION") else "MASTER"
         attach += f", {word}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"

@@ -1,11 +1,11 @@
 """What the source suffers while the receiver is away, and whether it could return. Pure."""
 
-import re
 from collections.abc import Mapping
 from typing import Final
 
 from kingbus.api_types import SyncerStatusData
 from kingbus.health.summary import duration
+from kingbus.mysql.versions import version_of
 from kingbus.problems import NEXT_LOGIN_FAILS
 
 COMMITS_WAIT: Final = "commits at the source wait for the relay"
@@ -30,11 +30,10 @@ def waiting_commits(source: SyncerStatusData) -> str:
 
 def release(source: SyncerStatusData) -> str:
     """How to let waiting commits go on without the relay."""
-    version = source.get("source_version") or ""
-    numbers = tuple(map(int, re.findall(r"\d{1,9}", version)[:3])) or _NEW_NAMES
-    is_old = numbers < _NEW_NAMES or "mariadb" in version.lower()
+    version = version_of(source.get("source_version") or "")
+    is_old = version.is_mariadb_or_before(*_NEW_NAMES)
     statement = f"`SET GLOBAL rpl_semi_sync_{'master' if is_old else 'source'}_enabled = OFF`"
-    if not is_old and numbers < _ONLY_NEW_NAMES:
+    if not is_old and not version.is_mysql_from(*_ONLY_NEW_NAMES):
         statement += " (with the older plugin: rpl_semi_sync_master_enabled)"
     return f"To commit without the relay meanwhile, at the source: {statement}"
 

@@ -8,5 +8,6 @@
 | `answers` | a server's answers, as a client reads them |
 | `packet`, `compression`, `wire` | packets, compressed frames, integers and strings |
 | `errors`, `constants` | MySQL's errors, and its other numbers and names |
+| `versions` | a server's release and flavor, from the name of its version |
 | `memory` | the limit of memory for all clients |
 """

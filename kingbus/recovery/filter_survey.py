@@ -17,6 +17,7 @@ from kingbus.filtering.statements import Action, Verdict, judge
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.dependents import read_from
+from kingbus.recovery.plan import LEFT_OUT_MAX
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
@@ -24,7 +25,6 @@ from kingbus.relay.served_rows import Readable, Row
 from kingbus.search.criteria import Criteria
 from kingbus.search.prefilter import Relevant
 from kingbus.search.scanner import events_in
-from kingbus.servers.dialect import LEFT_OUT_MAX
 from kingbus.statements.programs import program_of
 from kingbus.statements.query_events import Query
 from kingbus.statements.statement import ALL_TABLES, statement_of

@@ -21,6 +21,8 @@ from kingbus.state.by_position import gtids_by_position
 from kingbus.state.gaps import before_files
 from kingbus.texts import plain
 
+LEFT_OUT_MAX: Final = 100
+"""The most transactions that one recovery leaves out: there are statements for each."""
 TRANSACTIONS_A_SECOND: Final = 2000
 """Small transactions that a server with two processors and durable settings applies in parallel."""
 BYTES_A_SECOND: Final = 20 << 20

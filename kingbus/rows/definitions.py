@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from kingbus.mysql.versions import version_of
 from kingbus.rows.errors import InexactError
 
 Ask = Callable[[str, tuple[str, ...]], Iterable[Sequence[Any]]]
@@ -97,7 +98,7 @@ def definitions(ask: Ask, schema: str, name: str, *, is_mariadb: bool) -> list[D
                 octets=int(octets or 0),
                 precision=int(precision or 0),
                 scale=None if scale is None else int(scale),
-                mysql_version=() if is_mariadb else tuple(map(int, version.split(".")[:2])),
+                mysql_version=() if is_mariadb else version_of(version).series,
             )
         )
     if engine != "MEMORY":  # whose hash indexes need no column

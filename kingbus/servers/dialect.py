@@ -1,13 +1,11 @@
-"""The SQL that brings a restored server to the end of a recovery, in its version's syntax."""
+"""The replication statements and variables of each flavor and version."""
 
-import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
-from kingbus.inputs.addresses import Address
+from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
+from kingbus.mysql.versions import version_of
 from kingbus.texts import sql_string
 
 HOST: Final = "<host>"
@@ -15,16 +13,14 @@ USER: Final = "<user>"
 PASSWORD: Final = "<password>"
 """Placeholders for values that are unknown here."""
 
-LEFT_OUT_MAX: Final = 100
-"""The most transactions that one recovery leaves out: there are statements for each."""
-
 _CHANGE_SOURCE: Final = (8, 0, 23)
 _START_REPLICA: Final = (8, 0, 22)
 _REPLICA_VARIABLES: Final = (8, 0, 26)
 _RESET_BINARY_LOGS: Final = (8, 2)
 _CACHING_PASSWORDS: Final = (8, 0, 4)
 _SOURCE_LISTS: Final = (8, 0, 23)
-_ADDS_PURGED: Final = (8, 0)
+_PERSISTS: Final = (8,)
+_ASSUMED: Final = (8, 4, 0)
 _CHANNELS: Final = (5, 7)
 
 
@@ -38,13 +34,26 @@ class Dialect:
     @classmethod
     def of(cls, flavor: str, version: str) -> "Dialect":
         """`version` is what the server calls itself, as `8.4.6-log`."""
-        found = re.search(r"(\d+)\.(\d+)(?:\.(\d+))?", version.removeprefix("5.5.5-"))
-        numbers = tuple(int(number or 0) for number in found.groups()) if found else (8, 4, 0)
-        return cls(flavor=flavor or MYSQL, version=numbers)
+        return cls(flavor=flavor or MYSQL, version=version_of(version).numbers or _ASSUMED)
+
+    @classmethod
+    def of_server(cls, version: str) -> "Dialect":
+        """Take the flavor, too, from what a server calls itself."""
+        return cls.of(version_of(version).flavor, version)
 
     @property
     def is_mariadb(self) -> bool:
         return self.flavor == MARIADB
+
+    @property
+    def can_persist(self) -> bool:
+        """Whether it has SET PERSIST."""
+        return not self.is_mariadb and self.version >= _PERSISTS
+
+    @property
+    def lasting_scope(self) -> str:
+        """The scope of SET that lasts longest."""
+        return "PERSIST" if self.can_persist else "GLOBAL"
 
     @property
     def _replica(self) -> str:
@@ -160,93 +169,3 @@ class Dialect:
 
 
 quoted: Final = sql_string
-
-
-def each_gtid(gtids: GtidSet) -> Iterable[str]:
-    """The GTIDs of a small set, one by one."""
-    for uuid, tag, first, last in gtids.runs():
-        for number in range(first, last + 1):
-            yield format_gtid(uuid, tag, number)
-
-
-def by_hand(
-    dialect: Dialect,
-    *,
-    start: GtidSet,
-    end: GtidSet,
-    stops: Sequence[tuple[GtidSet, GtidSet]],
-    node: Address | None,
-    following: str = "",
-    tells_start: bool = False,
-) -> list[str]:
-    """The statements of a complete recovery with an ordinary replication user, to be executed one
-    by one.
-
-    `stops` has each transaction that is left out, in the order of the log, after what was executed
-    before it. `following` is the first transaction after the end, if known, because parallel
-    workers can stop before a transaction but not after one. With `tells_start` the server may not
-    know what its backup contains.
-    """
-    host, port = (node.host, node.port) if node is not None else (HOST, 3306)
-    attach = dialect.attach(host, port, USER, PASSWORD)
-    tells_start = tells_start and bool(start)
-    if dialect.is_mariadb:
-        found = _by_hand_mariadb(dialect, start, end, stops, attach)
-        # In strict mode the GTIDs of loading a dump would collide with those that follow.
-        forget = f"EXECUTE IMMEDIATE IF(@@GLOBAL.log_bin, {quoted(dialect.forget)}, 'DO 0')"
-        return [forget, *found] if tells_start and found else found
-    needed = end.subtract(start)
-    statements = _telling(dialect, start) if tells_start and needed else []
-    for _, gtid in stops:
-        needed = needed.subtract(gtid)
-        for name in each_gtid(gtid):
-            statements += dialect.leave_out(name)
-    if not needed:
-        return statements
-    until = f"SQL_AFTER_GTIDS={quoted(str(needed))}"
-    if following:
-        until = f"SQL_BEFORE_GTIDS={quoted(following)}"
-    return [
-        *statements,
-        attach,
-        f"{dialect.start} UNTIL {until}",
-        f"SELECT WAIT_FOR_EXECUTED_GTID_SET({quoted(str(end))})",
-        dialect.stop,
-        dialect.detach,
-    ]
-
-
-def _telling(dialect: Dialect, start: GtidSet) -> list[str]:
-    """A server asks for all that is not in its own set. Before 8.0 nothing can be added to that."""
-    if dialect.version < _ADDS_PURGED:
-        return [dialect.forget, f"SET GLOBAL gtid_purged={quoted(str(start))}"]
-    lacked = f"GTID_SUBTRACT({quoted(str(start))}, @@GLOBAL.gtid_executed)"
-    return [f"SET GLOBAL gtid_purged=CONCAT('+', {lacked})"]
-
-
-def _by_hand_mariadb(
-    dialect: Dialect,
-    start: GtidSet,
-    end: GtidSet,
-    stops: Sequence[tuple[GtidSet, GtidSet]],
-    attach: str,
-) -> list[str]:
-    if _position(start) == _position(end):
-        return []
-    statements = [f"SET GLOBAL gtid_slave_pos={_position(start)}", attach]
-    for before, gtid in stops:
-        statements += _until(dialect, before)
-        statements.append(f"SET GLOBAL gtid_slave_pos={_position(before.union(gtid))}")
-    return [*statements, *_until(dialect, end), dialect.detach]
-
-
-def _position(gtids: GtidSet) -> str:
-    return quoted(str(Position.of(gtids)))
-
-
-def _until(dialect: Dialect, end: GtidSet) -> list[str]:
-    return [
-        f"{dialect.start} UNTIL master_gtid_pos={_position(end)}",
-        f"SELECT MASTER_GTID_WAIT({_position(end)})",
-        dialect.stop,
-    ]

@@ -17,6 +17,7 @@ from pymysql.constants import CR
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position
 from kingbus.binlog.mariadb_order import fallen_of, position_in_state
+from kingbus.mysql.versions import flavor_of
 from kingbus.servers import expiry
 from kingbus.servers.group import Group, group_of
 from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, semi_sync_of
@@ -26,7 +27,6 @@ from kingbus.servers.server_info import (
     SourceInfo,
     SourceRefusedError,
     SourceSettings,
-    flavor_of,
     galera_uuid,
     mariadb_uuid,
     owned_set,

@@ -4,11 +4,11 @@ It holds only while the source waits for the relay's acknowledgement, and for no
 instead. Any user may see the variables and status values that show this.
 """
 
-import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus.mysql.versions import version_of
 from kingbus.problems import Problem
 
 SEMI_SYNC_PREFIX: Final = "rpl_semi_sync_"
@@ -213,8 +213,7 @@ def _scope(semi_sync: SemiSync) -> str:
 
 def _word_of(version: str) -> str:
     """What the plugin of a server of this version is called."""
-    numbers = tuple(map(int, re.findall(r"\d{1,9}", version)[:3]))
-    return "source" if numbers >= (8, 0, 26) and "mariadb" not in version.lower() else "master"
+    return "source" if version_of(version).is_mysql_from(8, 0, 26) else "master"
 
 
 def _kept(semi_sync: SemiSync) -> str:

@@ -17,6 +17,7 @@ from kingbus.binlog.mariadb_order import ending_at
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.mysql.compression import Algorithm
+from kingbus.mysql.versions import flavor_of, version_of
 from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig
 from kingbus.servers.group import PRIMARY, Group
 from kingbus.servers.semi_sync import SemiSync
@@ -182,24 +183,14 @@ def unanswered(address: str) -> SourceInfo:
     )
 
 
-def flavor_of(version: str) -> str:
-    """`mysql` or `mariadb`, by a server's version."""
-    return MARIADB if "mariadb" in version.lower() else MYSQL
-
-
-def _is_mysql_from(info: SourceInfo, *release: int) -> bool:
-    numbers = tuple(map(int, re.findall(r"\d{1,9}", info.version)[:3]))
-    return info.flavor == MYSQL and numbers >= release
-
-
 def replica_word(info: SourceInfo) -> str:
     """What this server calls a replica in its statements."""
-    return "REPLICA" if _is_mysql_from(info, 8, 0, 22) else "SLAVE"
+    return "REPLICA" if version_of(info.version).is_mysql_from(8, 0, 22) else "SLAVE"
 
 
 def read_only_statement(info: SourceInfo) -> str:
     """The statement that stops this server's writes as far as possible."""
-    return f"SET GLOBAL {'super_' * _is_mysql_from(info, 5, 7, 8)}read_only = ON"
+    return f"SET GLOBAL {'super_' * version_of(info.version).is_mysql_from(5, 7, 8)}read_only = ON"
 
 
 def kept_seconds(variables: Mapping[str, str]) -> int:
@@ -337,7 +328,7 @@ async def start_file(config: SourceConfig, source: FileQuestions) -> str | None:
 
 
 def lost_way(error: SourceError) -> SourceError | SourceMissesError:
-    """What a stream's error means without GTIDs: after some of them the relay cannot continue."""
+    """In position mode, turn a missing or replaced file into a fatal error."""
     if not isinstance(error, (UnknownFileError, DifferentFileError)):
         return error
     return SourceMissesError(

@@ -13,10 +13,10 @@ import pymysql.cursors
 from pymysql.connections import Connection
 
 from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.mysql.versions import flavor_of
 from kingbus.servers import expiry
 from kingbus.servers.questions import Questions
 from kingbus.servers.semi_sync import SemiSync
-from kingbus.servers.server_info import flavor_of
 
 _VARIABLES: Final = (
     *expiry.VARIABLES,

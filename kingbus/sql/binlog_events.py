@@ -3,7 +3,6 @@
 Events are described as by a MySQL server; of events that are not decoded only the type is shown.
 """
 
-import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
@@ -31,6 +30,7 @@ from kingbus.binlog.table_map import (
 )
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX
 from kingbus.mysql.errors import show_binlog_events_failed
+from kingbus.mysql.versions import version_of
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
 from kingbus.relay.served_rows import Readable
@@ -204,8 +204,7 @@ class _Page:
 
 def _shows_all_flags(version: str) -> bool:
     """Whether a source shows all flags of rows: MySQL from 9 on. Others show only the first."""
-    number = re.match(r"\d+", version)
-    return number is not None and int(number[0]) >= 9 and "mariadb" not in version.lower()
+    return version_of(version).is_mysql_from(9)
 
 
 def _type_name(number: int) -> str:

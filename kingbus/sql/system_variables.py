@@ -5,7 +5,6 @@ that the feature does not exist. That is right for the variables of cloud vendor
 semi-sync if it is disabled. Variables for GTIDs exist only with a source of their own flavor.
 """
 
-import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
@@ -22,6 +21,7 @@ from kingbus.mysql.errors import (
 )
 from kingbus.mysql.memory import Share, value_size
 from kingbus.mysql.resultset import Value
+from kingbus.mysql.versions import version_of
 
 
 class VariableProperties(Protocol):
@@ -310,8 +310,7 @@ class SystemVariables:
     def _has(self, variable: Variable) -> bool:
         match variable.needs:
             case Needs.OLD_MYSQL:
-                version = re.match(r"(\d+)\.(\d+)", self._properties.version)
-                is_old = version is not None and (int(version[1]), int(version[2])) < (8, 3)
+                is_old = version_of(self._properties.version).is_mysql_before(8, 3)
                 return is_old and self._properties.flavor == MYSQL
             case Needs.MYSQL:
                 return self._properties.flavor == MYSQL

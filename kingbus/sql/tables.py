@@ -8,6 +8,7 @@ from kingbus.accounts.users import PROCESS, allows
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.errors import MySQLError, holds_no_tables, not_supported
 from kingbus.mysql.resultset import Column, Value
+from kingbus.mysql.versions import version_of
 from kingbus.sql import server_lists
 from kingbus.sql.server_lists import INFORMATION_SCHEMA
 from kingbus.sql.session import DATABASES, Connections, Session
@@ -175,7 +176,9 @@ def check_tables(query: Select) -> None:
 
 
 def _has_old_tables(session: Session) -> bool:
-    return session.properties.flavor == MARIADB or session.properties.version.startswith("5.")
+    return session.properties.flavor == MARIADB or version_of(
+        session.properties.version
+    ).is_mysql_before(8)
 
 
 def generated_table(

@@ -20,6 +20,7 @@ from kingbus.binlog.events import (
 )
 from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, BytesLike
 from kingbus.binlog.table_map import TRUNCATED, uncompressed
+from kingbus.mysql.versions import version_of
 
 TEXT_BYTES_MAX: Final = 16 << 20
 _SQL_MODE, _CHARSETS, _INVOKER, _DATABASES = 1, 4, 11, 12
@@ -101,7 +102,7 @@ class Query:
         It lists the databases of every change that it runs, somewhere after the character sets.
         The bytes are searched because an unknown variable would hide that list.
         """
-        if not server_version.startswith(("5.6.", "5.7.")):
+        if version_of(server_version).series not in {(5, 6), (5, 7)}:
             return False
         at = status_places(self.status).get(_CHARSETS)
         return at is not None and _DATABASES not in self.status[at + _CHARSETS_BYTES :]

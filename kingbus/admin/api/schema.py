@@ -29,9 +29,9 @@ from kingbus.inputs.addresses import LISTENER_PORT, SOURCE_PORT, Address, Url, c
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_seconds, parse_time
 from kingbus.inputs.values import SOURCE_TLS_MODES, parse_choice, parse_integer, parse_list, quoted
+from kingbus.recovery.plan import LEFT_OUT_MAX
 from kingbus.search.question import transactions
 from kingbus.search.times import parse_time as parse_moment
-from kingbus.servers.dialect import LEFT_OUT_MAX
 from kingbus.state.accounts import ANY_HOST, account_key
 from kingbus.state.backups import BACKUP_NAME
 from kingbus.state.configuration import CHANNEL_NAME, CHANNEL_NAME_IN_WORDS

@@ -20,20 +20,21 @@ from kingbus.admin.recovery.filter_plan import (
     filtered_servers,
     only_data,
 )
-from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, each_gtid
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_time
+from kingbus.recovery.by_hand import by_hand
 from kingbus.recovery.dependence import Dependence
 from kingbus.recovery.dependents import Dependents, Later, find_dependents
-from kingbus.recovery.plan import lacking, one_transaction, plan_recovery, text_of
+from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction, plan_recovery, text_of
 from kingbus.recovery.plan_start import contained_at
 from kingbus.relay.ended_log import EndedState
 from kingbus.relay.served_rows import Readable, ServedState
 from kingbus.search.commit_times import MICROSECONDS
 from kingbus.search.ends import FoundEnd, NothingBeforeError, find_end, find_moment
 from kingbus.search.whole_log import whole_log
-from kingbus.servers.dialect import LEFT_OUT_MAX, Dialect, by_hand, each_gtid
+from kingbus.servers.dialect import Dialect
 from kingbus.state.choice import decoded, written_by
 from kingbus.state.gaps import before_files
 from kingbus.state.relay_state import RelayState

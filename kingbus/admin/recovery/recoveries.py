@@ -36,7 +36,7 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.recovery.plan import PlanRecovery, RecoveryPlanData, plan
 from kingbus.admin.users.capture import check_size
-from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.errors import KingbusError
 from kingbus.inputs.units import parse_time
 from kingbus.log import get_logger
@@ -49,7 +49,6 @@ from kingbus.replicas.nodes.source_nodes import listening
 from kingbus.search.ends import FoundEnd, find_end, find_moment
 from kingbus.search.question import transactions
 from kingbus.search.whole_log import whole_log
-from kingbus.servers.dialect import each_gtid
 from kingbus.state.contents import copy_of
 from kingbus.state.recoveries import recoveries
 from kingbus.state.relay_state import RelayState

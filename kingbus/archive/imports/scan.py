@@ -20,6 +20,7 @@ from kingbus.binlog.ingest import IngestedBatch
 from kingbus.binlog.mariadb_order import fallen_of
 from kingbus.binlog.packet_layout import EVENT_AT
 from kingbus.crc import crc32
+from kingbus.mysql.versions import version_of
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.contents import Contents, contents_of
 from kingbus.relay.served_batch import ServedBatch
@@ -101,7 +102,7 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
         for part in packets.feed(chunk):
             stream.receive(part)
         take(idle=False)
-    if head.description.server_version.startswith("5.6."):  # all others write a second event
+    if version_of(head.description.server_version).series == (5, 6):  # others write two events
         stream.receive(packets.ending())
     take(idle=True)
     if not scan.size:

@@ -28,7 +28,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_POSITION
 from kingbus.binlog.mariadb_gtid import split_key
 from kingbus.binlog.mariadb_order import server_ends
-from kingbus.servers.server_info import flavor_of
+from kingbus.mysql.versions import flavor_of
 from kingbus.texts import shell_word
 
 ROTATION_SECONDS_MAX: Final = 3600

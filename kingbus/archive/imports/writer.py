@@ -30,8 +30,9 @@ from kingbus.archive.store import Store
 from kingbus.archive.verify import faults_of
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.mysql.versions import flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import GTID, POSITION, flavor_of, mariadb_uuid
+from kingbus.servers.server_info import GTID, POSITION, mariadb_uuid
 from kingbus.state.by_position import BY_POSITION, passed_on
 from kingbus.texts import shell_word
 from kingbus.threads import Threads

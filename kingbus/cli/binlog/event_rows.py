@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from kingbus.cli.common.output import say
 from kingbus.inputs.units import format_size
+from kingbus.mysql.versions import version_of
 
 READ_BYTES: Final = 1 << 20
 EVENT_BYTES_MAX: Final = 16 << 20
@@ -50,7 +51,7 @@ def _file_format(read: Read) -> tuple[bool, bool]:
     header = EventHeader.decode(start)
     if header.type == EventType.FORMAT_DESCRIPTION:
         description = FormatDescription.decode(start[: header.size])
-        return bool(description.crc_bytes), "mariadb" in description.server_version.lower()
+        return bool(description.crc_bytes), version_of(description.server_version).is_mariadb
     if header.size > len(start):
         start = read(FIRST_POSITION, min(header.size, EVENT_BYTES_MAX))
     return is_intact(start[: header.size]), False

@@ -15,10 +15,10 @@ import pymysql.cursors
 from kingbus.api_types import ReplicaData
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
+from kingbus.mysql.versions import flavor_of
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import BY_WORKER, connected, renamed
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.server_info import flavor_of
 from kingbus.servers.wire.clear_login import PasswordWithheldError
 from kingbus.servers.wire.driver import Parts
 from kingbus.servers.wire.driver_errors import with_mapped_errors

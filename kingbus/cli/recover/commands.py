@@ -122,12 +122,12 @@ def plan(
     """
     del accept_dependent, discard_gtids, last_received  # they only let `run` go on
     end = chosen_end(before, after, until, is_implied=bool(without))
+    from kingbus.binlog.gtid import each_gtid
     from kingbus.procedures.restore import checks
     from kingbus.procedures.restore import warnings as reservations
     from kingbus.procedures.restore.runner import PLAN_SECONDS_MAX, backup_fields, uuid_of
     from kingbus.procedures.restore.scope import checked_scope
     from kingbus.recovery.plan import text_of
-    from kingbus.servers.dialect import each_gtid
 
     body: PlanRecovery = {"without": list(each_gtid(left_out_by(without or [])))}
     if tables := chosen_tables(only):
@@ -272,7 +272,7 @@ def _show_result(
     only: Sequence[str] = (),
 ) -> None:
     """The result. Somebody may read only its last lines, so the warnings are there."""
-    from kingbus.servers.dialect import each_gtid
+    from kingbus.binlog.gtid import each_gtid
     from kingbus.texts import plain
 
     names = ", ".join(each_gtid(recovery.left_out))

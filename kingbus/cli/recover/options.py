@@ -80,8 +80,8 @@ def chosen_end(before: str, after: str, until: str, *, is_implied: bool = False)
 def left_out_by(without: list[str]) -> "GtidSet":
     """The transactions that --without names, one by one or as sets."""
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+    from kingbus.recovery.plan import LEFT_OUT_MAX
     from kingbus.search.question import transactions
-    from kingbus.servers.dialect import LEFT_OUT_MAX
 
     found = GtidSet()
     for text in without:

@@ -13,6 +13,7 @@ from kingbus.health.source_effects import COMMITS_WAIT, release, waiting_commits
 from kingbus.health.status_rows import sources_of
 from kingbus.health.summary import LAG_SECONDS, duration
 from kingbus.inputs.units import parse_time
+from kingbus.mysql.versions import version_of
 from kingbus.problems import CLOCK_SECONDS_MAX
 
 PURGE_SECONDS: Final = 86400
@@ -180,7 +181,7 @@ def _keep_longer(source: SyncerStatusData, lacks: float) -> str:
     if not source.get("source_keeps_seconds"):  # only a provider deletes files at once
         return "raise the binlog retention in the settings of the source's provider"
     days, version = max(30, int(lacks // 86400) + 8), source.get("source_version") or ""
-    if version.startswith("5.") or "mariadb" in version.lower():
+    if version_of(version).is_mariadb_or_before(8):
         return f"at the source: SET GLOBAL expire_logs_days = {days}"
     return f"at the source: SET GLOBAL binlog_expire_logs_seconds = {days * 86400}"
 

@@ -366,7 +366,7 @@ class Promotion:
             for name, value in settings.items()
             if value != required[name]
         ]
-        if not statements.can_persist(new.dialect):
+        if not new.dialect.can_persist:
             self.notes.append(f"put the semi-sync settings into the configuration of {self._to}")
 
     def _change(self) -> str:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.promotion import statements
 from kingbus.procedures.promotion.observations import (
@@ -68,7 +68,7 @@ class Server(Client):
         names = ", ".join(map(quoted, _VARIABLES))
         values = _by_name(self.ask(f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names})"))
         version, server_id = values["version"], int(values["server_id"])
-        dialect = Dialect.of(MARIADB if "mariadb" in version.lower() else MYSQL, version)
+        dialect = Dialect.of_server(version)
         if self._privileges is None:
             self._privileges = self.privileges()
         if not dialect.is_mariadb:
@@ -82,7 +82,7 @@ class Server(Client):
             server_id=server_id,
             executed=self._executed(dialect),
             guards=frozenset(n for n in statements.GUARDS if values.get(n, "OFF") != "OFF"),
-            persisted=self._persisted() if statements.can_persist(dialect) else frozenset(),
+            persisted=self._persisted() if dialect.can_persist else frozenset(),
             semi_sync=self._semi_sync(values),
             links=links,
             has_one_channel="FILE"

@@ -25,14 +25,6 @@ Undoable: TypeAlias = dict[str, list[str]]
 """Statements in their order, each with those that undo it."""
 
 
-def can_persist(dialect: Dialect) -> bool:
-    return not dialect.is_mariadb and dialect.version >= (8,)
-
-
-def _lasting(dialect: Dialect) -> str:
-    return "PERSIST" if can_persist(dialect) else "GLOBAL"
-
-
 # -- read-only ------------------------------------------------------------------------------
 
 
@@ -40,7 +32,7 @@ def fence(dialect: Dialect) -> str:
     """Make the old source read-only, if possible also after a restart."""
     if dialect.is_mariadb:
         return "SET GLOBAL read_only = ON"
-    return f"SET {_lasting(dialect)} super_read_only = ON"
+    return f"SET {dialect.lasting_scope} super_read_only = ON"
 
 
 def opening(server: ServerState) -> list[str]:
@@ -80,7 +72,7 @@ def switching_off(server: ServerState) -> list[str]:
     """Undo `switching_on`."""
     if server.semi_sync is None:
         return []
-    return [switch(server.semi_sync, "OFF", _lasting(server.dialect))]
+    return [switch(server.semi_sync, "OFF", server.dialect.lasting_scope)]
 
 
 def fitting(required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool) -> dict[str, str]:
@@ -94,7 +86,7 @@ def fitting(required: Mapping[str, str], own: SemiSync, *, is_pulled_from: bool)
 
 
 def switching_on(server: ServerState, settings: Mapping[str, str]) -> list[str]:
-    own, scope = server.semi_sync, _lasting(server.dialect)
+    own, scope = server.semi_sync, server.dialect.lasting_scope
     assert own is not None, "the plugin is installed"
     # After a timeout it would stay asynchronous until a replica has acknowledged its last commit.
     statements = [switch(own, "OFF")] if own.is_enabled and not own.is_active else []

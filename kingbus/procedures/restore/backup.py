@@ -23,6 +23,7 @@ import zstandard
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.errors import KingbusError
+from kingbus.mysql.versions import version_of
 from kingbus.procedures.restore.dump_contents import (
     SYSTEM_SCHEMAS,
     RowCounter,
@@ -55,7 +56,7 @@ _DUMPED_PURGED: Final = re.compile(
     rf"{_DUMPED_SET}GTID_PURGED[ \t]*=[^'\n]*(?:'\+'\*/[ \t]*)?'\+?([^']*)'"
 )
 _DUMPED_SLAVE_POSITION: Final = re.compile(rf"{_DUMPED_SET}gtid_slave_pos[ \t]*=[^'\n]*'([^']*)'")
-_DUMPED_BY: Final = re.compile(r"(?m)^-- MySQL dump \S+ +Distrib (\d+)\.(\d+)\.(\d+)")
+_DUMPED_BY: Final = re.compile(r"(?m)^-- MySQL dump \S+ +Distrib (\d+\.\d+\.\d+)")
 _HEADING_MAX: Final = 4096
 """Characters in which mysqldump names itself, perhaps after a warning."""
 _DUMPED_TABLE: Final = re.compile(r"(?m)^(?:CREATE|INSERT|REPLACE) ")
@@ -169,7 +170,7 @@ def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     position is looked up under the lock with which the dump began, and so is an early set then.
     """
     by = _DUMPED_BY.search(text, 0, _HEADING_MAX)
-    version = tuple(map(int, by.groups())) if by is not None else ()
+    version = version_of(by[1]).numbers if by is not None else ()
     if not gtids:
         return BackupState(gtids=gtids)
     if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
@@ -189,7 +190,7 @@ def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
     doubt = ""
     if by is not None and position is None:
         doubt = (
-            f"mysqldump {'.'.join(by.groups())} looks up GTID_PURGED without a lock, unless it "
+            f"mysqldump {by[1]} looks up GTID_PURGED without a lock, unless it "
             "writes the source's position, too: the dump may lack the last transactions, or have "
             "later ones"
         )
@@ -321,7 +322,7 @@ def _ends(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
     text = _text(head, head)
     if not is_dump(text):
         return text, ""
-    # Binary values do not survive as UTF-16, so such rows cannot be told apart.
+    # UTF-16 mangles binary values, so the rows of such a dump are not counted.
     counter = None if head.startswith(_UTF_16) else counter
     if counter is not None:
         for at in range(0, len(head), TAIL_BYTES):

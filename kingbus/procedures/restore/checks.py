@@ -9,11 +9,11 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from kingbus.api_types import NewRecoveryData, RecoveryPlanData
-from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key, split_key
 from kingbus.procedures.restore.target_status import Replication, TargetError, TargetStatus
 from kingbus.recovery.plan import lacking, text_of
-from kingbus.servers.dialect import Dialect, each_gtid, quoted
+from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.privileges import ALL
 from kingbus.texts import plain
 

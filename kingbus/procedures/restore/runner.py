@@ -8,7 +8,7 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.api_types import BeginRecovery, LeftOut, PlanRecovery, RecoveryPlanData
 from kingbus.backoff import Backoff
-from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.progress import Progress
 from kingbus.procedures.restore import checks, evidence, selection, steps
@@ -25,8 +25,7 @@ from kingbus.procedures.restore.target_status import (
     TargetStatus,
 )
 from kingbus.recovery.dependence import STATEMENT
-from kingbus.recovery.plan import lacking, one_transaction, text_of
-from kingbus.servers.dialect import LEFT_OUT_MAX, each_gtid
+from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction, text_of
 from kingbus.servers.server_info import mariadb_uuid
 from kingbus.texts import plain
 

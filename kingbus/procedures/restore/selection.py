@@ -13,8 +13,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TablePatterns, pattern_for
 from kingbus.procedures.restore.evidence import NAMED_MAX, some
 from kingbus.procedures.restore.target_status import Replication, TargetError
-from kingbus.recovery.plan import lacking, one_transaction
-from kingbus.servers.dialect import LEFT_OUT_MAX
+from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction
 from kingbus.servers.foreign_keys import HIDDEN, ForeignKey
 from kingbus.statements.statement import Table
 from kingbus.texts import plain, shell_word

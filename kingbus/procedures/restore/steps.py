@@ -11,12 +11,12 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.api_types import PlannedFileData
-from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.restore.selection import check_replication
 from kingbus.procedures.restore.target_status import Replication, TargetError
 from kingbus.recovery.plan import lacking, text_of
-from kingbus.servers.dialect import Dialect, each_gtid, quoted
+from kingbus.servers.dialect import Dialect, quoted
 from kingbus.texts import plain
 
 WORKERS: Final = 16

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 import pymysql
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position
+from kingbus.binlog.mariadb_gtid import MYSQL, Position
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.restore.checks import check_privileges
 from kingbus.procedures.restore.dump_contents import SYSTEM_SCHEMAS
@@ -188,9 +188,8 @@ class Target:
         """Everything that determines whether the server can be recovered."""
         check_privileges(_mapped(self._client.privileges))
         version = self._value("VERSION()")
-        flavor = MARIADB if "mariadb" in version.lower() else MYSQL
-        self.dialect = Dialect.of(flavor, version)
-        is_mariadb = flavor == MARIADB
+        self.dialect = Dialect.of_server(version)
+        flavor, is_mariadb = self.dialect.flavor, self.dialect.is_mariadb
         return TargetStatus(
             flavor=flavor,
             version=version,

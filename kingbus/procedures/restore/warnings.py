@@ -8,15 +8,14 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from kingbus.api_types import RecoveryPlanData, SyncerStatusData
-from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.inputs.units import parse_time
 from kingbus.procedures.restore.backup import BackupState
 from kingbus.procedures.restore.evidence import SET_CHARACTERS_MAX, some
 from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.dependence import ANY
-from kingbus.recovery.plan import text_of
+from kingbus.recovery.plan import LEFT_OUT_MAX, text_of
 from kingbus.search.question import transactions
-from kingbus.servers.dialect import LEFT_OUT_MAX, each_gtid
 from kingbus.statements.statement import Table
 from kingbus.texts import plain
 

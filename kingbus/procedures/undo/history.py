@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from kingbus.admin.api.client import AdminClient
-from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import pattern_for
 from kingbus.procedures.progress import Update
@@ -19,7 +19,6 @@ from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.search.question import transactions
 from kingbus.search.xa_outcomes import COMMITTED
-from kingbus.servers.dialect import each_gtid
 from kingbus.statements.statement import DDL, Statement, Table
 from kingbus.texts import plain
 

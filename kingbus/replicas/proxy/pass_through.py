@@ -3,7 +3,6 @@
 Only the commands that are named here reach the source: no dump, and no change of user.
 """
 
-import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -23,6 +22,7 @@ from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import MySQLError, internal_error, reads_some_tables
 from kingbus.mysql.resultset import ResultSet
 from kingbus.mysql.server import Event, ServerConnection
+from kingbus.mysql.versions import version_of
 from kingbus.replicas.proxy import source_answers
 from kingbus.replicas.proxy.source_session import UNANSWERED, SourceSession
 from kingbus.sql.prepared import PreparedStatements
@@ -190,9 +190,7 @@ class PassThrough:
     async def _log_status(self) -> ResultSet:
         """The relay accepts every spelling, whichever of them the source knows."""
         link = await self.source.connected()
-        version = re.match(r"(\d+)\.(\d+)", link.version)
-        is_new = version is not None and (int(version[1]), int(version[2])) >= (8, 2)
-        is_new = is_new and "MariaDB" not in link.version
+        is_new = version_of(link.version).is_mysql_from(8, 2)
         status = await self._ask_source(
             "SHOW BINARY LOG STATUS" if is_new else "SHOW MASTER STATUS"
         )

@@ -20,6 +20,7 @@ from kingbus.mysql.server import (
     ServerConnection,
     Wait,
 )
+from kingbus.mysql.versions import GREETING_PREFIX, version_of
 from kingbus.replicas.connections import Connection
 from kingbus.replicas.server.client_dump import RECEIVE_BYTES
 from kingbus.replicas.server.context import ServerContext
@@ -96,4 +97,6 @@ def greeted_plugin(flavor: str) -> str:
 def greeted_version(version: str) -> str:
     """The version in the greeting: MariaDB 10 adds a prefix that old replicas can read."""
     version = plain(version, VERSION_CHARACTERS_MAX)
-    return f"5.5.5-{version}" if version.startswith("10.") and "MariaDB" in version else version
+    read = version_of(version)
+    is_prefixed = read.is_mariadb and read.numbers[:1] == (10,)
+    return GREETING_PREFIX + version.removeprefix(GREETING_PREFIX) if is_prefixed else version

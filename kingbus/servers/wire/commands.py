@@ -3,7 +3,6 @@
 A command is its byte and its body, as PyMySQL sends it.
 """
 
-import re
 from dataclasses import replace
 from typing import Final
 
@@ -20,6 +19,7 @@ from kingbus.mysql.commands import (
     encode_register,
 )
 from kingbus.mysql.constants import DumpFlag
+from kingbus.mysql.versions import version_of
 
 _POSITION_MAX: Final = 0xFFFF_FFFF  # the largest position in COM_BINLOG_DUMP
 HOST_BYTES_MAX: Final = 60
@@ -84,8 +84,7 @@ def reachable(point: ResumePoint, version: str, flavor: str = MYSQL) -> ResumePo
     and sources without GTIDs refuse it. There the file is read again from its beginning, and known
     events are dropped on arrival. A file grows past 4 GiB only by a transaction of that size.
     """
-    number = re.match(r"(\d+)\.(\d+)", version)
-    is_old = flavor == MARIADB or (number is not None and (int(number[1]), int(number[2])) < (5, 7))
+    is_old = flavor == MARIADB or version_of(version).is_mysql_before(5, 7)
     if (
         (is_old or not point.gtid_mode)
         and point.by_position

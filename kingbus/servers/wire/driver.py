@@ -15,6 +15,7 @@ from pymysql.constants import CLIENT
 
 from kingbus.mysql.compression import ZSTD_LEVEL_DEFAULT, Algorithm, codec
 from kingbus.mysql.constants import CHARSET_UTF8MB4, Capability
+from kingbus.mysql.versions import version_of
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.servers.wire.clear_login import VERIFYING, Demand, check_demand, demand_of
 from kingbus.servers.wire.compressed_socket import CompressedSocket
@@ -146,7 +147,7 @@ class ClientsConnection(GuardedConnection):
         """PyMySQL can name only a character set's default collation in the handshake."""
         collation, version = self._collation_id, cast("Parts", self).server_version
         if collation is not None:
-            if collation == CHARSET_UTF8MB4 and (version.startswith("5.") or "MariaDB" in version):
+            if collation == CHARSET_UTF8MB4 and version_of(version).is_mariadb_or_before(8):
                 collation = _UTF8MB4_GENERAL  # the relay's greeting has one that these lack
             payload = payload[:_CHARSET_AT] + bytes((collation,)) + payload[_CHARSET_AT + 1 :]
             if len(payload) != SSL_REQUEST_BYTES:

@@ -22,6 +22,7 @@ from kingbus.binlog.table_map import (
     TableMap,
     packed,
 )
+from kingbus.mysql.versions import version_of
 from kingbus.pb.command_pb2 import Fingerprint
 
 GTID_EVENTS: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
@@ -130,7 +131,7 @@ class SampleReader:
         """Events have no checksums. `server_version` is that of their file."""
         self._event = gtid_event
         # Versions differ in the unused bits of a row.
-        self._series = ".".join(server_version.split(".")[:2]).encode()
+        self._series = ".".join(map(str, version_of(server_version).series)).encode()
         self._changes: list[Change] = []
         self._tables: dict[int, tuple[bytes, bytes]] = {}
         self._room = CONTENT_BYTES_MAX

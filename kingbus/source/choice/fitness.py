@@ -4,13 +4,13 @@ Plain functions. What keeps the relay from pulling comes from `decision`; the re
 operator should know before a source is stored.
 """
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
+from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.inputs.addresses import Address
+from kingbus.mysql.versions import version_of
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import CLOCK_SECONDS_MAX
 from kingbus.servers import expiry
@@ -377,8 +377,7 @@ def _set(info: SourceInfo, survey: Survey, name: str, value: str) -> str:
     """How to set a variable permanently."""
     if place := _console(info, survey):
         return f"Set {name} = {value} in {place}."
-    number = re.match(r"\d+", info.version)
-    if info.flavor == MYSQL and number is not None and int(number[0]) >= 8:
+    if version_of(info.version).is_mysql_from(8):
         return f"SET PERSIST {name} = {value}"
     return f"SET GLOBAL {name} = {value}, and the same in its configuration file"
 

@@ -1,0 +1,55 @@
+"""Reads the version that a server names itself by, as `8.4.6-log` or `5.5.5-10.11.6-MariaDB`."""
+
+import functools
+import re
+from dataclasses import dataclass
+from typing import Final
+
+GREETING_PREFIX: Final = "5.5.5-"
+"""MariaDB 10 greets with this before its version, because old replicas read only one digit."""
+_NUMBERS: Final = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9}))?")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Version:
+    """`numbers` has three items, or none if the text names no release."""
+
+    numbers: tuple[int, ...]
+    is_mariadb: bool
+
+    @property
+    def flavor(self) -> str:
+        """`mysql` or `mariadb`."""
+        return "mariadb" if self.is_mariadb else "mysql"
+
+    @property
+    def series(self) -> tuple[int, ...]:
+        """The first two numbers."""
+        return self.numbers[:2]
+
+    def is_mysql_from(self, *release: int) -> bool:
+        """Whether it is MySQL of this release or a later one; False if that is unknown."""
+        return not self.is_mariadb and self.numbers >= release
+
+    def is_mysql_before(self, *release: int) -> bool:
+        """Whether it is MySQL of an earlier release; False if that is unknown."""
+        return not self.is_mariadb and () < self.numbers < release
+
+    def is_mariadb_or_before(self, *release: int) -> bool:
+        """Whether it is known to lack what MySQL introduced with this release."""
+        return self.is_mariadb or self.is_mysql_before(*release)
+
+
+@functools.lru_cache(maxsize=64)
+def version_of(text: str) -> Version:
+    """Read a version. Any text is accepted."""
+    found = _NUMBERS.search(text.removeprefix(GREETING_PREFIX))
+    return Version(
+        numbers=tuple(int(number or 0) for number in found.groups()) if found else (),
+        is_mariadb="mariadb" in text.lower(),
+    )
+
+
+def flavor_of(version: str) -> str:
+    """Tell `mysql` from `mariadb` by a server's version."""
+    return version_of(version).flavor

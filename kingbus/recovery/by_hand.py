@@ -1,0 +1,94 @@
+"""The statements with which an operator performs a recovery plan by hand."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.inputs.addresses import Address
+from kingbus.servers.dialect import HOST, PASSWORD, USER, Dialect, quoted
+
+_ADDS_PURGED: Final = (8, 0)
+
+
+def by_hand(
+    dialect: Dialect,
+    *,
+    start: GtidSet,
+    end: GtidSet,
+    stops: Sequence[tuple[GtidSet, GtidSet]],
+    node: Address | None,
+    following: str = "",
+    tells_start: bool = False,
+) -> list[str]:
+    """The statements of a complete recovery with an ordinary replication user, to be executed one
+    by one.
+
+    `stops` has each transaction that is left out, in the order of the log, after what was executed
+    before it. `following` is the first transaction after the end, if known, because parallel
+    workers can stop before a transaction but not after one. With `tells_start` the server may not
+    know what its backup contains.
+    """
+    host, port = (node.host, node.port) if node is not None else (HOST, 3306)
+    attach = dialect.attach(host, port, USER, PASSWORD)
+    tells_start = tells_start and bool(start)
+    if dialect.is_mariadb:
+        found = _by_hand_mariadb(dialect, start, end, stops, attach)
+        # In strict mode the GTIDs of loading a dump would collide with those that follow.
+        forget = f"EXECUTE IMMEDIATE IF(@@GLOBAL.log_bin, {quoted(dialect.forget)}, 'DO 0')"
+        return [forget, *found] if tells_start and found else found
+    needed = end.subtract(start)
+    statements = _telling(dialect, start) if tells_start and needed else []
+    for _, gtid in stops:
+        needed = needed.subtract(gtid)
+        for name in each_gtid(gtid):
+            statements += dialect.leave_out(name)
+    if not needed:
+        return statements
+    until = f"SQL_AFTER_GTIDS={quoted(str(needed))}"
+    if following:
+        until = f"SQL_BEFORE_GTIDS={quoted(following)}"
+    return [
+        *statements,
+        attach,
+        f"{dialect.start} UNTIL {until}",
+        f"SELECT WAIT_FOR_EXECUTED_GTID_SET({quoted(str(end))})",
+        dialect.stop,
+        dialect.detach,
+    ]
+
+
+def _telling(dialect: Dialect, start: GtidSet) -> list[str]:
+    """A server asks for all that is not in its own set. Before 8.0 nothing can be added to that."""
+    if dialect.version < _ADDS_PURGED:
+        return [dialect.forget, f"SET GLOBAL gtid_purged={quoted(str(start))}"]
+    lacked = f"GTID_SUBTRACT({quoted(str(start))}, @@GLOBAL.gtid_executed)"
+    return [f"SET GLOBAL gtid_purged=CONCAT('+', {lacked})"]
+
+
+def _by_hand_mariadb(
+    dialect: Dialect,
+    start: GtidSet,
+    end: GtidSet,
+    stops: Sequence[tuple[GtidSet, GtidSet]],
+    attach: str,
+) -> list[str]:
+    if _position(start) == _position(end):
+        return []
+    statements = [f"SET GLOBAL gtid_slave_pos={_position(start)}", attach]
+    for before, gtid in stops:
+        statements += _until(dialect, before)
+        statements.append(f"SET GLOBAL gtid_slave_pos={_position(before.union(gtid))}")
+    return [*statements, *_until(dialect, end), dialect.detach]
+
+
+def _position(gtids: GtidSet) -> str:
+    return quoted(str(Position.of(gtids)))
+
+
+def _until(dialect: Dialect, end: GtidSet) -> list[str]:
+    return [
+        f"{dialect.start} UNTIL master_gtid_pos={_position(end)}",
+        f"SELECT MASTER_GTID_WAIT({_position(end)})",
+        dialect.stop,
+    ]

@@ -1,0 +1,26 @@
+"""A server's version is read alike everywhere."""
+
+import pytest
+
+from kingbus.mysql.versions import version_of
+
+
+@pytest.mark.parametrize(
+    ("text", "numbers", "flavor"),
+    [
+        ("8.4.6-log", (8, 4, 6), "mysql"),
+        ("8.0.mysql_aurora.3.04.0", (8, 0, 0), "mysql"),
+        ("5.7.44-48-log", (5, 7, 44), "mysql"),
+        ("5.5.5-10.11.6-MariaDB-0+deb12u1", (10, 11, 6), "mariadb"),
+        ("mariadb", (), "mariadb"),
+        ("", (), "mysql"),
+    ],
+)
+def test_a_version_is_read(text: str, numbers: tuple[int, ...], flavor: str) -> None:
+    assert (version_of(text).numbers, version_of(text).flavor) == (numbers, flavor)
+
+
+@pytest.mark.parametrize("text", ["", "11.8.3-MariaDB"])
+def test_only_a_known_mysql_is_before_or_after_a_release(text: str) -> None:
+    assert not version_of(text).is_mysql_from(8)
+    assert not version_of(text).is_mysql_before(99)
