@@ -38,6 +38,10 @@ _ERRORS: Final = {
     r"has purged transactions": "source-purged",
 }
 _WHILE_RUNNING: Final = {r"of the replication group can be pulled from": "source-role"}
+_REFUSALS: Final = {
+    r"^the cluster already pulls from ": "already-source",
+    r"^no such operation": "no-such-operation",
+}
 _BYTES: Final = re.compile(r"\((\d+)\)")
 
 
@@ -48,6 +52,11 @@ def _code(patterns: dict[str, str], text: str, otherwise: str) -> str:
 def code_of_warning(text: str) -> str:
     """The code of a member's warning."""
     return _code(_WARNINGS, text, OTHER)
+
+
+def code_of_refusal(message: str) -> str:
+    """The code of an error of the admin API; "" if it has none."""
+    return _code(_REFUSALS, message, "")
 
 
 def problems_of(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemData]:

@@ -13,6 +13,7 @@ import httpx
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.client_routes import RouteMethods
 from kingbus.admin.api.client_tls import LOGIN_HINT, ClientTls, explained
+from kingbus.admin.api.codes import code_in
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import IMPOSSIBLE_HOST
 from kingbus.inputs.reasons import connection_failure
@@ -53,9 +54,10 @@ def _import_transport() -> None:
 class AdminApiError(KingbusError):
     """The API could not be reached or refused; `status` is 0 when there was no reply."""
 
-    def __init__(self, message: str, *, status: int = 0, hint: str = "") -> None:
+    def __init__(self, message: str, *, status: int = 0, hint: str = "", code: str = "") -> None:
         super().__init__(message, hint=hint)
         self.status = status
+        self.code = code
 
 
 class UntrustedError(AdminApiError):
@@ -212,5 +214,7 @@ class AdminClient(RouteMethods):
             raise self._not_kingbus(reply.status_code)
         if reply.status_code >= 400:
             hint = content.get("hint") or (self._token_hint if reply.status_code == 401 else "")
-            raise AdminApiError(content["message"], status=reply.status_code, hint=hint)
+            raise AdminApiError(
+                content["message"], status=reply.status_code, hint=hint, code=code_in(content)
+            )
         return content.get("data")

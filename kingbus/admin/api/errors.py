@@ -42,9 +42,16 @@ from kingbus.security.secrets import KeyNotKeptError
 
 
 class AdminError(KingbusError):
-    """A request that is answered with `status` and the message."""
+    """A request that is answered with `status` and the message.
+
+    `code` names a refusal on which a caller acts, so that it need not read the message.
+    """
 
     status: ClassVar[int] = 500
+
+    def __init__(self, message: str, *, hint: str = "", code: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.code = code
 
 
 class BadRequestError(AdminError):
@@ -105,9 +112,9 @@ class ForwardedError(AdminError):
     """The leader's refusal, passed on unchanged; `applied_index` is what it had applied then."""
 
     def __init__(
-        self, status: int, message: str, *, hint: str = "", applied_index: int = 0
+        self, status: int, message: str, *, hint: str = "", code: str = "", applied_index: int = 0
     ) -> None:
-        super().__init__(message, hint=hint)
+        super().__init__(message, hint=hint, code=code)
         self.forwarded_status = status
         self.applied_index = applied_index
 
@@ -166,9 +173,11 @@ def status_of(error: KingbusError) -> int:
 
 
 def body_of(error: KingbusError) -> dict[str, str]:
-    """The reply's body: the message, and a hint where there is one."""
+    """The reply's body: the message, and a hint and a code where there are any."""
     message = "no leader" if isinstance(error, NotLeaderError) else str(error)
     body = {"message": message}
     if error.hint:
         body["hint"] = error.hint
+    if isinstance(error, AdminError) and error.code:
+        body["code"] = error.code
     return body

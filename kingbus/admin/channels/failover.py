@@ -16,6 +16,7 @@ from typing import Final
 import trio
 
 from kingbus.admin.api import schema
+from kingbus.admin.api.codes import ALREADY_SOURCE
 from kingbus.admin.api.errors import (
     BadRequestError,
     ConflictError,
@@ -125,7 +126,7 @@ class SourceFailover:
         context = _context(request)
         examined = await self._examine(login, context)
         if self._is_done(stored, examined):
-            raise ConflictError(f"the cluster already pulls from {address}")
+            raise ConflictError(f"the cluster already pulls from {address}", code=ALREADY_SOURCE)
         _refuse_unless(examined.decision, _MAY_PASS)
         first = await self._with_others(login, context)
         if not request.accept_loss:

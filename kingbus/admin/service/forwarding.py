@@ -12,6 +12,7 @@ from typing import Any
 import trio
 
 from kingbus.admin.api import replies
+from kingbus.admin.api.codes import NO_SUCH_OPERATION, code_in
 from kingbus.admin.api.errors import (
     BadRequestError,
     ConflictError,
@@ -42,7 +43,6 @@ from kingbus.transport.transport import Transport
 _log = get_logger("admin")
 
 CALL_METHOD = "admin"
-NO_SUCH_OPERATION = "no such operation"
 """The start of the error for an unknown operation, in this and earlier versions."""
 # A source check takes up to 10 s on the leader; the rest is for the proposal after it.
 CALL_SECONDS_MAX = 20.0
@@ -184,8 +184,8 @@ class Forwarding:
         if answer["status"] == _OUTCOME_UNKNOWN:
             raise _OutcomeUnknownError(answer["body"]["message"])
         if answer["status"] != 200:
-            message = answer["body"]["message"]
-            if answer["status"] == 404 and message.startswith(NO_SUCH_OPERATION):
+            message, code = answer["body"]["message"], code_in(answer["body"])
+            if code == NO_SUCH_OPERATION:
                 # Otherwise it would seem that the object of the request did not exist.
                 raise UnavailableError(
                     "this needs a later version of kingbus than the leader runs",
@@ -195,6 +195,7 @@ class Forwarding:
                 answer["status"],
                 message,
                 hint=answer["body"].get("hint", ""),
+                code=code,
                 applied_index=answer["applied_index"],
             )
         if wait:
@@ -286,7 +287,7 @@ class Forwarding:
         """
         operation = self.known.get((method, path))
         if operation is None:
-            raise NotFoundError(f"{NO_SUCH_OPERATION}: {method} {path}")
+            raise NotFoundError(f"no such operation: {method} {path}", code=NO_SUCH_OPERATION)
         if operation.needs_peer_port:
             self._check_peer_port()
         name, body = _without_channel(body)

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from kingbus.admin.api.codes import ALREADY_SOURCE
 from kingbus.api_types import CandidateData, Failover, FailoverData
 from kingbus.procedures.member import Member
 
@@ -57,7 +58,7 @@ class Request:
         try:
             return api.put_binlog_syncer_failover(self._body(), channel=self.channel)
         except AdminApiError as error:
-            if not (is_repeatable and "already pulls from" in str(error)):
+            if not (is_repeatable and error.code == ALREADY_SOURCE):
                 raise
             return {"mysql_addr": self.to, "notes": []}
 
