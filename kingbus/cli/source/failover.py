@@ -2,11 +2,10 @@
 
 import os
 import sys
-import time
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NoReturn
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -20,14 +19,10 @@ from kingbus.cli.common.output import complain, say, show_json, show_table
 from kingbus.errors import KingbusError
 from kingbus.procedures.promotion.next_source import (
     ASK_SECONDS_MAX,
-    SOURCE_REFUSED,
     Request,
-    outlasts,
 )
-from kingbus.texts import shell_word
 
 if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminApiError
     from kingbus.inputs.addresses import Address
     from kingbus.procedures.promotion.runner import PromotionOptions
 
@@ -35,15 +30,8 @@ NOT_READY = 3
 """The exit code if the candidate was not ready in time."""
 HOOK_FAILED = 4
 """The exit code if the relay pulls from the new source, but the hook failed."""
-POLL_SECONDS = 1.0
-REPORT_SECONDS = 5.0
-CLOSE_SECONDS = 2
-"""A candidate that lags no more than this gets the rest while the receiver waits for it."""
 PROMOTE_SECONDS = 120.0
 """The default of --wait with --promote."""
-PULL_SECONDS_MAX = 30.0
-"""How long the hook waits for the first session with the new source."""
-PULL_POLL_SECONDS = 0.05
 
 _COLUMNS = {
     "mysql_addr": "address",
@@ -194,12 +182,14 @@ def failover(
         if options is not None:
             reply = _promote(member, options, as_json=as_json)
         elif seconds:
-            reply = _Waiting(member, request, seconds, attach).fail_over()
+            reply = _wait_and_change(member, request, seconds, attach)
         else:
             reply = request.change(member.api)
         address = reply["mysql_addr"]
         if hook and options is None:
-            _wait_until_pulled(member, channel, address)
+            from kingbus.procedures.promotion.relay_only import wait_until_pulled
+
+            wait_until_pulled(member, channel, address)
     if as_json:
         show_json(reply)
     else:
@@ -254,7 +244,8 @@ def _promotion_options(
 
 
 def _promote(member: AnyMember, options: "PromotionOptions", *, as_json: bool) -> FailoverData:
-    from kingbus.procedures.promotion.runner import NotReadyError, Promotion
+    from kingbus.procedures.promotion.loop import NotReadyError
+    from kingbus.procedures.promotion.runner import Promotion
 
     promotion = Promotion(member, options, complain if as_json else say)
     try:
@@ -268,28 +259,36 @@ def _promote(member: AnyMember, options: "PromotionOptions", *, as_json: bool) -
     return {"mysql_addr": options.request.to, "notes": list(dict.fromkeys(promotion.notes))}
 
 
-def _wait_until_pulled(member: AnyMember, channel: str, address: str) -> None:
-    """Raises KingbusError unless the relay pulls from this server soon."""
-    from kingbus.admin.api.client import AdminApiError
+def _wait_and_change(
+    member: AnyMember, request: Request, seconds: float, attach: str
+) -> FailoverData:
+    from kingbus.procedures.promotion.loop import NotReadyError
+    from kingbus.procedures.promotion.relay_only import RelayFailover
 
-    give_up_at = time.monotonic() + PULL_SECONDS_MAX
-    while True:
-        try:
-            status = member.api.get_binlog_syncer_status(channel=channel)
-        except AdminApiError as error:
-            if not outlasts(member, error):
-                raise
-            why = str(error)
-        else:
-            if status["status"] == "running" and status["current_addr"] == address:
-                return
-            why = status["error"] or f"it is {status['status']} at {status['current_addr']}"
-        if time.monotonic() >= give_up_at:
-            raise KingbusError(
-                f"the relay does not pull from {address} yet, so the hook has not run: {why}",
-                hint=f"repeat the command with --to {shell_word(address)} --wait 120s",
-            )
-        time.sleep(PULL_POLL_SECONDS)
+    to = request.to or _next_candidate(member, request.channel)
+    try:
+        return RelayFailover(
+            member,
+            replace(request, to=to),
+            seconds=seconds,
+            attach=(lambda: _run_attach(attach, to)) if attach else None,
+            report=lambda line: complain(f"kingbus: {line}"),
+        ).run()
+    except NotReadyError as error:
+        complain(f"kingbus: {error.explain()}")
+        raise typer.Exit(NOT_READY) from error
+
+
+def _next_candidate(member: AnyMember, channel: str) -> str:
+    """The candidate of a failover without an address."""
+    found = member.api.get_binlog_syncer_candidates(channel=channel, seconds=ASK_SECONDS_MAX)
+    if following := [server["mysql_addr"] for server in found if server["is_next"]]:
+        return following[0]
+    fit = [server["mysql_addr"] for server in found if server["verdict"] in {"ready", "behind"}]
+    raise UsageError(
+        "no other candidate is stored: choose one with --to",
+        hint=f"for example {fit[0]}" if fit else "kingbus source candidates",
+    )
 
 
 def _run_attach(command: str, address: str) -> None:
@@ -316,152 +315,3 @@ def _row(candidate: CandidateData) -> dict[str, object]:
     if candidate["version"] is None:  # it has not answered
         row |= {"missing_transactions": None, "extra_transactions": None}
     return row
-
-
-class _Waiting:
-    """Checks one candidate until it is ready, and changes to it."""
-
-    def __init__(self, member: AnyMember, request: Request, seconds: float, attach: str) -> None:
-        self._member = member
-        self._attach = attach
-        self._has_attached = False
-        self._give_up_at = time.monotonic() + seconds
-        self._report_at = 0.0
-        self._missing = self._trouble = ""
-        self._is_unsure = False
-        """A request for the change got no answer, so it may have been made."""
-        self._to = request.to or self._next(request.channel)
-        self._request = replace(request, to=self._to)
-
-    def _next(self, channel: str) -> str:
-        """The candidate of a failover without an address."""
-        found = self._member.api.get_binlog_syncer_candidates(
-            channel=channel, seconds=ASK_SECONDS_MAX
-        )
-        following = [each["mysql_addr"] for each in found if each["is_next"]]
-        if following:
-            return following[0]
-        others = [each["mysql_addr"] for each in found if each["verdict"] in {"ready", "behind"}]
-        raise UsageError(
-            "no other candidate is stored: choose one with --to",
-            hint=f"for example {others[0]}" if others else "kingbus source candidates",
-        )
-
-    def fail_over(self) -> FailoverData:
-        """The cluster's reply. Raises KingbusErrors, and typer.Exit when the time is over."""
-        while True:
-            found = self._poll()
-            before, self._missing = self._missing, _missing(found)
-            if is_due(found, before=before):
-                if (reply := self._change()) is not None:
-                    return reply
-                found = self._poll()
-            if self._attach and not self._has_attached and _is_detached(found):
-                _run_attach(self._attach, self._to)
-                self._has_attached = True
-            is_over = time.monotonic() >= self._give_up_at
-            if is_over or time.monotonic() >= self._report_at:
-                complain(f"kingbus: {self._described(found)}")
-                self._report_at = time.monotonic() + REPORT_SECONDS
-            if is_over:
-                self._give_up()
-            time.sleep(POLL_SECONDS)
-
-    def _give_up(self) -> NoReturn:
-        from kingbus.admin.api.client import AdminApiError
-
-        if self._is_unsure:
-            raise AdminApiError(
-                f"the time is over, and it is unknown whether the relay pulls from {self._to}",
-                hint="run the command again",
-            )
-        changed = "only --attach has run" if self._has_attached else "nothing has changed"
-        complain(f"kingbus: it was not ready in time; {changed}")
-        raise typer.Exit(NOT_READY)
-
-    def _change(self) -> FailoverData | None:
-        """The cluster's reply; None if it is worth waiting on."""
-        from kingbus.admin.api.client import AdminApiError
-
-        try:
-            # The relay may have taken it by itself, or the request is repeated.
-            return self._request.change(self._member.api, is_repeatable=True)
-        except AdminApiError as error:
-            if self._outlasts(error):
-                self._is_unsure = True
-                return None
-            if error.status != SOURCE_REFUSED:
-                raise
-            # It may not have received the rest while the receiver waited for it.
-            found = self._poll()
-            if found is not None and found["verdict"] not in {"behind", "unreachable"}:
-                raise
-            return None
-
-    def _outlasts(self, error: "AdminApiError") -> bool:
-        self._trouble = error.explain()
-        return outlasts(self._member, error)
-
-    def _poll(self) -> CandidateData | None:
-        """The candidate; None if member or leader is lost. Raises AdminApiError if it is unfit."""
-        from kingbus.admin.api.client import AdminApiError
-
-        try:
-            found = self._request.compare(self._member.api)
-        except AdminApiError as error:
-            if not self._outlasts(error):
-                raise
-            return None
-        if found["verdict"] == "unfit":
-            raise AdminApiError(found["reason"], hint=found["hint"])
-        return found
-
-    def _described(self, found: CandidateData | None) -> str:
-        if found is None:
-            return f"waiting: {self._trouble}"
-        if found["verdict"] == "unreachable":
-            return f"waiting for {self._to}: {found['reason']}"
-        if found["verdict"] != "behind":
-            return f"waiting: {self._trouble}"
-        if _is_undrained(found):
-            return f"waiting: {found['reason']}" + (f" ({found['hint']})" if found["hint"] else "")
-        missing = f"{self._to} lacks {found['missing_transactions']:,} transactions"
-        behind = found["seconds_behind"]
-        late = f", {behind} s behind the relay" if behind is not None else ""
-        hint = f" ({found['hint']})" if found["hint"] and not self._has_attached else ""
-        return f"{missing}{late}; {found['reason']}{hint}"
-
-
-def _is_detached(found: CandidateData | None) -> bool:
-    """Whether it lacks transactions and does not get them from the relay."""
-    if found is None or found["verdict"] != "behind":
-        return False
-    return bool(found["missing_transactions"]) and not found["is_replica"]
-
-
-def _is_undrained(found: CandidateData) -> bool:
-    """Whether the old source has transactions that would be lost."""
-    return found.get("code") == "undrained"
-
-
-def _missing(found: CandidateData | None) -> str:
-    return str(found["missing_gtid_set"]) if found is not None else ""
-
-
-def is_due(found: CandidateData | None, *, before: str) -> bool:
-    """Whether to change to a candidate now: it has everything, or soon will.
-
-    While the old source is written to, a replica always lags a little. One that still lacks what it
-    lacked `before` does not catch up, so the receiver need not wait for it.
-    """
-    if found is None or found["verdict"] == "unreachable" or _is_undrained(found):
-        return False
-    if found["verdict"] != "behind":
-        return True
-    behind = found["seconds_behind"]
-    return (
-        bool(before)
-        and _missing(found) != before
-        and behind is not None
-        and behind <= CLOSE_SECONDS
-    )

@@ -7,5 +7,7 @@
 | `statements` | the SQL of the steps; pure |
 | `relay`, `server`, `old_source` | the three parties: how each is asked and changed |
 | `next_source` | the two requests to the relay: compare a candidate, and change to it |
-| `runner` | the loop that observes, decides and performs |
+| `runner` | observes, decides and performs |
+| `relay_only` | a failover without the steps at the servers: `--wait` |
+| `loop` | the waiting of both |
 """

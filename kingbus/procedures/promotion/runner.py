@@ -4,14 +4,15 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.member import Member
 from kingbus.procedures.promotion import old_source, statements, steps
-from kingbus.procedures.promotion.next_source import SOURCE_REFUSED, Request, outlasts
+from kingbus.procedures.promotion.loop import Loop, NotReadyError, TimeIsOverError
+from kingbus.procedures.promotion.next_source import SOURCE_REFUSED, Request
 from kingbus.procedures.promotion.observations import (
     USER_PREFIX,
     Link,
@@ -29,12 +30,6 @@ from kingbus.procedures.promotion.steps import Kind, Scene, Step
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 
-POLL_SECONDS: Final = 0.02
-POLL_SECONDS_MAX: Final = 0.5
-"""The pause grows with the time that a wait has taken."""
-QUIET_SECONDS: Final = 0.5
-"""A shorter wait is not mentioned."""
-REPORT_SECONDS: Final = 5.0
 ANSWER_SECONDS_MAX: Final = 10.0
 STARVED_SECONDS: Final = 2.0
 """It doubles with each new attachment, because a large event shows no progress while it arrives."""
@@ -42,10 +37,6 @@ FINISH_SECONDS: Final = 30.0
 """Granted after the change, however little of the time is left: nobody can write until the end."""
 SEAL_SECONDS_MAX: Final = 2
 _TLS_REQUIRED: Final = "(error 3159)"
-
-
-class NotReadyError(PromotionError):
-    """The time is over, and the relay keeps its source."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,58 +85,44 @@ class Promotion:
         """The temporary user."""
         self._progress: object = None
         self._origin: str | None = None
-        now = time.monotonic()
-        self._late_at, self._give_up_at = now + options.seconds / 2, now + options.seconds
-        self._progress_at = self._stepped_at = now
-        self._report_at = now + QUIET_SECONDS
+        self._loop = Loop(member, options.seconds, report)
+        self._progress_at = time.monotonic()
+        self._late_at = self._progress_at + options.seconds / 2
 
     def run(self) -> None:
         """Raises KingbusErrors; then `notes` say in which state the servers are."""
         try:
-            while not self._advance():
-                pass
+            self._take_turns()
         except (KingbusError, KeyboardInterrupt):
             self._switch_off()
             self.notes = self._notes_after_failure()
             raise
         finally:
             self._new.close()
-            for each in self._olds.values():
-                each.close()
+            for old in self._olds.values():
+                old.close()
 
-    def _advance(self) -> bool:
-        """Take one step; True at the end."""
+    def _take_turns(self) -> None:
+        try:
+            self._loop.run(self._turn)
+        except TimeIsOverError as error:
+            kind = PromotionError if self._may_be_changed else NotReadyError
+            hint = "the same command continues from here"
+            raise kind(f"the time is over: {error}", hint=hint) from error
+
+    def _turn(self) -> str | None:
+        """Take one step. Returns what to wait for, if anything; None at the end."""
         try:
             scene = self._scene = self._observe()
             step = steps.next_step(scene)
             if step.kind is Kind.DONE:
                 self._finish(scene)
-                return True
-            why = step.why if step.kind is Kind.WAIT else self._take(step, scene)
+                return None
+            return step.why if step.kind is Kind.WAIT else self._take(step, scene)
         except ServerLostError as error:
             if self._scene is None:
                 raise
-            why = str(error)
-        except AdminApiError as error:
-            if not outlasts(self._member, error):
-                raise
-            why = str(error)
-        if why:
-            self._wait(why)
-        return False
-
-    def _wait(self, why: str) -> None:
-        now = time.monotonic()
-        if now >= self._give_up_at:
-            self._give_up(why)
-        if now >= self._report_at:
-            self._report(f"waiting: {why}")
-            self._report_at = now + REPORT_SECONDS
-        time.sleep(min(POLL_SECONDS_MAX, max(POLL_SECONDS, (now - self._stepped_at) / 20)))
-
-    def _give_up(self, why: str) -> NoReturn:
-        kind = PromotionError if self._may_be_changed else NotReadyError
-        raise kind(f"the time is over: {why}", hint="the same command continues from here")
+            return str(error)
 
     # -- observing --------------------------------------------------------------------------
 
@@ -223,7 +200,7 @@ class Promotion:
     def _note_change(self) -> None:
         if not self._has_changed:
             self._has_changed = self._may_be_changed = True
-            self._give_up_at = max(self._give_up_at, time.monotonic() + FINISH_SECONDS)
+            self._loop.grant(FINISH_SECONDS)
 
     # -- steps ------------------------------------------------------------------------------
 
@@ -233,12 +210,12 @@ class Promotion:
         marks = {(step.kind, name) for name in names}
         if marks <= self._done:
             # So that steps which do not have their effect end with the time, too.
-            self._wait(f"the step {step.kind.name.lower()} has to be repeated")
+            self._loop.wait(f"the step {step.kind.name.lower()} has to be repeated")
         why = self._perform(step, scene)
         if not why:
             self._done |= marks
-            self._stepped_at = self._progress_at = time.monotonic()
-            self._report_at = self._stepped_at + QUIET_SECONDS
+            self._progress_at = time.monotonic()
+            self._loop.note_step()
         return why
 
     def _perform(self, step: Step, scene: Scene) -> str:
@@ -273,7 +250,7 @@ class Promotion:
 
     def _run(self, each: Iterable[str] | statements.Undoable, message: str) -> None:
         # STOP REPLICA waits for the transaction that is being applied.
-        seconds = max(ANSWER_SECONDS_MAX, self._give_up_at - time.monotonic())
+        seconds = max(ANSWER_SECONDS_MAX, self._loop.seconds_left)
         for statement in each:
             # Noted first, because a statement without an answer may have had its effect.
             undo = each[statement] if isinstance(each, dict) else []

@@ -8,8 +8,8 @@ import pytest
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.main import invoke
-from kingbus.cli.source import failover
 from kingbus.pb.command_pb2 import Command, SourceConfig
+from kingbus.procedures.promotion import relay_only
 from kingbus.source.choice.candidates import Compared
 from tests.support.admin.running_api import RunningApi
 
@@ -32,7 +32,7 @@ def behind(seconds: int) -> Compared:
 @pytest.fixture(autouse=True)
 def _pulls(api: RunningApi, monkeypatch: pytest.MonkeyPatch) -> None:
     """From h:1; h:2 is the next candidate. Each look at it follows the last at once."""
-    monkeypatch.setattr(failover, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(relay_only, "POLL_SECONDS", 0.0)
     answer_status(monkeypatch, "running")
     config = SourceConfig(addresses=["h:1", "h:2"], user="repl", started=True)
     api.pair.shared.state.apply(11, Command(source_config=config))
@@ -91,7 +91,7 @@ def test_an_old_source_that_is_not_drained_is_waited_for(api: RunningApi, capfd:
     commands = ["--attach", "echo attached", "--hook", "echo promoted"]
     assert invoke(["source", "failover", "--wait", "10ms", *commands]) == 3
     told = capfd.readouterr().err
-    assert "waiting: h:1 has more" in told
+    assert "h:1 has more" in told
     assert "attached" not in told
     assert "promoted" not in told
     assert first(api) == "h:1"
@@ -155,7 +155,7 @@ def test_the_hook_does_not_run_unless_the_relay_pulls(
 ) -> None:
     api.pair.n1.receiver.comparison.known = [READY]
     answer_status(monkeypatch, "connecting")
-    monkeypatch.setattr(failover, "PULL_SECONDS_MAX", 0.0)
+    monkeypatch.setattr(relay_only, "PULL_SECONDS_MAX", 0.0)
     assert invoke(["source", "failover", "--hook", "echo promoted"]) == 1
     told = capfd.readouterr().err
     assert "the relay does not pull from h:2 yet, so the hook has not run" in told

@@ -1,0 +1,85 @@
+"""The loop of every failover: takes turns until the work is done or the time is over."""
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from kingbus.admin.api.client import AdminApiError
+from kingbus.errors import KingbusError
+from kingbus.procedures.member import Member
+from kingbus.procedures.promotion.next_source import outlasts
+
+POLL_SECONDS: Final = 0.02
+POLL_SECONDS_MAX: Final = 0.5
+"""The pause grows with the time that a wait has taken."""
+QUIET_SECONDS: Final = 0.5
+"""A shorter wait is not mentioned."""
+REPORT_SECONDS: Final = 5.0
+
+
+class TimeIsOverError(KingbusError):
+    """The message is what was last waited for."""
+
+
+class NotReadyError(KingbusError):
+    """The time is over, and the relay keeps its source."""
+
+
+class Loop:
+    """Waits for up to `seconds` in all. `report` receives a line now and then."""
+
+    def __init__(
+        self,
+        member: Member,
+        seconds: float,
+        report: Callable[[str], None],
+        *,
+        pause: float = POLL_SECONDS,
+        quiet: float = QUIET_SECONDS,
+    ) -> None:
+        self._member = member
+        self._report = report
+        self._pause = pause
+        self._quiet = quiet
+        self._give_up_at = time.monotonic() + seconds
+        self.note_step()
+
+    @property
+    def seconds_left(self) -> float:
+        return self._give_up_at - time.monotonic()
+
+    def grant(self, seconds: float) -> None:
+        """Leave at least this much time."""
+        self._give_up_at = max(self._give_up_at, time.monotonic() + seconds)
+
+    def note_step(self) -> None:
+        """Begin a new wait, with short pauses."""
+        self._stepped_at = time.monotonic()
+        self._report_at = self._stepped_at + self._quiet
+
+    def run(self, turn: Callable[[], str | None]) -> None:
+        """Call `turn` until it returns None. A text is what it waits for; "" goes on at once.
+
+        The loss of a member or of the leader is waited out. Raises TimeIsOverError.
+        """
+        while True:
+            try:
+                why = turn()
+            except AdminApiError as error:
+                if not outlasts(self._member, error):
+                    raise
+                why = error.explain()
+            if why is None:
+                return
+            if why:
+                self.wait(why)
+
+    def wait(self, why: str) -> None:
+        """Pause once. Raises TimeIsOverError."""
+        now = time.monotonic()
+        if now >= self._give_up_at:
+            raise TimeIsOverError(why)
+        if now >= self._report_at:
+            self._report(f"waiting: {why}")
+            self._report_at = now + REPORT_SECONDS
+        time.sleep(max(self._pause, min(POLL_SECONDS_MAX, (now - self._stepped_at) / 20)))
