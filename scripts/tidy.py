@@ -70,10 +70,6 @@ SOLE_IMPORTERS = {
     "isal": ("kingbus/crc.py", "kingbus/mysql/compression.py"),
     "rocksdict": ("kingbus/storage/database.py",),
     "pymysql": (
-        "kingbus/procedures/restore/own_log.py",
-        "kingbus/procedures/restore/target.py",
-        "kingbus/procedures/undo/session.py",
-        "kingbus/cli/doctor/replica_servers.py",
         "kingbus/servers/client.py",
         "kingbus/cli/server/probe.py",
         "kingbus/servers/connection.py",

@@ -13,6 +13,7 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.binlog import charsets
+from kingbus.filtering.refusals import OPTION
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.reader import (
     ANSI_QUOTES,
@@ -144,11 +145,11 @@ def _alias(name: str) -> bytes:
 
 def _crossing(own: Name, what: str) -> RefusedStatementError:
     name = plain(f"{own.db}.{own.table}")
-    return RefusedStatementError(f"it has a statement by which {name} {what} outside --tables")
+    return RefusedStatementError(f"it has a statement by which {name} {what} outside {OPTION}")
 
 
 def _tied(own: Name, what: str) -> RefusedStatementError:
-    advice = "do not skip it, but add that table to --tables and copy the tables again"
+    advice = f"do not skip it, but add that table to {OPTION} and copy the tables again"
     return _LastingError(f"{_crossing(own, what)}; {advice}")
 
 

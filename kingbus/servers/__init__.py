@@ -2,7 +2,8 @@
 
 | module | contains |
 |---|---|
-| `client`, `errors`, `privileges` | the blocking client of commands, its errors, and its rights |
+| `client`, `errors`, `privileges` | the blocking client of commands, its errors, its privileges |
+| `replica_status` | a row of a server's replica status |
 | `dialect` | the replication statements of each flavor and version |
 | `foreign_keys` | the foreign keys between a server's tables |
 | `connection` | the receiver's connection to a source |

@@ -1,25 +1,35 @@
-"""Connections to MySQL servers, for commands that log in to a restored server or a replica."""
+"""The blocking client with which commands log in to a MySQL server.
+
+The server's settings change no answer, and no text in an answer raises an error.
+"""
 
 import codecs
 import contextlib
+import socket
 import ssl
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final, cast
 
 import pymysql
 import pymysql.cursors
 
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.reasons import driver_message
+from kingbus.mysql.constants import DumpFlag
+from kingbus.mysql.errors import ProtocolError
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
+from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
-from kingbus.servers.privileges import ALL, privileges_in
+from kingbus.servers.privileges import UNRESTRICTED, Grants, Needs
+from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from kingbus.servers.wire.commands import by_set
 from kingbus.servers.wire.driver import GuardedConnection, Parts, bare_context, set_tls
 from kingbus.servers.wire.driver_errors import is_tls_too_old
-
-BY_WORKER: Final = "replication_applier_status_by_worker"
-"""If workers apply in parallel, the replica status only refers to this table for the reason."""
+from kingbus.statements.statement import Table
 
 Row = dict[str, Any]
 
@@ -35,6 +45,12 @@ _OWN_SESSION: Final = (
 
 MariaDB skips comments with the versions of MySQL 5.7 and 8.
 """
+_OF_WORKERS: Final = (
+    "SELECT last_error_number, last_error_message"
+    " FROM performance_schema.replication_applier_status_by_worker"
+    " WHERE channel_name = %s AND last_error_number <> 0"
+    " ORDER BY last_error_timestamp DESC LIMIT 1"
+)
 _OP_LEGACY_SERVER_CONNECT: Final = 0x4
 """For a server without secure renegotiation. `ssl` names it from Python 3.12 on."""
 _ANY_BYTES: Final = "kingbus_utf8"
@@ -99,7 +115,7 @@ def connected(
 
 
 class Client:
-    """A connection that is opened again when it is lost. For one thread.
+    """A connection that is opened by its first use. For one thread.
 
     All methods block, and raise ServerLostError and ServerRefusedError.
     """
@@ -113,8 +129,17 @@ class Client:
         login_seconds: float,
         seconds: float,
         after_login: Callable[[], None] = lambda: None,
+        is_trusted: bool = True,
+        reconnects: bool = True,
     ) -> None:
-        """`login_seconds` limits each packet of the login, `seconds` the answer to a query."""
+        """`login_seconds` limits each packet of the login, `seconds` the answer to a query.
+
+        See `clear_login` for `is_trusted`. If it `reconnects`, the use after a loss logs in again.
+        """
+        self._is_trusted = is_trusted
+        self._reconnects = reconnects
+        self._dialect: Dialect | None = None
+        self._may_connect = True
         self.address = address
         self._user = user
         self._password = password
@@ -135,36 +160,95 @@ class Client:
 
     def ask(self, statement: str, *, seconds: float = 0.0) -> list[Row]:
         """Run a statement, and return its rows by column name."""
-        if self._connection is None:
-            self._connection = self.another_connection()
-            self._after_login()
-        cast("Parts", self._connection)._read_timeout = seconds or self._seconds  # noqa: SLF001
-        with self._explained(), self._connection.cursor(pymysql.cursors.DictCursor) as cursor:
+        connection = self._opened(seconds)
+        with self._explained(), connection.cursor(pymysql.cursors.DictCursor) as cursor:
             cursor.execute(statement)
             return [dict(row) for row in cursor.fetchall()]
+
+    def rows(
+        self, query: str, arguments: Sequence[Any] = (), *, seconds: float = 0.0
+    ) -> list[tuple[Any, ...]]:
+        """Run a query with an argument for each `%s`, and return its rows as tuples."""
+        connection = self._opened(seconds)
+        with self._explained(), connection.cursor() as cursor:
+            cursor.execute(query, tuple(arguments) or None)
+            return list(cursor.fetchall())
+
+    def change(self, statement: str) -> tuple[int, int]:
+        """Run a statement, and return the numbers of its changed rows and of its warnings."""
+        connection = self._opened(0.0)
+        with self._explained(), connection.cursor() as cursor:
+            return cursor.execute(statement), cursor.warning_count
+
+    def interrupt(self) -> None:
+        """Make the statement that another thread waits for fail as lost."""
+        with contextlib.suppress(OSError, AttributeError):
+            cast("Any", self._connection)._sock.shutdown(socket.SHUT_RDWR)  # noqa: SLF001
 
     def perform(self, statements: Iterable[str], *, seconds: float = 0.0) -> None:
         for statement in statements:
             self.ask(statement, seconds=seconds)
 
-    def privileges(self) -> frozenset[str]:
-        """Ask for the user's global privileges, including those of its active roles."""
+    def dialect(self) -> Dialect:
+        """Ask for the server's flavor and version, once for each login."""
+        if self._dialect is None or self._connection is None:
+            version = self.rows("SELECT VERSION()", seconds=self._login_seconds)[0][0]
+            self._dialect = Dialect.of_server(str(version))
+        return self._dialect
+
+    def replica_status(self, *, seconds: float = 0.0) -> list[ReplicaStatus]:
+        """Ask for all channels; none only if the server is not set up as a replica."""
+        rows = self.ask(self.dialect().status, seconds=seconds)
+        return [self._with_worker_error(ReplicaStatus.of(row), seconds) for row in rows]
+
+    def grants(self) -> Grants:
+        """Ask for the user's privileges."""
         try:
-            rows = self.ask("SHOW GRANTS")
+            lines = [str(row[0]) for row in self.rows("SHOW GRANTS")]
         except ServerRefusedError as error:
             if error.code != _WITHOUT_GRANT_TABLES:
                 raise
-            return frozenset({ALL})
-        return privileges_in(str(text) for row in rows for text in row.values())
+            return UNRESTRICTED
+        return Grants(lines=lines, account=str(self.rows("SELECT CURRENT_USER()")[0][0]))
 
-    def another_connection(self) -> "pymysql.Connection[Any]":
-        """Log in once more. The caller closes the connection."""
-        with self._explained():
+    def require(
+        self,
+        needs: Needs,
+        *,
+        error: type[KingbusError] = KingbusError,
+        tables: Collection[Table] = (),
+        is_logged: bool = False,
+    ) -> None:
+        """Raise `error` if the user lacks a privilege; see `Grants.check`."""
+        guard = self.rows("SHOW GLOBAL VARIABLES LIKE 'super_read_only'")
+        self.grants().check(
+            needs,
+            self.dialect(),
+            address=self.address,
+            error=error,
+            tables=tables,
+            is_logged=is_logged,
+            is_super_read_only=any(value == "ON" for _, value in guard),
+        )
+
+    def own_events(self, skipped: GtidSet) -> Generator[bytes, None, None]:
+        """Yield the events of a MySQL server's binary log, through a connection of their own."""
+        connection = self._logged_in()
+        parts = cast("Parts", connection)
+        with contextlib.closing(connection), _mapped(self.address):
+            # Without this, a server with checksums refuses the dump.
+            connection.query("SET @master_binlog_checksum='NONE', @source_binlog_checksum='NONE'")
+            parts._execute_command(*by_set(skipped, server_id=0, flags=DumpFlag.NON_BLOCK))  # noqa: SLF001
+            while not (packet := parts._read_packet()).is_eof_packet():  # noqa: SLF001
+                yield packet.get_all_data()[1:]
+
+    def _logged_in(self) -> "pymysql.Connection[Any]":
+        with _mapped(self.address):
             connection = connected(
                 Address.parse(self.address),
                 user=self._user,
                 password=self._password,
-                is_trusted=True,
+                is_trusted=self._is_trusted,
                 connect_seconds=self._login_seconds,
                 read_seconds=self._login_seconds,
                 write_seconds=self._seconds,
@@ -173,25 +257,54 @@ class Client:
         cast("Parts", connection)._read_timeout = self._seconds  # noqa: SLF001
         return connection
 
+    def _opened(self, seconds: float) -> "pymysql.Connection[Any]":
+        if self._connection is None:
+            if not self._may_connect:
+                raise ServerLostError(f"{self.address}: connection lost")
+            self._connection, self._dialect = self._logged_in(), None
+            self._may_connect = self._reconnects
+            self._after_login()
+        cast("Parts", self._connection)._read_timeout = seconds or self._seconds  # noqa: SLF001
+        return self._connection
+
+    def _with_worker_error(self, channel: ReplicaStatus, seconds: float) -> ReplicaStatus:
+        """Add the reason, which the status lacks if workers of MySQL apply in parallel."""
+        if not channel.apply_error or self.dialect().is_mariadb:
+            return channel
+        try:
+            failed = self.rows(_OF_WORKERS, (channel.name,), seconds=seconds)
+        except ServerRefusedError:
+            return channel  # it still has its error, which says where to look
+        return replace(channel, apply_error=ThreadError(*failed[0])) if failed else channel
+
     @contextlib.contextmanager
     def _explained(self) -> Iterator[None]:
+        """Map the errors of the connection, and close it if it is lost."""
         try:
-            yield
-        except pymysql.err.MySQLError as error:
-            code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
-            text = driver_message(error)
-            if code not in _LOST:
-                raise ServerRefusedError(f"{self.address}: {text} (error {code})", code) from error
+            with _mapped(self.address):
+                yield
+        except ServerLostError:
             self.close()
-            raise ServerLostError(f"{self.address}: {text or 'connection lost'}") from error
-        except OSError as error:
-            self.close()
-            raise ServerLostError(f"{self.address}: {error.strerror or error}") from error
+            raise
 
 
-def renamed(row: Mapping[str, Any]) -> dict[str, Any]:
-    """A row of the replica status with the column names of MySQL 8.0.22 and later."""
-    return {
-        name.replace("Master", "Source").replace("Slave", "Replica"): value
-        for name, value in row.items()
-    }
+@contextlib.contextmanager
+def _mapped(address: str) -> Iterator[None]:
+    try:
+        yield
+    except pymysql.err.MySQLError as error:
+        code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
+        text = driver_message(error)
+        if code not in _LOST:
+            raise ServerRefusedError(f"{address}: {text} (error {code})", code) from error
+        raise ServerLostError(f"{address}: {text or 'connection lost'}") from error
+    except OSError as error:
+        raise ServerLostError(f"{address}: {error.strerror or error}") from error
+    except ProtocolError as error:
+        raise ServerLostError(f"{address}: {error.message}") from error
+    except KingbusError:
+        raise
+    except Exception as error:  # PyMySQL raises almost anything for bytes that are not MySQL's
+        raise ServerLostError(
+            f"{address} does not answer as a MySQL server does ({error})"
+        ) from error

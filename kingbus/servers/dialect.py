@@ -121,10 +121,14 @@ class Dialect:
         return "replica_parallel_workers" if is_new else "slave_parallel_workers"
 
     @property
+    def has_source_variables(self) -> bool:
+        """Whether its variables and plugins say source and replica."""
+        return not self.is_mariadb and self.version >= _REPLICA_VARIABLES
+
+    @property
     def net_timeout(self) -> str:
         """The variable with the seconds after which a silent source counts as lost."""
-        is_new = not self.is_mariadb and self.version >= _REPLICA_VARIABLES
-        return "replica_net_timeout" if is_new else "slave_net_timeout"
+        return "replica_net_timeout" if self.has_source_variables else "slave_net_timeout"
 
     @property
     def start(self) -> str:

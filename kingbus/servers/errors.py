@@ -5,16 +5,13 @@ from typing import Final
 from kingbus.errors import KingbusError
 
 _DENIED: Final = frozenset((1044, 1142, 1143, 1227))
+_UNSUPPORTED: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
 
 
-class ServerLostError(KingbusError):
-    """A server does not answer."""
+class ServerError(KingbusError):
+    """A request has failed. `code` is the server's error number; 0 if it has sent none."""
 
-
-class ServerRefusedError(KingbusError):
-    """A server answered with an error."""
-
-    def __init__(self, message: str, code: int) -> None:
+    def __init__(self, message: str, code: int = 0) -> None:
         super().__init__(message)
         self.code = code
 
@@ -22,3 +19,16 @@ class ServerRefusedError(KingbusError):
     def is_denied(self) -> bool:
         """Whether the user lacks a privilege."""
         return self.code in _DENIED
+
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether the server does not know a variable, table or statement of the request."""
+        return self.code in _UNSUPPORTED
+
+
+class ServerLostError(ServerError):
+    """A server does not answer."""
+
+
+class ServerRefusedError(ServerError):
+    """A server answered with an error."""

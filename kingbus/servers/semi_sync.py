@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.mysql.versions import version_of
 from kingbus.problems import Problem
+from kingbus.servers.dialect import Dialect
 
 SEMI_SYNC_PREFIX: Final = "rpl_semi_sync_"
 TIMEOUT_MILLISECONDS_MAX: Final = 0xFFFF_FFFF
@@ -39,6 +39,8 @@ class SemiSync:
     """False once a wait has timed out, until a replica has caught up."""
     clients: int = 0
     """Attached replicas that acknowledge."""
+    waiting: int = 0
+    """Commits that wait for an acknowledgement now."""
     unacknowledged: int = 0
     """Commits that it confirmed without an acknowledgement, since its start or FLUSH STATUS."""
 
@@ -61,6 +63,16 @@ class SemiSync:
         names = _SETTINGS[setting]
         return f"{SEMI_SYNC_PREFIX}{self.word}_{names[0 if self.word == 'source' else -1]}"
 
+    @property
+    def installing(self) -> str:
+        """The statement that installs the plugin."""
+        return f"INSTALL PLUGIN {SEMI_SYNC_PREFIX}{self.word} SONAME 'semisync_{self.word}.so'"
+
+
+def plugin_for(dialect: Dialect) -> SemiSync:
+    """Name the plugin that a server without semi-sync would get."""
+    return SemiSync(word="source" if dialect.has_source_variables else "master", settings={})
+
 
 def semi_sync_of(variables: Mapping[str, str], status: Mapping[str, str]) -> SemiSync | None:
     """From a server's variables and status values, with names in lower case; None without it."""
@@ -77,6 +89,7 @@ def semi_sync_of(variables: Mapping[str, str], status: Mapping[str, str]) -> Sem
                 },
                 is_waiting=status.get(f"{prefix}status") != "OFF",
                 clients=_number(status.get(f"{prefix}clients", "")),
+                waiting=_number(status.get(f"{prefix}wait_sessions", "")),
                 unacknowledged=_number(status.get(f"{prefix}no_tx", "")),
             )
     return None
@@ -95,11 +108,8 @@ def breach(
         return Problem(code=code, subject=address, text=text, action=action, advice=advice)
 
     if semi_sync is None:
-        plugin = SemiSync(word=_word_of(version), settings={})
-        statements = (
-            f"INSTALL PLUGIN {SEMI_SYNC_PREFIX}{plugin.word} SONAME 'semisync_{plugin.word}.so'; "
-            + _set(plugin, "enabled", "ON")
-        )
+        plugin = plugin_for(Dialect.of_server(version))
+        statements = f"{plugin.installing}; {_set(plugin, 'enabled', 'ON')}"
         return problem(
             "semi-sync-off",
             "the source has no semi-sync plugin",
@@ -209,11 +219,6 @@ def _set(semi_sync: SemiSync, setting: str, value: str) -> str:
 
 def _scope(semi_sync: SemiSync) -> str:
     return "PERSIST" if semi_sync.word == "source" else "GLOBAL"
-
-
-def _word_of(version: str) -> str:
-    """What the plugin of a server of this version is called."""
-    return "source" if version_of(version).is_mysql_from(8, 0, 26) else "master"
 
 
 def _kept(semi_sync: SemiSync) -> str:

@@ -6,13 +6,16 @@ from typing import Any
 
 import pytest
 
+from kingbus.cli.doctor.replica_servers import NEEDS
 from kingbus.cli.status import fetch_report
 from kingbus.health.checks.examination import examined
+from kingbus.servers.privileges import EXPLAIN_WORKERS
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.doctor import found
 from tests.support.installations import Installation
-from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, REPLICATION_USER
+from tests.support.privileges import create_user
+from tests.support.servers import ADMIN_PASSWORD, REPLICATION_USER
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -71,7 +74,8 @@ def test_a_password_and_an_applier(world: World, modern: Installation) -> None:
     source.execute("CREATE DATABASE twice")
     wait_for(replica.replica_errors, what="the replica to stop applying")
     typed.write_text(ADMIN_PASSWORD)
-    user = ("--replica-user", ADMIN_USER, "--password-file", str(typed), "--send-password")
+    name = create_user(replica, "doctor", NEEDS + EXPLAIN_WORKERS)
+    user = ("--replica-user", name, "--password-file", str(typed), "--send-password")
     asked = node.command("doctor", *user, "--json")
     assert (asked.returncode, asked.stderr) == (2, "")
     told: dict[str, Any] = json.loads(asked.stdout)

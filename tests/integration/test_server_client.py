@@ -2,17 +2,26 @@
 
 import contextlib
 from collections.abc import Callable
+from datetime import UTC, datetime
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.restore.checks import TO_SEE
+from kingbus.procedures.promotion import rights
+from kingbus.procedures.promotion.observations import PromotionError
+from kingbus.procedures.promotion.server import Server
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetError
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client
-from tests.support.installations import MARIADB, Installation
-from tests.support.servers import mariadb, modern
+from tests.support.installations import MARIADB, MYSQL_57, Installation
+from tests.support.privileges import create_user, grant_as_advised
+from tests.support.scenes import groups
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, mariadb, modern, release
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
@@ -37,12 +46,10 @@ def test_answers_are_whole(world: World, installed: Callable[[], Installation]) 
             rows = client.ask(f"SHOW {' ' * spaces}/*{'注' * 40}*/ PROCESSLIST")
             assert "注注" in rows[-1]["Info"]
 
-    with contextlib.closing(Target(address, user="ana", password=password)) as target:
-        with pytest.raises(TargetError, match="binlog readers") as refusal:
-            target.status()
-        assert f"grant {', '.join(TO_SEE)} ON *.*" in refusal.value.hint
-    monitor = "SLAVE MONITOR" if is_mariadb else "REPLICATION CLIENT"
-    server.execute(f"GRANT {', '.join(TO_SEE)}, {monitor} ON *.* TO ana")
+    target = Target(address, user="ana", password=password)
+    with contextlib.closing(target), pytest.raises(TargetError, match="binlog readers") as refusal:
+        target.status()
+    grant_as_advised(server, refusal.value.hint)
     with contextlib.closing(Target(address, user="ana", password=password)) as target:
         assert target.status().server_id == 5
 
@@ -56,3 +63,44 @@ def test_a_server_without_grant_tables_hides_nothing(world: World) -> None:
     address = Address(host="127.0.0.1", port=server.port)
     with contextlib.closing(Target(address, user="anybody", password=Secret("any"))) as target:
         assert target.status().server_id == 5
+
+
+def promoting(port: int, user: str) -> "contextlib.closing[Server]":
+    password = Secret(ADMIN_PASSWORD)
+    address = f"127.0.0.1:{port}"
+    server = Server(address, user=user, password=password, login_seconds=60, seconds=60)
+    return contextlib.closing(server)
+
+
+def test_a_hidden_group_is_not_taken_for_none(world: World) -> None:
+    """Nor are persisted variables. The advice works at a sealed server, and logs nothing."""
+    extra = ["plugin_load_add=group_replication.so"]
+    extra.append(f"loose-group_replication_group_name={groups.GROUP}")
+    extra.append("loose-group_replication_start_on_boot=OFF")
+    server = world.server(modern(), "server", server_id=5, extra=extra)
+    user = create_user(server, "ana", rights.ALWAYS)
+    server.execute("SET PERSIST super_read_only = ON")
+    with promoting(server.port, user) as client, pytest.raises(PromotionError) as refusal:
+        client.state()
+    assert "Group Replication" in str(refusal.value)
+    grant_as_advised(server, refusal.value.hint)
+    with promoting(server.port, user) as client:
+        state = client.state()
+    assert (state.is_in_group, bool(state.executed)) == (False, False)
+    assert "super_read_only" in state.guards & state.persisted
+
+
+def test_a_server_with_old_tls_is_reached(world: World) -> None:
+    certificate, key = world.directory / "cert.pem", world.directory / "key.pem"
+    secret = rsa.generate_private_key(public_exponent=65537, key_size=2048)
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "old")])
+    valid = datetime(2020, 1, 1, tzinfo=UTC), datetime(2049, 1, 1, tzinfo=UTC)
+    made = x509.CertificateBuilder(name, name, secret.public_key(), 1, *valid)
+    certificate.write_bytes(made.sign(secret, SHA256()).public_bytes(Encoding.PEM))
+    key.write_bytes(
+        secret.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption())
+    )
+    extra = [f"ssl_cert={certificate}", f"ssl_key={key}", "tls_version=TLSv1.1"]
+    server = world.server(release(MYSQL_57), "server", server_id=5, extra=extra)
+    with promoting(server.port, ADMIN_USER) as client:
+        assert client.rows("SHOW STATUS LIKE 'Ssl_version'") == [("Ssl_version", "TLSv1.1")]

@@ -9,7 +9,10 @@ import pytest
 from typer.testing import CliRunner
 
 from kingbus.cli.recover.commands import recover_group
+from kingbus.procedures.undo import rights
+from kingbus.statements.statement import Table
 from tests.support.installations import MARIADB, MYSQL_57, Installation
+from tests.support.privileges import create_user
 from tests.support.relayed_files import wait_for_end
 from tests.support.servers import mariadb, modern, release
 from tests.support.waiting import wait_for
@@ -39,10 +42,9 @@ class Shop:
         flavor = {"flavor": "mariadb"} if self.is_mariadb else {}
         self.cluster.start_receiver(self.source, **flavor)
         self.connection = self.source.connect()
-        self.run(
-            "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'; CREATE USER dba IDENTIFIED BY 'pw'; GRANT"
-            " SELECT, INSERT, UPDATE, DELETE, TRIGGER, CREATE TEMPORARY TABLES ON shop.* TO dba"
-        )
+        self.run("SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'")
+        needs, tables = rights.ALWAYS + rights.SEE_TRIGGERS, [Table("shop", "")]
+        create_user(self.source, "dba", needs, tables=tables, password="pw", is_logged=True)
 
     def run(self, statements: str) -> list[Any]:
         with self.connection.cursor() as cursor:

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.restore import rights
 from kingbus.recovery.plan import lacking
 from tests.support import processes, servers, workload
 from tests.support.backups import (
@@ -35,7 +36,8 @@ from tests.support.cluster import (
 )
 from tests.support.installations import MYSQL_57, MYSQL_80, MYSQL_84, Installation
 from tests.support.log_forms import receiver_away
-from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
+from tests.support.privileges import create_user
+from tests.support.servers import ADMIN_PASSWORD, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.workload import BurstWriter, Writer
 from tests.support.world import World
@@ -236,7 +238,8 @@ def _begun(
     cluster: KingbusCluster, restored: MySQLServer, options: Sequence[str]
 ) -> "subprocess.Popen[bytes]":
     """The running command."""
-    target = f"mysql://{ADMIN_USER}@127.0.0.1:{restored.port}"
+    user = create_user(restored, "restorer", rights.ALWAYS + rights.SOMETIMES)
+    target = f"mysql://{user}@127.0.0.1:{restored.port}"
     return processes.start_kingbus(
         ["recover", "run", "--target", target, *options],
         log=restored.directory / "recover.log",
@@ -297,7 +300,8 @@ def plan_of(
     cluster: KingbusCluster, restored: MySQLServer, options: Sequence[str]
 ) -> dict[str, Any]:
     """For what the restored server says to contain."""
-    target = f"mysql://{ADMIN_USER}@127.0.0.1:{restored.port}"
+    user = create_user(restored, "planner", rights.INSPECT)
+    target = f"mysql://{user}@127.0.0.1:{restored.port}"
     done = run_kingbus(
         *("recover", "plan", "--target", target, "--json", *options),
         environment={

@@ -11,16 +11,19 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pymysql
 
+from kingbus.procedures.promotion import rights
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.installations import MARIADB, Installation
-from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
+from tests.support.privileges import create_user
+from tests.support.servers import ADMIN_PASSWORD, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 KILL, FREEZE, SWITCHOVER = KINDS = ("kill -9", "freeze", "switchover")
 TIMEOUT = "600000"
 APPLICATION = {"user": "app", "password": "app-secret"}
+PROMOTER = "promoter"
 _INSERT = "INSERT INTO shop.orders (id, item) VALUES (%s, 'x')"
 
 
@@ -70,6 +73,7 @@ class Estate:
         workload.make_tables(source)
         source.execute("CREATE USER %s IDENTIFIED BY %s", *APPLICATION.values())
         source.execute("GRANT SELECT, INSERT ON shop.* TO %s", APPLICATION["user"])
+        create_user(source, PROMOTER, rights.ALWAYS + rights.SOMETIMES, is_logged=True)
         if not self.is_mariadb:
             source.execute(f"INSTALL PLUGIN {prefix} SONAME 'semisync_{self.word}.so'")
         source.execute(f"SET GLOBAL {prefix}_timeout = {TIMEOUT}")
@@ -101,7 +105,7 @@ class Estate:
 
     # -- the command ------------------------------------------------------------------------
 
-    def words(self, new: MySQLServer, *more: str, user: str = ADMIN_USER) -> list[str]:
+    def words(self, new: MySQLServer, *more: str, user: str = PROMOTER) -> list[str]:
         return ["source", "failover", "--to", f"{new.host}:{new.port}", "--promote", user, *more]
 
     def environment(self) -> dict[str, str]:
@@ -109,7 +113,7 @@ class Estate:
         return {"KINGBUS_ADMIN": admin, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
 
     def promote(
-        self, new: MySQLServer, *more: str, user: str = ADMIN_USER
+        self, new: MySQLServer, *more: str, user: str = PROMOTER
     ) -> "subprocess.CompletedProcess[str]":
         words = self.words(new, *more, user=user)
         return run_kingbus(*words, environment=self.environment(), seconds=200)

@@ -7,80 +7,57 @@ replica can register any address, so none is trusted with the password unless th
 import contextlib
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, cast
-
-import pymysql
-import pymysql.cursors
+from typing import Final
 
 from kingbus.api_types import ReplicaData
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.versions import flavor_of
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import BY_WORKER, connected, renamed
-from kingbus.servers.dialect import Dialect
+from kingbus.servers.client import Client
+from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.privileges import SEE_REPLICATION
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.wire.clear_login import PasswordWithheldError
-from kingbus.servers.wire.driver import Parts
-from kingbus.servers.wire.driver_errors import with_mapped_errors
 
-CONNECT_SECONDS_MAX: Final = 5.0
+LOGIN_SECONDS_MAX: Final = 5.0
 ANSWER_SECONDS_MAX: Final = 10.0
 AT_ONCE: Final = 16
-
-_OF_WORKERS: Final = (
-    "SELECT last_error_message AS reason"
-    " FROM performance_schema.replication_applier_status_by_worker"
-    " WHERE channel_name = %s AND last_error_number <> 0"
-    " ORDER BY last_error_timestamp DESC LIMIT 1"
-)
+NEEDS: Final = SEE_REPLICATION
 
 
 def ask_all(
     replicas: Sequence[ReplicaData], user: str, password: Secret, *, is_trusted: bool = False
-) -> Iterator[tuple[ReplicaData, list[dict[str, Any]] | str]]:
-    """Each replica with the rows of its replica status, or the reason why there are none.
+) -> Iterator[tuple[ReplicaData, list[ReplicaStatus] | str]]:
+    """Yield each replica with its channels, or with the reason why they are unknown."""
 
-    The names in them are those of MySQL 8.0.22 and later.
-    """
-
-    def ask(replica: ReplicaData) -> list[dict[str, Any]] | str:
+    def ask(replica: ReplicaData) -> list[ReplicaStatus] | str:
         if not replica["port"]:
             return "it has not registered a port: it is a program, or a replica without report_port"
         address = Address(host=replica["host"], port=replica["port"])
+        client = Client(
+            str(address),
+            user=user,
+            password=password,
+            login_seconds=LOGIN_SECONDS_MAX,
+            seconds=ANSWER_SECONDS_MAX,
+            is_trusted=is_trusted,
+        )
         try:
-            return with_mapped_errors(
-                str(address), lambda: _status(address, user, password, is_trusted=is_trusted)
-            )
+            with contextlib.closing(client):
+                return _channels(client)
         except PasswordWithheldError as error:
             return f"{address}: {error}. {error.hint}"
         except KingbusError as error:
-            return str(error)
+            return error.explain()
 
     with ThreadPoolExecutor(AT_ONCE) as threads:
         yield from zip(replicas, threads.map(ask, replicas), strict=True)
 
 
-def _status(
-    address: Address, user: str, password: Secret, *, is_trusted: bool
-) -> list[dict[str, Any]]:
-    connection = connected(
-        address,
-        user=user,
-        password=password,
-        is_trusted=is_trusted,
-        connect_seconds=CONNECT_SECONDS_MAX,
-        read_seconds=ANSWER_SECONDS_MAX,
-        write_seconds=ANSWER_SECONDS_MAX,
-    )
-    version = cast("Parts", connection).server_version
-    with connection, connection.cursor(pymysql.cursors.DictCursor) as cursor:
-        cursor.execute(Dialect.of(flavor_of(version), version).status)
-        rows = [renamed(row) for row in cursor.fetchall()]
-        for row in rows:
-            if BY_WORKER in (row["Last_SQL_Error"] or ""):
-                # The user may not read that table.
-                with contextlib.suppress(pymysql.err.MySQLError):
-                    cursor.execute(_OF_WORKERS, (row["Channel_Name"],))
-                    for worker in cursor.fetchall():
-                        row["Last_SQL_Error"] = worker["reason"]
-        return rows
+def _channels(client: Client) -> list[ReplicaStatus]:
+    try:
+        return client.replica_status()
+    except ServerRefusedError as error:
+        if error.is_denied:
+            client.require(NEEDS)
+        raise

@@ -124,9 +124,9 @@ def plan(
     end = chosen_end(before, after, until, is_implied=bool(without))
     from kingbus.binlog.gtid import each_gtid
     from kingbus.procedures.restore import checks
-    from kingbus.procedures.restore import warnings as reservations
     from kingbus.procedures.restore.runner import PLAN_SECONDS_MAX, backup_fields, uuid_of
     from kingbus.procedures.restore.scope import checked_scope
+    from kingbus.procedures.restore.warnings import of_backup, of_end
     from kingbus.recovery.plan import text_of
 
     body: PlanRecovery = {"without": list(each_gtid(left_out_by(without or [])))}
@@ -171,9 +171,9 @@ def plan(
             server_uuid=uuid_of(status) if status else "",
             channel=channel,
         )
-    warnings = [*filter(None, [behind]), *reservations.of_backup(named, found)]
+    warnings = [*filter(None, [behind]), *of_backup(named, found)]
     warnings += scope.warnings if scope else []
-    warnings += reservations.of_end({**found, "certain": True})
+    warnings += of_end({**found, "certain": True})
     show_json(found) if as_json else _show(found)
     for each in warnings:
         complain(f"kingbus: warning: {each}")

@@ -173,8 +173,8 @@ def _perform(work: "Undo", history: "History", report: Report, *, as_json: bool)
 
     from kingbus.binlog.errors import MalformedEventError
     from kingbus.procedures.undo.errors import RefusedError
-    from kingbus.procedures.undo.session import ServerError
     from kingbus.rows.errors import InexactError
+    from kingbus.servers.errors import ServerError
 
     try:
         with tempfile.TemporaryFile() as file, closing(work):

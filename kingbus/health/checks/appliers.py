@@ -3,37 +3,46 @@
 A relay only knows what it has sent.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, TypeAlias
+from collections.abc import Iterator, Sequence
+from typing import Protocol
 
 from kingbus.health.checks.finding import Finding, finding
 from kingbus.health.report import Report
 from kingbus.health.status_rows import sources_of
 from kingbus.health.summary import LAG_SECONDS, duration
 
-Row: TypeAlias = Mapping[str, Any]
-"""A row of SHOW REPLICA STATUS."""
+
+class Channel(Protocol):
+    """What is read of a `ReplicaStatus`."""
+
+    @property
+    def source_uuid(self) -> str: ...
+    @property
+    def source_id(self) -> int: ...
+    @property
+    def applies(self) -> bool: ...
+    @property
+    def apply_error(self) -> object: ...
+    @property
+    def seconds_behind(self) -> int: ...
+    @property
+    def delay(self) -> int: ...
 
 
-def of_relay(rows: Sequence[Row], report: Report) -> list[Row]:
+def of_relay(rows: Sequence[Channel], report: Report) -> list[Channel]:
     """The rows of a replica's status whose source is this relay; all rows if that is unknown."""
     sources = sources_of(report).values()
-    uuids = {each["syncer_uuid"].lower() for each in sources}
-    ids = {each["syncer_id"] for each in sources}
-    found = [
-        row
-        for row in rows
-        if str(row.get("Source_UUID") or "").lower() in uuids or row.get("Source_Server_Id") in ids
-    ]
+    uuids = {source["syncer_uuid"].lower() for source in sources}
+    ids = {source["syncer_id"] for source in sources}
+    found = [row for row in rows if row.source_uuid in uuids or row.source_id in ids]
     return found or list(rows)
 
 
-def applying(name: str, rows: Sequence[Row]) -> Iterator[Finding]:
+def applying(name: str, rows: Sequence[Channel]) -> Iterator[Finding]:
     """Whether a replica applies what it receives, and how late."""
     for row in rows:
-        error, behind = row.get("Last_SQL_Error") or "", row.get("Seconds_Behind_Source") or 0
-        behind -= row.get("SQL_Delay") or 0
-        if row["Replica_SQL_Running"] != "Yes":
+        error, behind = str(row.apply_error), row.seconds_behind - row.delay
+        if not row.applies:
             yield finding(
                 "replica-not-applying",
                 name,

@@ -8,6 +8,9 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.servers.dialect import Dialect
+from kingbus.servers.privileges import Grants
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.semi_sync import SemiSync
 
 USER_PREFIX: Final = "promotion_"
 """With the candidate's server id, the name of the relay's user with which it catches up."""
@@ -17,59 +20,9 @@ class PromotionError(KingbusError):
     """The promotion cannot go on, and waiting would not help."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SemiSync:
-    """The source's side of semi-sync on a server.
-
-    `word` is `source` or `master`, as its variables are named. `settings` has the names of the
-    admin API. `is_active` is false after a timeout. `waiting` counts commits.
-    """
-
-    word: str
-    settings: Mapping[str, str]
-    is_active: bool = False
-    clients: int = 0
-    waiting: int = 0
-
-    @property
-    def is_enabled(self) -> bool:
-        return self.settings.get("enabled") == "ON"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Link:
-    """One replication channel of a server.
-
-    `receives` is Yes, No or Connecting. `received` is None if the server does not list the GTIDs in
-    its relay log; then `has_backlog` says whether some of it is not applied.
-    """
-
-    name: str = ""
-    address: str
-    user: str = ""
-    source_uuid: str = ""
-    source_id: int = 0
-    receives: str = "Yes"
-    applies: bool = True
-    received: GtidSet | None = None
-    has_backlog: bool = False
-    read_until: tuple[str, int] = ("", 0)
-    applied_until: tuple[str, int] = ("", 0)
-    """In the relay log."""
-    receive_error: str = ""
-    apply_error: str = ""
-    delay: int = 0
-    seconds_behind: int = 0
-    has_filters: bool = False
-
-    @property
-    def is_temporary(self) -> bool:
-        """Whether a promotion has set it up."""
-        return self.user.startswith(USER_PREFIX)
-
-    @property
-    def is_stopped(self) -> bool:
-        return self.receives == "No" and not self.applies
+def is_temporary(link: ReplicaStatus) -> bool:
+    """Whether a promotion has set up this channel."""
+    return link.user.startswith(USER_PREFIX)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,13 +41,14 @@ class ServerState:
     guards: frozenset[str] = frozenset()
     persisted: frozenset[str] = frozenset()
     semi_sync: SemiSync | None = None
-    links: tuple[Link, ...] = ()
+    links: tuple[ReplicaStatus, ...] = ()
+    """Empty without `SEE_REPLICATION`, for which every step is refused."""
     has_one_channel: bool = False
     """MySQL 5.7 that keeps its replication state in files."""
     is_in_group: bool = False
     unlogged: str = ""
     """The setting that is off, if the server does not log what it applies."""
-    privileges: frozenset[str] = frozenset()
+    grants: Grants = field(default_factory=Grants)
 
 
 class Reach(Enum):
@@ -147,8 +101,3 @@ class Verdict:
     hint: str = ""
     missing: int = 0
     seconds_behind: int | None = None
-
-
-def mariadb_name(server_id: int) -> str:
-    """What the relay uses instead of a uuid, which MariaDB does not have."""
-    return f"mariadb-server-{server_id}"

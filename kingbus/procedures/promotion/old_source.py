@@ -163,7 +163,7 @@ class OldSource:
         if self._end(other, waiting) < len(waiting) or state.semi_sync is None:
             return
         # MySQL goes on waiting after a KILL. The clients are gone, so nothing is confirmed now.
-        if int(other.semi_sync_status(state.semi_sync.word).get("wait_sessions", 0)):
+        if (now := other.semi_sync()) is not None and now.waiting:
             other.ask(statements.switch(state.semi_sync, "OFF"))
             wait([fenced], timeout=GRACE_SECONDS)
             other.ask(statements.switch(state.semi_sync, "ON"))
@@ -201,9 +201,9 @@ def _may_be_committing(row: Row) -> bool:
 def _kill(server: Server, ids: Iterable[int]) -> int:
     """How many of them are ended; the user may not end all."""
     ended = 0
-    for each in ids:
+    for session in ids:
         with contextlib.suppress(ServerRefusedError):
-            server.ask(f"KILL CONNECTION {each}")
+            server.ask(f"KILL CONNECTION {session}")
             ended += 1
     return ended
 

@@ -14,8 +14,8 @@ from kingbus.procedures.promotion.observations import (
     PromotionError,
     RelayState,
     Verdict,
-    mariadb_name,
 )
+from kingbus.servers.server_info import mariadb_uuid
 
 ASK_SECONDS_MAX: Final = 10.0
 HEAR_SECONDS_MAX: Final = 0.8
@@ -147,8 +147,8 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         ),
         own=frozenset(
             {str(Address(host=node["host"], port=node["port"])) for node in nodes}
-            | {status["syncer_uuid"].lower(), mariadb_name(status["syncer_id"])}
+            | {status["syncer_uuid"].lower(), mariadb_uuid(status["syncer_id"])}
         )
-        - {"", mariadb_name(0)},
+        - {"", mariadb_uuid(0)},
         upstream=frozenset(filter(None, (*upstream, *status["mysql_addrs"]))) - {to},
     )

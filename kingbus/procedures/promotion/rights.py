@@ -1,66 +1,65 @@
 """The privileges that a promotion needs, so that it does not fail half way for lack of one."""
 
-from collections.abc import Iterable
 from typing import Final
 
 from kingbus.procedures.promotion.observations import PromotionError, ServerState
-from kingbus.servers.privileges import ALL, PLUGINS
-
-_OF_MYSQL_8: Final = ("SYSTEM_VARIABLES_ADMIN", "REPLICATION_SLAVE_ADMIN", "REPLICATION CLIENT")
-_OF_MARIADB: Final = (
-    "READ_ONLY ADMIN",
-    "REPLICATION MASTER ADMIN",
-    "REPLICATION SLAVE ADMIN",
-    "SLAVE MONITOR",
+from kingbus.servers.privileges import (
+    CONTROL_REPLICATION,
+    EXPLAIN_WORKERS,
+    SEE_REPLICATION,
+    Need,
+    Needs,
 )
+from kingbus.statements.statement import Table
+
+_SET_VARIABLES: Final = Need(
+    purpose="set read-only and semi-sync",
+    mysql=("SYSTEM_VARIABLES_ADMIN",),
+    mariadb=("READ_ONLY ADMIN", "REPLICATION MASTER ADMIN", "SUPER"),  # SUPER for `tx_read_only`
+)
+_LOCK: Final = Need(
+    purpose="hold up the writes of administrators",
+    mariadb=("RELOAD", "PROCESS", "CONNECTION ADMIN"),
+)
+_INSTALLING: Final = "install the semi-sync plugin"
+
+TAKE_OVER: Final[Needs] = (*SEE_REPLICATION, *CONTROL_REPLICATION, _SET_VARIABLES)
+"""At the candidate."""
+FENCE: Final[Needs] = (*SEE_REPLICATION, _SET_VARIABLES, _LOCK)
+"""At a server that is made read-only."""
+INSTALL: Final[Needs] = (
+    Need(purpose=_INSTALLING, mysql=("INSERT",), on=Table("mysql", "plugin")),
+    Need(purpose=_INSTALLING, mysql=("CONNECTION_ADMIN",)),  # because `read_only` is on
+)
+"""At a candidate without the plugin, which MariaDB has built in."""
+SEE_GROUP: Final[Needs] = (
+    Need(
+        purpose="see whether a server that is set up for Group Replication is a member",
+        mysql=("SELECT",),
+        on=Table("performance_schema", "replication_group_members"),
+    ),
+)
+END_SESSIONS: Final[Needs] = (
+    Need(purpose="end sessions that hold up read-only", mysql=("PROCESS", "CONNECTION_ADMIN")),
+    Need(purpose="end those of administrators", mysql=("SYSTEM_USER",)),
+)
+"""Not checked: without them the promotion waits for those sessions."""
+
+ALWAYS: Final = TAKE_OVER + FENCE
+SOMETIMES: Final = END_SESSIONS + INSTALL + SEE_GROUP + EXPLAIN_WORKERS
 
 
-def check_candidate(server: ServerState, *, installs: bool) -> None:
-    """Raises PromotionError if the user may not promote it."""
-    needed = [*_parts_of_super(server), "RELOAD"]
-    _check(server, [*needed, PLUGINS] if installs else needed)
-
-
-def check_old_source(server: ServerState) -> None:
-    """Raises PromotionError if the user may not make it read-only."""
-    locking = ["RELOAD", "PROCESS", "CONNECTION ADMIN"] if server.dialect.is_mariadb else []
-    _check(server, [_parts_of_super(server)[0], *locking])
+def check(server: ServerState, needs: Needs) -> None:
+    """Raise PromotionError if the user lacks one of them at this server."""
+    server.grants.check(
+        needs,
+        server.dialect,
+        address=server.address,
+        error=PromotionError,
+        is_super_read_only="super_read_only" in server.guards,
+    )
 
 
 def sees_all_sessions(server: ServerState) -> bool:
     """Whether the user's process list is complete."""
-    return not server.privileges.isdisjoint((ALL, "PROCESS"))
-
-
-def _parts_of_super(server: ServerState) -> tuple[str, ...]:
-    """The first is that for `read_only`."""
-    if server.dialect.is_mariadb:
-        return _OF_MARIADB if server.dialect.version >= (10, 5, 9) else ("SUPER",)
-    return _OF_MYSQL_8 if server.dialect.version >= (8,) else ("SUPER",)
-
-
-def _check(server: ServerState, needed: Iterable[str]) -> None:
-    had = set(server.privileges)
-    if ALL in had:
-        return
-    if "SUPER" in had:
-        had |= _implied_by_super(server)
-    lacked = [each for each in needed if each not in had]
-    if not lacked:
-        return
-    everywhere = ", ".join(each for each in lacked if each != PLUGINS)
-    grants = [f"{everywhere} ON *.*"] if everywhere else []
-    grants += [PLUGINS] if PLUGINS in lacked else []
-    raise PromotionError(
-        f"the user lacks privileges at {server.address}: {' and '.join(grants)}",
-        hint="grant them, or name another user with --promote",
-    )
-
-
-def _implied_by_super(server: ServerState) -> set[str]:
-    if not server.dialect.is_mariadb:
-        return set(_OF_MYSQL_8)
-    if server.dialect.version >= (11,):
-        return set()
-    implied = {*_OF_MARIADB, "CONNECTION ADMIN"}
-    return implied - {"READ_ONLY ADMIN"} if server.dialect.version >= (10, 11) else implied
+    return server.grants.allow("PROCESS")

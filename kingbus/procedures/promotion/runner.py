@@ -15,7 +15,6 @@ from kingbus.procedures.promotion.loop import Loop, NotReadyError, TimeIsOverErr
 from kingbus.procedures.promotion.next_source import SOURCE_REFUSED, Request
 from kingbus.procedures.promotion.observations import (
     USER_PREFIX,
-    Link,
     Old,
     PromotionError,
     Reach,
@@ -29,6 +28,7 @@ from kingbus.procedures.promotion.server import Server
 from kingbus.procedures.promotion.steps import Kind, Scene, Step
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.replica_status import ReplicaStatus
 
 ANSWER_SECONDS_MAX: Final = 10.0
 STARVED_SECONDS: Final = 2.0
@@ -36,7 +36,6 @@ STARVED_SECONDS: Final = 2.0
 FINISH_SECONDS: Final = 30.0
 """Granted after the change, however little of the time is left: nobody can write until the end."""
 SEAL_SECONDS_MAX: Final = 2
-_TLS_REQUIRED: Final = "(error 3159)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -284,7 +283,7 @@ class Promotion:
                 self._new.ask(f"SET SESSION lock_wait_timeout = {SEAL_SECONDS_MAX}")
                 self._new.attempt("SET GLOBAL super_read_only = ON")
 
-    def _attach(self, new: ServerState, links: Sequence[Link]) -> None:
+    def _attach(self, new: ServerState, links: Sequence[ReplicaStatus]) -> None:
         turn = self._attachments
         if self._options.attach is not None and not turn:
             self._attachments += 1
@@ -311,7 +310,7 @@ class Promotion:
         user, node = f"{USER_PREFIX}{new.server_id}", nodes[turn % len(nodes)]
         password, self._created = self._relay.create_user(user), user
         self._attachments += 1
-        self._needs_tls |= any(_TLS_REQUIRED in link.receive_error for link in links)
+        self._needs_tls |= any(link.lacks_tls for link in links)
         self._run(
             statements.attaching(
                 new, links, node, user=user, password=password, tls=self._needs_tls
@@ -337,7 +336,7 @@ class Promotion:
                 f"the old source's semi-sync settings are unknown, so {self._to} keeps its own"
             )
         self.notes += [
-            f"{statements.variable(new.semi_sync.word, name)} is {value} at {self._to} and was "
+            f"{new.semi_sync.variable(name)} is {value} at {self._to} and was "
             f"{required[name]} at the old source: raise it once more semi-sync replicas are "
             "attached"
             for name, value in settings.items()
@@ -362,13 +361,13 @@ class Promotion:
         self._report(f"the relay's source is {self._to}")
         return ""
 
-    def _detach(self, new: ServerState, links: Sequence[Link]) -> None:
+    def _detach(self, new: ServerState, links: Sequence[ReplicaStatus]) -> None:
         names = [link.name for link in links]
         self._run(statements.detaching(new.dialect, names), f"detached {self._to}")
         if new.dialect.has_source_lists:
             for name in names:
                 self._new.attempt(statements.unlisting(name, self._relay.group_name))
-        if any(link.has_filters for link in links):
+        if any(link.filters for link in links):
             self.notes.append(f"{self._to} had replication filters, so it may lack tables")
 
     # -- the end ----------------------------------------------------------------------------

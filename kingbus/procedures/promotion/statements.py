@@ -4,22 +4,15 @@ from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
 
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.promotion.observations import Link, SemiSync, ServerState
+from kingbus.procedures.promotion.observations import ServerState
 from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.semi_sync import SemiSync, plugin_for
 
 CHANNEL: Final = "kingbus_promotion"
 """A channel of its own leaves the settings of the others as they are."""
 GUARDS: Final = ("tx_read_only", "super_read_only", "read_only")
 """In the order in which they are switched off: the last lets applications write."""
-SEMI_SYNC_NAMES: Final = {
-    "timeout": "timeout",
-    "wait_point": "wait_point",
-    "wait_for_replica_count": "wait_for_{}_count",
-    "wait_no_replica": "wait_no_{}",
-    "enabled": "enabled",
-}
-"""The admin API's names, and the ends of the variables' names."""
-_NEW_NAMES: Final = (8, 0, 26)
 
 Undoable: TypeAlias = dict[str, list[str]]
 """Statements in their order, each with those that undo it."""
@@ -47,16 +40,9 @@ def opening(server: ServerState) -> list[str]:
 # -- semi-sync ------------------------------------------------------------------------------
 
 
-def variable(word: str, name: str) -> str:
-    """The variable for a name of the admin API."""
-    end = SEMI_SYNC_NAMES[name].format("replica" if word == "source" else "slave")
-    return f"rpl_semi_sync_{word}_{end}"
-
-
 def installing(server: ServerState) -> list[str]:
     """Install the plugin, which is off at first. `read_only` stays on meanwhile."""
-    word = "source" if server.dialect.version >= _NEW_NAMES else "master"
-    install = f"INSTALL PLUGIN rpl_semi_sync_{word} SONAME 'semisync_{word}.so'"
+    install = plugin_for(server.dialect).installing
     return ["SET GLOBAL super_read_only = OFF", install] if is_sealed(server) else [install]
 
 
@@ -65,7 +51,7 @@ def is_sealed(server: ServerState) -> bool:
 
 
 def switch(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
-    return f"SET {scope} {variable(semi_sync.word, 'enabled')} = {value}"
+    return f"SET {scope} {semi_sync.variable('enabled')} = {value}"
 
 
 def switching_off(server: ServerState) -> list[str]:
@@ -89,9 +75,9 @@ def switching_on(server: ServerState, settings: Mapping[str, str]) -> list[str]:
     own, scope = server.semi_sync, server.dialect.lasting_scope
     assert own is not None, "the plugin is installed"
     # After a timeout it would stay asynchronous until a replica has acknowledged its last commit.
-    statements = [switch(own, "OFF")] if own.is_enabled and not own.is_active else []
+    statements = [switch(own, "OFF")] if own.is_enabled and not own.is_waiting else []
     statements += [
-        f"SET {scope} {variable(own.word, name)} = {value if value.isdecimal() else quoted(value)}"
+        f"SET {scope} {own.variable(name)} = {value if value.isdecimal() else quoted(value)}"
         for name, value in settings.items()
     ]
     return [*statements, switch(own, "ON", scope)]
@@ -115,16 +101,16 @@ def _letting_apply(server: ServerState) -> Undoable:
     return {"SET GLOBAL tx_read_only = OFF": []} if "tx_read_only" in server.guards else {}
 
 
-def starting(server: ServerState, link: Link) -> list[str]:
+def starting(server: ServerState, link: ReplicaStatus) -> list[str]:
     return [*_letting_apply(server), start(server.dialect, link.name)]
 
 
-def discards_relay_log(server: ServerState, link: Link) -> bool:
+def discards_relay_log(server: ServerState, link: ReplicaStatus) -> bool:
     """MariaDB does that when a channel that uses GTIDs starts after both its threads stopped."""
     return server.dialect.is_mariadb and link.is_stopped and link.received is not None
 
 
-def applying(server: ServerState, link: Link) -> Undoable:
+def applying(server: ServerState, link: ReplicaStatus) -> Undoable:
     """Apply the relay log, and receive nothing."""
     dialect, statements = server.dialect, _letting_apply(server)
     if discards_relay_log(server, link):
@@ -137,7 +123,7 @@ def applying(server: ServerState, link: Link) -> Undoable:
     return statements | {_on(dialect, dialect.start, link.name, "SQL_THREAD"): []}
 
 
-def cutting(dialect: Dialect, links: Iterable[Link]) -> Undoable:
+def cutting(dialect: Dialect, links: Iterable[ReplicaStatus]) -> Undoable:
     """Receive nothing more, but go on applying."""
     return {
         _on(dialect, dialect.stop, link.name, "IO_THREAD"): [start(dialect, link.name)]
@@ -157,7 +143,7 @@ def channel_for(server: ServerState) -> str:
 
 def attaching(
     server: ServerState,
-    links: Iterable[Link],
+    links: Iterable[ReplicaStatus],
     node: Address,
     *,
     user: str,

@@ -14,15 +14,17 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position
 from kingbus.procedures.promotion import rights
 from kingbus.procedures.promotion.observations import (
-    Link,
     Old,
     PromotionError,
     Reach,
     RelayState,
     ServerState,
     Verdict,
-    mariadb_name,
+    is_temporary,
 )
+from kingbus.servers.privileges import SEE_REPLICATION
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.server_info import mariadb_uuid
 from kingbus.texts import plain, shell_word
 
 CLOSE_SECONDS: Final = 2
@@ -53,7 +55,7 @@ class Step:
 
     kind: Kind
     why: str = ""
-    links: tuple[Link, ...] = ()
+    links: tuple[ReplicaStatus, ...] = ()
     old: Old | None = None
 
 
@@ -106,10 +108,12 @@ def _check(scene: Scene) -> None:
             hint="repeat the command without --promote",
         )
     installs = new.semi_sync is None and required_semi_sync(scene) is not None
-    rights.check_candidate(new, installs=installs)
-    for each in (old, *scene.upstreams):
-        if each.state is not None and not _is_fenced(scene, each):
-            rights.check_old_source(each.state)
+    rights.check(new, rights.TAKE_OVER + (rights.INSTALL if installs else ()))
+    for replaced in (old, *scene.upstreams):
+        if replaced.state is not None:
+            rights.check(
+                replaced.state, SEE_REPLICATION if _is_fenced(scene, replaced) else rights.FENCE
+            )
     if old.reach is Reach.HIDDEN and not (scene.relay.is_changed or scene.accepts_loss):
         raise PromotionError(
             f"the old source is alive, but cannot be made read-only from here: {old.why}",
@@ -134,18 +138,19 @@ def _check_logging(scene: Scene) -> None:
 def _check_upstreams(scene: Scene) -> None:
     """Refuse if a primary from which the candidate gets its data would stay writable."""
     new, relay = scene.new, scene.relay
-    for each in scene.upstreams:
-        is_heard = any(link.receives == "Yes" for link in _links_to(scene, each))
-        if each.reach is Reach.HIDDEN or (each.reach is Reach.LOST and is_heard):
+    for old in scene.upstreams:
+        is_heard = any(link.receives == "Yes" for link in _links_to(scene, old))
+        if old.reach is Reach.HIDDEN or (old.reach is Reach.LOST and is_heard):
             raise PromotionError(
-                f"{new.address} replicates from {each.address}, which is alive, but cannot be "
-                f"made read-only from here: {each.why}",
+                f"{new.address} replicates from {old.address}, which is alive, but cannot be "
+                f"made read-only from here: {old.why}",
                 hint="make the login work there, or shut it down; --accept-loss leaves it as it is",
             )
     known = {new.address, new.uuid, *relay.own, *_former(relay)}
-    known |= {each.address for each in scene.upstreams}
+    known |= {old.address for old in scene.upstreams}
     further = [(new.address, link) for link in _doubtful_links(scene)]
-    further += [(e.address, link) for e in scene.upstreams if e.state for link in e.state.links]
+    states = [old.state for old in scene.upstreams if old.state]
+    further += [(state.address, link) for state in states for link in state.links]
     for address, link in further:
         if link.receives == "Yes" and not _leads_to(link, frozenset(known)):
             raise PromotionError(
@@ -156,7 +161,7 @@ def _check_upstreams(scene: Scene) -> None:
             )
 
 
-def upstream_links(relay: RelayState, new: ServerState) -> tuple[Link, ...]:
+def upstream_links(relay: RelayState, new: ServerState) -> tuple[ReplicaStatus, ...]:
     """The channels to servers that the candidate replaces beside the relay's source.
 
     Beside a channel to the relay or its sources, others lead to other data. Those are also all
@@ -172,7 +177,7 @@ def upstream_links(relay: RelayState, new: ServerState) -> tuple[Link, ...]:
     return () if may_be_left else (links[0],)
 
 
-def _doubtful_links(scene: Scene) -> tuple[Link, ...]:
+def _doubtful_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
     """The channels that may lead to the candidate's primary as well as to other data."""
     if _ours(scene) or any(kind is Kind.DETACH for kind, _ in scene.done):
         return ()
@@ -224,7 +229,7 @@ def _after_change(scene: Scene) -> Step:
     if relay.status != "running":
         why = f": {relay.error}" if relay.error else ""
         return Step(Kind.WAIT, f"the relay does not pull from {new.address} yet{why}")
-    is_active = relay.is_semi_sync_active and new.semi_sync is not None and new.semi_sync.is_active
+    is_active = relay.is_semi_sync_active and new.semi_sync is not None and new.semi_sync.is_waiting
     if required_semi_sync(scene) is not None and not is_active:
         return Step(Kind.WAIT, f"semi-sync between {new.address} and the relay is not active yet")
     return Step(Kind.OPEN if new.guards or new.persisted else Kind.DONE)
@@ -244,7 +249,7 @@ def _former(relay: RelayState) -> frozenset[str]:
 
 def _is_supplied(scene: Scene) -> bool:
     """Whether a direct channel may bring the candidate more."""
-    return any(each.reach is Reach.ANSWERS for each in (scene.old, *scene.upstreams))
+    return any(old.reach is Reach.ANSWERS for old in (scene.old, *scene.upstreams))
 
 
 def _is_fenced(scene: Scene, old: Old) -> bool:
@@ -351,47 +356,47 @@ def _draining_after_change(scene: Scene) -> Step | None:
 # -- the candidate's channels ---------------------------------------------------------------
 
 
-def _leads_to(link: Link, names: frozenset[str]) -> bool:
-    return not names.isdisjoint((link.address, link.source_uuid, mariadb_name(link.source_id)))
+def _leads_to(link: ReplicaStatus, names: frozenset[str]) -> bool:
+    return not names.isdisjoint((link.address, link.source_uuid, mariadb_uuid(link.source_id)))
 
 
-def _is_relayed(relay: RelayState, link: Link) -> bool:
-    return link.is_temporary or _leads_to(link, relay.own)
+def _is_relayed(relay: RelayState, link: ReplicaStatus) -> bool:
+    return is_temporary(link) or _leads_to(link, relay.own)
 
 
-def _to_relay(scene: Scene) -> tuple[Link, ...]:
+def _to_relay(scene: Scene) -> tuple[ReplicaStatus, ...]:
     return tuple(link for link in scene.new.links if _is_relayed(scene.relay, link))
 
 
-def _links_to(scene: Scene, old: Old) -> tuple[Link, ...]:
+def _links_to(scene: Scene, old: Old) -> tuple[ReplicaStatus, ...]:
     return tuple(link for link in scene.new.links if link.address == old.address)
 
 
-def _direct(scene: Scene) -> tuple[Link, ...]:
+def _direct(scene: Scene) -> tuple[ReplicaStatus, ...]:
     relayed = _to_relay(scene)
-    upstream = scene.relay.upstream | {each.address for each in scene.upstreams}
+    upstream = scene.relay.upstream | {old.address for old in scene.upstreams}
     return tuple(
         link for link in scene.new.links if link not in relayed and _leads_to(link, upstream)
     )
 
 
-def _ours(scene: Scene) -> tuple[Link, ...]:
+def _ours(scene: Scene) -> tuple[ReplicaStatus, ...]:
     return (*_to_relay(scene), *_direct(scene))
 
 
-def other_links(scene: Scene) -> tuple[Link, ...]:
+def other_links(scene: Scene) -> tuple[ReplicaStatus, ...]:
     """The channels that lead neither to the relay nor to one of its sources; they stay."""
     ours = _ours(scene)
     return tuple(link for link in scene.new.links if link not in ours)
 
 
-def _has_backlog(scene: Scene, link: Link) -> bool:
+def _has_backlog(scene: Scene, link: ReplicaStatus) -> bool:
     if link.received is None:
         return link.has_backlog
     return bool(beyond(scene.new, link.received, scene.new.executed))
 
 
-def _has_unique(scene: Scene, link: Link) -> bool:
+def _has_unique(scene: Scene, link: ReplicaStatus) -> bool:
     """Whether its relay log may have transactions that nobody else has, perhaps confirmed ones."""
     if link.received is None:
         return link.has_backlog
@@ -405,13 +410,13 @@ def _applying_own_log(scene: Scene) -> Step | None:
     return None
 
 
-def _once(scene: Scene, kind: Kind, link: Link) -> Step:
+def _once(scene: Scene, kind: Kind, link: ReplicaStatus) -> Step:
     """Start the applier, unless it has stopped again since."""
     if (kind, link.name) not in scene.done:
         return Step(kind, links=(link,))
     raise PromotionError(
         f"{scene.new.address} does not apply what it has received: "
-        + (link.apply_error or "its applier was stopped"),
+        + (str(link.apply_error) or "its applier was stopped"),
         hint="fix the cause there and repeat the command, or promote another server",
     )
 
@@ -425,7 +430,7 @@ def _supplying(scene: Scene) -> Step | None:
         return Step(Kind.RELEASE)
     if any(link.applies and _has_backlog(scene, link) for link in _ours(scene)):
         return None
-    usable = [link for link in _to_relay(scene) if link.is_temporary] or [*_to_relay(scene)]
+    usable = [link for link in _to_relay(scene) if is_temporary(link)] or [*_to_relay(scene)]
     if not usable and _is_supplied(scene):
         usable = [*_direct(scene)]
     if not usable:
@@ -433,7 +438,7 @@ def _supplying(scene: Scene) -> Step | None:
     link = usable[0]
     if not link.applies or (link.receives == "No" and (Kind.START, link.name) not in scene.done):
         return _once(scene, Kind.START, link)
-    if link.receives == "No" and link.is_temporary:
+    if link.receives == "No" and is_temporary(link):
         raise PromotionError(
             f"{scene.new.address} cannot get what it lacks from the relay: {link.receive_error}",
             hint="promote another server (kingbus source candidates), or rebuild it from a replica",
@@ -463,7 +468,7 @@ def _lagging(scene: Scene) -> Step:
         parts[0] += f", {verdict.seconds_behind} s behind the relay"
     for link in _ours(scene):
         parts += [f"it applies with a delay of {link.delay} s"] if link.delay else []
-        parts += [link.receive_error] if link.receive_error else []
+        parts += [str(link.receive_error)] if link.receive_error else []
     return Step(Kind.WAIT, "; ".join(parts))
 
 
@@ -482,7 +487,7 @@ def required_semi_sync(scene: Scene) -> Mapping[str, str] | None:
         known.insert(0, {} if old.semi_sync is None else old.semi_sync.settings)
     if not known:
         return {}
-    return next((each for each in known if each.get("enabled") == "ON"), None)
+    return next((settings for settings in known if settings.get("enabled") == "ON"), None)
 
 
 def _switching_on(scene: Scene) -> Step | None:

@@ -4,6 +4,7 @@
 |---|---|
 | `backup`, `dump_contents` | what a backup contains: its position, its rows and its end |
 | `target`, `target_status`, `own_log` | the server: its SQL, its state, and its own binary log |
+| `rights` | the privileges that it needs |
 | `checks`, `warnings` | what forbids a recovery, and what the operator must know |
 | `scope`, `selection` | the tables of `--only` |
 | `steps`, `nodes` | the next step, and the node to attach to |

@@ -11,10 +11,10 @@ from typing import Final
 from kingbus.api_types import NewRecoveryData, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_key, split_key
-from kingbus.procedures.restore.target_status import Replication, TargetError, TargetStatus
+from kingbus.procedures.restore.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import lacking, text_of
 from kingbus.servers.dialect import Dialect, quoted
-from kingbus.servers.privileges import ALL
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.texts import plain
 
 RECOVERY_USER: Final = "recovery-"
@@ -25,25 +25,6 @@ _TABLE_OF_GTIDS: Final = (5, 7)
 _TABLE_UP_TO_DATE: Final = (8, 0, 17)
 NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
 _NAMED_MAX: Final = 500
-TO_SEE: Final = {
-    "PROCESS": "binlog readers",
-    "SELECT": "tables",
-    "EVENT": "scheduled events",
-    "TRIGGER": "triggers",
-}
-"""Global privileges, and what a server hides without an error from a user who lacks them."""
-
-
-def check_privileges(privileges: Collection[str]) -> None:
-    """Raise TargetError unless the user sees everything that the other checks look for."""
-    lacked = [name for name in TO_SEE if name not in privileges and ALL not in privileges]
-    if lacked:
-        hidden = ", ".join(TO_SEE[name] for name in lacked)
-        raise TargetError(
-            f"the user cannot see all of the server's {hidden}, so the server cannot be checked",
-            hint=f"name another user in --target, or grant {', '.join(lacked)} ON *.* there, in a "
-            "session with sql_log_bin=0",
-        )
 
 
 def is_resumed(status: TargetStatus) -> bool:
@@ -52,7 +33,7 @@ def is_resumed(status: TargetStatus) -> bool:
     return replication is not None and replication.user.startswith(RECOVERY_USER)
 
 
-def leaves_out(replication: Replication) -> bool:
+def leaves_out(replication: ReplicaStatus) -> bool:
     """Whether it belongs to a recovery that omits transactions."""
     return replication.user.startswith(LEAVES_OUT)
 
@@ -71,11 +52,11 @@ def check(status: TargetStatus, *, names_backup: bool) -> None:
         )
     replication = status.replication
     if replication is not None and not is_resumed(status):
-        is_live = replication.applies or replication.receives != "No"
+        is_live = not replication.is_stopped
         dialect = Dialect.of(status.flavor, status.version)
         raise TargetError(
             f"the server {'is a live' if is_live else 'is still set up as a'} replica of "
-            f"{replication.host}:{replication.port}",
+            f"{replication.address}",
             hint=f"if this setting only comes from the backup: {dialect.stop}; {dialect.detach}",
         )
     if not status.has_gtids:

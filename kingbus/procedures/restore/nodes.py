@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.restore.target_status import Replication, TargetError
+from kingbus.procedures.restore.target_status import TargetError
+from kingbus.servers.replica_status import ReplicaStatus
 
 UNREACHED_SECONDS_MAX: Final = 15.0
 """How long a server tries to reach a node before it is sent to the next one."""
@@ -28,7 +29,7 @@ class Nodes:
     def present(self) -> Address:
         return self._addresses[self._at]
 
-    def why_moved(self, replication: Replication, *, now: float) -> str:
+    def why_moved(self, replication: ReplicaStatus, *, now: float) -> str:
         """Why another node was chosen; "" if the server can use the present one.
 
         A node that hangs accepts connections but sends nothing, so the server reports no error.
@@ -41,14 +42,14 @@ class Nodes:
             return ""
         if now - self._reached_at < UNREACHED_SECONDS_MAX:
             return ""
-        why = replication.receive_error or f"{self.present} does not answer"
+        why = str(replication.receive_error) or f"{self.present} does not answer"
         self._failed += 1
         if self._failed >= len(self._addresses) and not self._was_reached:
             raise TargetError(
                 f"the server cannot reach any member: {why}",
                 hint="give an address that it can reach: --listener HOST:PORT",
             )
-        self._denied += "(error 1045)" in why
+        self._denied += replication.is_login_refused
         if self._denied >= len(self._addresses):
             raise TargetError(
                 f"the relay no longer knows {replication.user}: the recovery was removed",

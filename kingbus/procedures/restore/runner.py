@@ -11,21 +11,16 @@ from kingbus.backoff import Backoff
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.progress import Progress
-from kingbus.procedures.restore import checks, evidence, selection, steps
-from kingbus.procedures.restore import warnings as reservations
+from kingbus.procedures.restore import checks, evidence, rights, selection, steps, warnings
 from kingbus.procedures.restore.backup import BackupState
 from kingbus.procedures.restore.nodes import Nodes
 from kingbus.procedures.restore.scope import Scope, checked_scope
-from kingbus.procedures.restore.steps import Leg, Step
+from kingbus.procedures.restore.steps import Stage, Step
 from kingbus.procedures.restore.target import Target
-from kingbus.procedures.restore.target_status import (
-    Replication,
-    TargetError,
-    TargetLostError,
-    TargetStatus,
-)
+from kingbus.procedures.restore.target_status import TargetError, TargetLostError, TargetStatus
 from kingbus.recovery.dependence import STATEMENT
 from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction, text_of
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server_info import mariadb_uuid
 from kingbus.texts import plain
 
@@ -105,6 +100,8 @@ class Recovery:
         command continues where it was interrupted.
         """
         self._target.claim()
+        has_tags = any(tag for _, tag, _, _ in self._options.left_out.runs())
+        self._target.require(rights.ALWAYS + (rights.LEAVE_OUT_TAGGED if has_tags else ()))
         status, named = self._target.status(), self._options.backup
         checks.check(status, names_backup=named is not None)
         if checks.is_resumed(status):
@@ -115,7 +112,7 @@ class Recovery:
             backup, end = GtidSet.parse(backup_plan["from"]), GtidSet.parse(backup_plan["end"])
             checks.check_against(status, backup_plan, names_backup=True)
             checks.check_named(status, backup, end=end, claimed=named.claimed)
-            self._warn(*reservations.of_backup(named, backup_plan))
+            self._warn(*warnings.of_backup(named, backup_plan))
             adopting = checks.adopting(status, backup)
             if not checks.is_resumed(status) and not lacking(backup, start):
                 self._check_holds(status, named, backup, resets=bool(adopting))
@@ -133,7 +130,7 @@ class Recovery:
             raise error
         scope = self._scope(status, plan)
         if not self._options.accepts_dependent:
-            reservations.check_dependents(plan, self.left_out)
+            warnings.check_dependents(plan, self.left_out)
         if lacking(start, GtidSet.parse(plan["end"])):
             self._addresses(plan["addresses"])
         self._announce(plan)
@@ -145,9 +142,9 @@ class Recovery:
             self._users.add(status.replication.user)
         self._settings = steps.changed_settings(self._target.dialect, status.settings)
         self._report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
-        for leg in self._legs(plan, start):
-            self._follow(leg, plan)
-            self._target.perform(steps.passing(self._target.dialect, leg))
+        for stage in self._stages(plan, start):
+            self._follow(stage, plan)
+            self._target.perform(steps.passing(self._target.dialect, stage))
         self._finish(status, GtidSet.parse(plan["end"]))
         self._check_afterwards(plan)
         self._list_tables(scope)
@@ -165,17 +162,17 @@ class Recovery:
         if given_up := _given_up(plan):
             names = plain(str(given_up), evidence.SET_CHARACTERS_MAX)
             self._report(f"{names} is left out: the source that followed never applied it")
-        self._warn(*reservations.of_end(plan), *reservations.of_left_out(plan))
+        self._warn(*warnings.of_end(plan), *warnings.of_left_out(plan))
 
     def _check_afterwards(self, plan: RecoveryPlanData) -> None:
         """Add the warnings that only the server can show."""
         try:
             if changes := plan.get("left_out_tables"):
                 children = evidence.cascading(changes, self._target.setting_keys())
-                self.warnings += reservations.of_foreign_keys(children)
+                self.warnings += warnings.of_foreign_keys(children)
                 indirect = self._target.indirect() if STATEMENT in changes else set()
-                self.warnings += reservations.of_untraced(changes.get(STATEMENT, ()), indirect)
-            self.warnings += reservations.of_prepared(self._target.prepared())
+                self.warnings += warnings.of_untraced(changes.get(STATEMENT, ()), indirect)
+            self.warnings += warnings.of_prepared(self._target.prepared())
         except TargetError as error:
             self.warnings.append(f"prepared XA transactions could not be looked for: {error}")
 
@@ -191,7 +188,7 @@ class Recovery:
         """Raise TargetError unless the server holds the backup, as far as that can be seen."""
         target, holds_dump = self._target, False
         tables = target.tables() if named.tables or named.schemas else set()
-        evidence.check_schemas(named.schemas, {each.schema for each in tables}, backup)
+        evidence.check_schemas(named.schemas, {table.schema for table in tables}, backup)
         if named.tables:
             names = evidence.same_tables(named.tables, tables)
             evidence.check_tables(named.tables, names, backup)
@@ -208,7 +205,7 @@ class Recovery:
         if not evidence.may_reset(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
             self._warn(evidence.check_discarded(status, self._options.discarded))
         elif evidence.is_older(status, backup) and not holds_dump:
-            self._warn(reservations.of_older(status.executed.subtract(own)))
+            self._warn(warnings.of_older(status.executed.subtract(own)))
 
     def _interrupted(self, status: TargetStatus) -> TargetStatus:
         """The status of a server after an interrupted run, if this run can continue it.
@@ -225,7 +222,7 @@ class Recovery:
         plan = self._plan({"backup_gtids": ""})
         end = GtidSet.parse(plan["end"]).union(_given_up(plan))  # its backup may have had them
         checks.check_end(status, end)
-        known = {each["user"]: each for each in self._api.get_recoveries()}
+        known = {found["user"]: found for found in self._api.get_recoveries()}
         recovery = known.get(status.replication.user)
         if recovery is not None or not checks.leaves_out(status.replication):
             self._earlier = GtidSet()
@@ -317,8 +314,8 @@ class Recovery:
         found = self._target.was_applied(gtid, status.executed)
         return True if found is None and self._earlier is not None else found
 
-    def _legs(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[Leg]:
-        """One leg for each end on the server's way; its user is created when it is needed."""
+    def _stages(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[Stage]:
+        """One stage for each end on the server's way; its user is created when it is needed."""
         end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
         if not lacking(start, end):
             return
@@ -327,14 +324,14 @@ class Recovery:
             passed, before = one_transaction(stop["gtid"]), GtidSet.parse(stop["before"])
             if lacking(start, before):
                 body: BeginRecovery = {"before": stop["gtid"], "without": without}
-                yield self._leg(body, before, _given_up(plan), passed=passed)
+                yield self._stage(body, before, _given_up(plan), passed=passed)
             else:
-                yield Leg(end=before, passed=passed)  # it is the server's next transaction
+                yield Stage(end=before, passed=passed)  # it is the server's next transaction
         left_out = GtidSet() if is_mariadb else self._options.left_out
         body = {**self._options.end, "without": without}
-        yield self._leg(body, end, _given_up(plan), left_out=left_out)
+        yield self._stage(body, end, _given_up(plan), left_out=left_out)
 
-    def _leg(
+    def _stage(
         self,
         body: BeginRecovery,
         end: GtidSet,
@@ -342,7 +339,7 @@ class Recovery:
         *,
         left_out: GtidSet | None = None,
         passed: GtidSet | None = None,
-    ) -> Leg:
+    ) -> Stage:
         if self._options.only:
             body = {**body, "only": list(self._options.only)}
         recovery = self._api.post_recoveries(
@@ -355,7 +352,7 @@ class Recovery:
                 "the end has changed, because the source has written more meanwhile",
                 hint="repeat the command",
             )
-        return Leg(
+        return Stage(
             user=recovery["user"],
             password=recovery["password"],
             addresses=self._addresses(recovery["addresses"]),
@@ -370,7 +367,7 @@ class Recovery:
 
     def _addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
         """The addresses at which the server reaches the relay."""
-        found = self._options.addresses or [Address.parse(each) for each in listeners]
+        found = self._options.addresses or [Address.parse(text) for text in listeners]
         if not found:
             raise TargetError(
                 "no member listens for replicas", hint="kingbus server start on one of them"
@@ -379,25 +376,25 @@ class Recovery:
 
     # -- the server -------------------------------------------------------------------------
 
-    def _follow(self, leg: Leg, plan: RecoveryPlanData) -> None:
-        """Wait until the server has reached the end of the leg."""
-        nodes, standstill = Nodes(leg.addresses, now=time.monotonic()), _Standstill()
+    def _follow(self, stage: Stage, plan: RecoveryPlanData) -> None:
+        """Wait until the server has reached the end of the stage."""
+        nodes, standstill = Nodes(stage.addresses, now=time.monotonic()), _Standstill()
         starts = 0
         while True:
             try:
                 replication, executed = self._target.poll()
-                step = steps.next_step(leg, replication, executed)
+                step = steps.next_step(stage, replication, executed)
                 if step is Step.REACHED:
                     return
-                if replication is not None and replication.user == leg.user:
+                if replication is not None and replication.user == stage.user:
                     self._shown(_progress(plan, replication, executed))
                     if seconds := standstill.seconds(executed):
                         why = replication.receive_error or replication.state
                         self._report(
                             f"nothing was applied for {seconds} s; the server's status: {why}"
                         )
-                    if steps.wants_tls(leg, replication):
-                        self._tls, leg = True, replace(leg, tls=True)
+                    if steps.wants_tls(stage, replication):
+                        self._tls, stage = True, replace(stage, tls=True)
                         step = Step.ATTACH
                     elif why := nodes.why_moved(replication, now=time.monotonic()):
                         self._report(f"{why}; trying {nodes.present}")
@@ -406,7 +403,7 @@ class Recovery:
                 if starts > STARTS_MAX:
                     assert replication is not None, "it was started"
                     raise TargetError(f"the server does not replicate: {replication.receive_error}")
-                self._perform(step, leg, nodes.present, executed, replication)
+                self._perform(step, stage, nodes.present, executed, replication)
             except TargetLostError as error:
                 self._target.wait_for_return(self._report, error)
             time.sleep(POLL_SECONDS)
@@ -414,10 +411,10 @@ class Recovery:
     def _perform(
         self,
         step: Step,
-        leg: Leg,
+        stage: Stage,
         node: Address,
         executed: GtidSet,
-        replication: Replication | None,
+        replication: ReplicaStatus | None,
     ) -> None:
         dialect = self._target.dialect
         if step is Step.START:
@@ -427,7 +424,7 @@ class Recovery:
             self._target.perform(
                 steps.attaching(
                     dialect,
-                    leg,
+                    stage,
                     node,
                     executed=executed,
                     is_set_up=is_set_up,
@@ -447,9 +444,9 @@ class Recovery:
                 hint="restore it again, and prevent writes to it meanwhile",
             )
         try:
-            for each in self._api.get_recoveries():
-                if each["user"] in self._users:
-                    self._api.delete_recoveries({"name": each["name"]})
+            for recovery in self._api.get_recoveries():
+                if recovery["user"] in self._users:
+                    self._api.delete_recoveries({"name": recovery["name"]})
         except AdminApiError as error:
             self._report(f"the relay will remove the user of this recovery later: {error}")
 
@@ -496,11 +493,11 @@ class _Standstill:
         return round(now - self._since)
 
 
-def _progress(plan: RecoveryPlanData, replication: Replication, executed: GtidSet) -> Progress:
+def _progress(plan: RecoveryPlanData, replication: ReplicaStatus, executed: GtidSet) -> Progress:
     left = lacking(executed, GtidSet.parse(plan["end"])).count()
     return Progress(
         transactions=plan["transactions"],
         transactions_applied=max(0, plan["transactions"] - left),
         size=plan["bytes"],
-        size_applied=steps.bytes_applied(plan["files"], replication.file, replication.position),
+        size_applied=steps.bytes_applied(plan["files"], *replication.executed_until),
     )

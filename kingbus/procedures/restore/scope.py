@@ -32,6 +32,7 @@ def checked_scope(
     target: Target | None,
     server_uuid: str,
     channel: str,
+    leaving_out: str = selection.ADD_WITHOUT,
 ) -> Scope | None:
     """None for all tables. Changes nothing. Raises TargetError if they cannot be recovered."""
     start = GtidSet.parse(plan["from"])
@@ -50,7 +51,7 @@ def checked_scope(
         if since == start:  # otherwise an earlier run may have dropped them
             selection.check_patterns(patterns, survey, target.tables_and_sequences())
         selection.check_keys(patterns, target.foreign_keys())
-    selection.check_transactions(survey, start, left_out)
+    selection.check_transactions(survey, start, left_out, leaving_out=leaving_out)
     warnings = list(selection.warnings(survey, start, left_out))
     if target is None:
         warnings.append("without --target, the patterns and the foreign keys are not checked")
@@ -82,17 +83,14 @@ def check_for_attaching(
             "the server lacks transactions that are in neither log nor archive",
             hint="restore a later backup",
         )
-    try:
-        scope = checked_scope(
-            only,
-            plan,
-            plan_with,
-            left_out=GtidSet(),
-            target=target,
-            server_uuid=server_uuid,
-            channel=channel,
-        )
-    except TargetError as error:
-        error.hint = error.hint.replace("add --without", "use kingbus recover run with --without")
-        raise
+    scope = checked_scope(
+        only,
+        plan,
+        plan_with,
+        left_out=GtidSet(),
+        target=target,
+        server_uuid=server_uuid,
+        channel=channel,
+        leaving_out="use kingbus recover run with --without",
+    )
     return scope.warnings if scope else []

@@ -3,26 +3,27 @@
 The server's GTID set becomes complete whatever the filter lets through, so it proves nothing here.
 """
 
-import re
 import shlex
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from kingbus.api_types import FilteredServerData, OnlyData, RecoveryPlanData, UnfilterableData
 from kingbus.binlog.gtid import GtidSet
+from kingbus.filtering.refusals import reason_for, refusal_in
 from kingbus.inputs.table_patterns import TablePatterns, pattern_for
 from kingbus.procedures.restore.evidence import NAMED_MAX, some
-from kingbus.procedures.restore.target_status import Replication, TargetError
+from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction
 from kingbus.servers.foreign_keys import HIDDEN, ForeignKey
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
 from kingbus.texts import plain, shell_word
 
 _WHOLE: Final = "restore a backup of all tables, and recover it without --only"
-_REFUSAL: Final = re.compile(
-    r"Transaction (\S+) cannot be filtered by --tables\.(.*?) Reason: (.*)"
-)
-_ABSENT: Final = ("(error 1049)", "(error 1146)")
+_ABSENT: Final = frozenset((1049, 1146))
+"""The errors for an unknown schema and an unknown table."""
+ADD_WITHOUT: Final = "add --without"
+"""How the operator leaves out a transaction, in a command that has this option."""
 
 
 def option(only: Sequence[str]) -> str:
@@ -62,47 +63,58 @@ def filtered_since(
     )
 
 
-def check_transactions(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> None:
+def check_transactions(
+    survey: OnlyData, start: GtidSet, left_out: GtidSet, *, leaving_out: str = ADD_WITHOUT
+) -> None:
     """Raise TargetError if the filter would stop on the way."""
     ahead = [
-        each
-        for each in survey["unfilterable"]
-        if lacking(start, gtid := one_transaction(each["gtid"]))
-        and (each["is_lasting"] or not left_out.contains(gtid))
+        transaction
+        for transaction in survey["unfilterable"]
+        if lacking(start, gtid := one_transaction(transaction["gtid"]))
+        and (transaction["is_lasting"] or not left_out.contains(gtid))
     ]
     if not ahead:
         return
-    first = next((each for each in ahead if each["is_lasting"]), ahead[0])
+    first = next((transaction for transaction in ahead if transaction["is_lasting"]), ahead[0])
     may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= LEFT_OUT_MAX
     # One reason at a time, so that nothing is left out for a reason that was not shown.
     skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
-    raise _unfilterable(first["gtid"], first["reason"], skipped, otherwise=_WHOLE)
+    raise _unfilterable(
+        first["gtid"], first["reason"], skipped, otherwise=_WHOLE, leaving_out=leaving_out
+    )
 
 
 def _by_reason(transactions: Sequence[UnfilterableData]) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
-    for each in transactions:
-        found.setdefault(each["reason"], []).append(each["gtid"])
+    for transaction in transactions:
+        found.setdefault(transaction["reason"], []).append(transaction["gtid"])
     return found
 
 
-def _unfilterable(gtid: str, reason: str, skipped: Sequence[str], *, otherwise: str) -> TargetError:
+def _unfilterable(
+    gtid: str,
+    reason: str,
+    skipped: Sequence[str],
+    *,
+    otherwise: str,
+    leaving_out: str = ADD_WITHOUT,
+) -> TargetError:
     hint = otherwise
     if names := ",".join(skipped):
         hint = f"look at it: kingbus binlog find --gtid {names}. "
-        hint += f"If your tables can do without it, add --without {names}. Otherwise {otherwise}"
+        hint += f"If your tables can do without it, {leaving_out} {names}. Otherwise {otherwise}"
     more = f" and {len(skipped) - 1} more" * (len(skipped) > 1)
-    why = reason.replace("--tables", "--only")
+    why = reason_for("--only", reason)
     return TargetError(f"transaction {gtid}{more} cannot be filtered by --only: {why}", hint=hint)
 
 
-def check_replication(replication: Replication, *, is_filtered: bool) -> None:
+def check_replication(replication: ReplicaStatus, *, is_filtered: bool) -> None:
     """Raise TargetError if the choice of tables has stopped the server."""
-    if found := _REFUSAL.search(replication.receive_error):
-        gtid, way_past, reason = found.groups()
+    if refusal := refusal_in(replication.receive_error.text):
+        skipped = [refusal.transaction] if refusal.may_skip else []
         otherwise = f"on a new server, {_WHOLE}"
-        raise _unfilterable(gtid, reason, [gtid] if way_past else [], otherwise=otherwise)
-    if replication.apply_error.endswith(_ABSENT):
+        raise _unfilterable(refusal.transaction, refusal.reason, skipped, otherwise=otherwise)
+    if replication.apply_error.number in _ABSENT:
         name = "restore it again and name just those in" if is_filtered else "name them:"
         raise TargetError(
             f"the server cannot apply a transaction: {replication.apply_error}",
@@ -114,8 +126,8 @@ def check_replication(replication: Replication, *, is_filtered: bool) -> None:
 
 def check_patterns(patterns: TablePatterns, survey: OnlyData, tables: Collection[Table]) -> None:
     """Raise TargetError for a pattern that would recover nothing."""
-    absent = patterns.unmatched((each.schema, each.name) for each in tables)
-    if unknown := [each for each in absent if each in survey["unseen"]]:
+    absent = patterns.unmatched((table.schema, table.name) for table in tables)
+    if unknown := [pattern for pattern in absent if pattern in survey["unseen"]]:
         raise TargetError(
             f"--only {some(unknown)} matches no table on the server, and none is created before "
             "the end",
@@ -161,14 +173,15 @@ def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[st
             f"--only leaves out the statements that create, change or drop {some(changed)}{rest}"
         )
     skipped = [
-        each
-        for each in survey["unfilterable"]
-        if left_out.contains(gtid := one_transaction(each["gtid"])) or not lacking(start, gtid)
+        transaction
+        for transaction in survey["unfilterable"]
+        if left_out.contains(gtid := one_transaction(transaction["gtid"]))
+        or not lacking(start, gtid)
     ]
     for reason, gtids in _by_reason(skipped).items():
         yield (
             f"{some(gtids)} could not be filtered and is left out, with whatever it did to "
-            f"these tables: {reason.replace('--tables', '--only')}"
+            f"these tables: {reason_for('--only', reason)}"
         )
 
 

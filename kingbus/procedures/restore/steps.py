@@ -14,9 +14,10 @@ from kingbus.api_types import PlannedFileData
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.restore.selection import check_replication
-from kingbus.procedures.restore.target_status import Replication, TargetError
+from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.plan import lacking, text_of
 from kingbus.servers.dialect import Dialect, quoted
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.texts import plain
 
 WORKERS: Final = 16
@@ -36,7 +37,7 @@ class Step(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Leg:
+class Stage:
     """The replication up to one end, with a user of the relay that sees nothing after it, on any
     node.
 
@@ -57,28 +58,28 @@ class Leg:
     is_filtered: bool = False
 
 
-def next_step(leg: Leg, replication: Replication | None, executed: GtidSet) -> Step:
+def next_step(stage: Stage, replication: ReplicaStatus | None, executed: GtidSet) -> Step:
     """The next step. `executed` was read after `replication`.
 
     Raises TargetError if the server cannot continue.
     """
-    if extra := lacking(leg.end.union(leg.passed), executed):
+    if extra := lacking(stage.end.union(stage.passed), executed):
         raise TargetError(
             f"the server has transactions that are not before the end: {_short(extra)}",
             hint="restore it again, and prevent writes to it meanwhile",
         )
-    missing = lacking(executed, leg.end)
+    missing = lacking(executed, stage.end)
     if not missing:
         return Step.REACHED
-    if replication is None or replication.user != leg.user or lacking(executed, leg.left_out):
+    if replication is None or replication.user != stage.user or lacking(executed, stage.left_out):
         return Step.ATTACH
-    _check_applying(leg, replication, missing)
+    _check_applying(stage, replication, missing)
     runs = replication.applies and replication.receives != "No"
     return Step.WAIT if runs else Step.START
 
 
-def _check_applying(leg: Leg, replication: Replication, missing: GtidSet) -> None:
-    check_replication(replication, is_filtered=leg.is_filtered)
+def _check_applying(stage: Stage, replication: ReplicaStatus, missing: GtidSet) -> None:
+    check_replication(replication, is_filtered=stage.is_filtered)
     if replication.apply_error:
         raise TargetError(
             f"the server cannot apply a transaction: {replication.apply_error}",
@@ -90,20 +91,21 @@ def _check_applying(leg: Leg, replication: Replication, missing: GtidSet) -> Non
             f"the server has replication filters: {', '.join(replication.filters)[:_NAMED_MAX]}",
             hint="restart it without them, and repeat the command",
         )
-    if "error 1236)" in replication.receive_error:
+    if replication.is_dump_refused:
         raise TargetError(
             f"the server cannot receive the missing transactions: {replication.receive_error}"
         )
-    if replication.file == leg.file and replication.position >= leg.position:
+    file, position = replication.executed_until
+    if file == stage.file and position >= stage.position:
         raise TargetError(
             f"the server has read everything, but has not applied {_short(missing)}",
             hint="it ignores transactions from a server with its own server_id: set another one",
         )
 
 
-def wants_tls(leg: Leg, replication: Replication) -> bool:
+def wants_tls(stage: Stage, replication: ReplicaStatus) -> bool:
     """Whether the node refused the server because it did not use TLS."""
-    return not leg.tls and "(error 3159)" in replication.receive_error
+    return not stage.tls and replication.lacks_tls
 
 
 def changed_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]:
@@ -117,34 +119,34 @@ def changed_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]
 
 def attaching(
     dialect: Dialect,
-    leg: Leg,
+    stage: Stage,
     node: Address,
     *,
     executed: GtidSet,
     is_set_up: bool,
     settings: Mapping[str, int],
 ) -> list[str]:
-    """The statements that set the server up to follow the log to the leg's end."""
+    """The statements that set the server up to follow the log to the stage's end."""
     # Parallel workers may have left gaps, which prevent a change of the source.
     statements = [dialect.stop, dialect.reset] if is_set_up else []
     statements += _setting(settings)
     if dialect.is_mariadb:
         statements.append(f"SET GLOBAL gtid_slave_pos={quoted(text_of(executed))}")
-    elif left_out := lacking(executed, leg.left_out):
+    elif left_out := lacking(executed, stage.left_out):
         # First without a password. If the server restarts now, it starts to replicate by itself,
         # but must not receive anything yet. A repeated command sees that it is set up, and
         # continues.
-        statements.append(dialect.attach(node.host, node.port, leg.user, ""))
+        statements.append(dialect.attach(node.host, node.port, stage.user, ""))
         for gtid in each_gtid(left_out):
             statements += dialect.leave_out(gtid)
-    attach = dialect.attach(node.host, node.port, leg.user, leg.password, tls=leg.tls)
+    attach = dialect.attach(node.host, node.port, stage.user, stage.password, tls=stage.tls)
     return [*statements, attach]
 
 
-def passing(dialect: Dialect, leg: Leg) -> list[str]:
-    """At the end of a leg, for MariaDB: continue after the omitted transaction."""
-    past = text_of(leg.end.union(leg.passed))
-    return [dialect.stop, f"SET GLOBAL gtid_slave_pos={quoted(past)}"] if leg.passed else []
+def passing(dialect: Dialect, stage: Stage) -> list[str]:
+    """At the end of a stage, for MariaDB: continue after the omitted transaction."""
+    past = text_of(stage.end.union(stage.passed))
+    return [dialect.stop, f"SET GLOBAL gtid_slave_pos={quoted(past)}"] if stage.passed else []
 
 
 def detaching(dialect: Dialect, settings: Mapping[str, int]) -> list[str]:

@@ -3,31 +3,24 @@
 Decides nothing. The results of MySQL and MariaDB have the same form.
 """
 
-import contextlib
 import time
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
+from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
-
-import pymysql
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL, Position
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.restore.checks import check_privileges
+from kingbus.procedures.restore import rights
 from kingbus.procedures.restore.dump_contents import SYSTEM_SCHEMAS
 from kingbus.procedures.restore.own_log import leave_tables_alone, was_applied
-from kingbus.procedures.restore.target_status import (
-    Replication,
-    TargetError,
-    TargetLostError,
-    TargetStatus,
-)
+from kingbus.procedures.restore.target_status import TargetError, TargetLostError, TargetStatus
 from kingbus.security.secrets import Secret
-from kingbus.servers.client import BY_WORKER, Client, Row, renamed
+from kingbus.servers.client import Client, Row
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
+from kingbus.servers.privileges import Needs
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import DELETE, UPDATE, Table
 
 LOGIN_SECONDS_MAX: Final = 30.0
@@ -42,9 +35,6 @@ LOCK_SECONDS_MAX: Final = 5
 """A server notices within this time that an earlier command was killed."""
 AWAY_SECONDS_MAX: Final = 600.0
 """A server that restarts may recover for minutes before it accepts connections."""
-
-_UNKNOWN: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
-"""Errors for a variable, table or statement that an older server does not know."""
 
 _NO_FILTERS: Final = frozenset(
     ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
@@ -88,7 +78,7 @@ class Target:
             )
         self._is_claimed = True
 
-    def poll(self) -> tuple[Replication | None, GtidSet]:
+    def poll(self) -> tuple[ReplicaStatus | None, GtidSet]:
         """The progress: its replica status, and then its executed set.
 
         Raises TargetLostError soon if it does not answer.
@@ -103,18 +93,17 @@ class Target:
         """Whether a transaction that it counts as executed was really applied; None if unknown."""
         if self.dialect.is_mariadb:
             return None
-        with self._for_dump() as connection:
-            return was_applied(connection, gtid, executed)
+        return was_applied(self._client, gtid, executed)
 
     def leave_tables_alone(self, gtids: GtidSet, executed: GtidSet) -> bool:
         """Whether its binary log shows that these have changed only the system's tables."""
         if not gtids or self.dialect.is_mariadb:
             return not gtids
-        with self._for_dump() as connection:
-            return leave_tables_alone(connection, gtids, executed)
+        return leave_tables_alone(self._client, gtids, executed)
 
-    def _for_dump(self) -> "contextlib.closing[pymysql.Connection[Any]]":
-        return contextlib.closing(_mapped(self._client.another_connection))
+    def require(self, needs: Needs) -> None:
+        """Raise TargetError if the user lacks a privilege."""
+        _mapped(lambda: self._client.require(needs, error=TargetError))
 
     def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
         """Reconnect after the server was lost; unless that succeeds at once, `report` receives the
@@ -164,7 +153,7 @@ class Target:
         try:
             rows = self.ask(f"SELECT {expression} AS value")
         except _RefusedError as error:
-            if error.code in _UNKNOWN:
+            if error.is_unsupported:
                 return unknown
             raise
         value = rows[0]["value"]
@@ -175,7 +164,7 @@ class Target:
         try:
             return self.ask(statement)
         except _RefusedError as error:
-            if error.code in _UNKNOWN:
+            if error.is_unsupported:
                 return []
             raise
 
@@ -186,7 +175,7 @@ class Target:
 
     def status(self) -> TargetStatus:
         """Everything that determines whether the server can be recovered."""
-        check_privileges(_mapped(self._client.privileges))
+        self.require(rights.INSPECT)
         version = self._value("VERSION()")
         self.dialect = Dialect.of_server(version)
         flavor, is_mariadb = self.dialect.flavor, self.dialect.is_mariadb
@@ -235,7 +224,7 @@ class Target:
 
     def count_rows(self, table: Table) -> int:
         """Takes as long as the server needs to read an index of it."""
-        schema, name = (each.replace("`", "``") for each in (table.schema, table.name))
+        schema, name = (part.replace("`", "``") for part in (table.schema, table.name))
         self._read_seconds = COUNT_SECONDS_MAX
         try:
             return self._count(f"`{schema}`.`{name}`")
@@ -342,30 +331,21 @@ class Target:
         """See `TargetStatus.purged`."""
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._value("@@GLOBAL.gtid_purged"))
-        applied, logged = (Position.parse(each).last for each in self._positions())
+        applied, logged = (Position.parse(text).last for text in self._positions())
         rest = {domain: end for domain, end in applied.items() if domain not in logged}
         return GtidSet.parse(str(Position(rest)))
 
-    def replication(self) -> Replication | None:
+    def replication(self) -> ReplicaStatus | None:
         """Its status as a replica; None if it is not set up as one."""
-        found = [_replication(row) for row in self.ask(self.dialect.status)]
+        channels = _mapped(lambda: self._client.replica_status(seconds=self._read_seconds))
         # A channel that cannot be from a recovery comes first, because it decides.
-        found.sort(key=lambda each: not each.channel)
-        if not found or BY_WORKER not in found[0].apply_error:
-            return found[0] if found else None
-        failed = self._rows(
-            "SELECT last_error_message AS text, last_error_number AS number"
-            " FROM performance_schema.replication_applier_status_by_worker"
-            " WHERE last_error_number <> 0 ORDER BY last_error_timestamp DESC LIMIT 1"
-        )
-        errors = [f"{row['text']} (error {row['number']})" for row in failed]
-        return replace(found[0], apply_error=(errors or [found[0].apply_error])[0])
+        return min(channels, key=lambda channel: not channel.name, default=None)
 
 
 class _RefusedError(TargetError):
-    def __init__(self, message: str, code: int) -> None:
-        super().__init__(message)
-        self.code = code
+    def __init__(self, error: ServerRefusedError) -> None:
+        super().__init__(str(error))
+        self.is_unsupported = error.is_unsupported
 
 
 def _mapped(run: Callable[[], _T]) -> _T:
@@ -374,41 +354,8 @@ def _mapped(run: Callable[[], _T]) -> _T:
     except ServerLostError as error:
         raise TargetLostError(str(error)) from error
     except ServerRefusedError as error:
-        raise _RefusedError(str(error), error.code) from error
-
-
-def _replication(row: Mapping[str, Any]) -> Replication:
-    """One row of SHOW REPLICA STATUS, with the column names of any version."""
-    named = {name: "" if value is None else value for name, value in renamed(row).items()}
-    filters = [
-        f"{name}={value}"
-        for name, value in named.items()
-        if value
-        and name.startswith(
-            ("Replicate_Do", "Replicate_Ignore", "Replicate_Wild", "Replicate_Rewrite")
-        )
-        and not name.startswith("Replicate_Ignore_Server")
-    ]
-    return Replication(
-        channel=str(named.get("Channel_Name") or named.get("Connection_name") or ""),
-        host=str(named["Source_Host"]),
-        port=int(named["Source_Port"]),
-        user=str(named["Source_User"]),
-        receives=str(named["Replica_IO_Running"]),
-        applies=named["Replica_SQL_Running"] == "Yes",
-        receive_error=_error(named, "IO"),
-        apply_error=_error(named, "SQL"),
-        state=str(named.get("Replica_SQL_Running_State", "")),
-        file=str(named["Relay_Source_Log_File"]),
-        position=int(named["Exec_Source_Log_Pos"] or 0),
-        filters=tuple(filters),
-    )
+        raise _RefusedError(error) from error
 
 
 def _text(value: str | bytes) -> str:
     return value.decode(errors="replace") if isinstance(value, bytes) else value
-
-
-def _error(named: Mapping[str, Any], thread: str) -> str:
-    number = int(named.get(f"Last_{thread}_Errno") or 0)
-    return f"{named[f'Last_{thread}_Error']} (error {number})" if number else ""

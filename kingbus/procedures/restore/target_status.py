@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
+from kingbus.servers.replica_status import ReplicaStatus
 
 
 class TargetError(KingbusError):
@@ -13,28 +14,6 @@ class TargetError(KingbusError):
 
 class TargetLostError(TargetError):
     """The server cannot be reached."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Replication:
-    """A server as a replica. `receives` is `Yes`, `No` or `Connecting`; errors are "" if none.
-
-    `file` and `position` are the place in the source's binary log up to which it has applied
-    transactions.
-    """
-
-    channel: str = ""
-    host: str = ""
-    port: int = 0
-    user: str = ""
-    receives: str = "No"
-    applies: bool = False
-    receive_error: str = ""
-    apply_error: str = ""
-    state: str = ""
-    file: str = ""
-    position: int = 0
-    filters: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,4 +44,4 @@ class TargetStatus:
     settings: Mapping[str, int] = field(default_factory=dict)
     filters: Sequence[str] = ()
     passes_over: Sequence[str] = ()
-    replication: Replication | None = None
+    replication: ReplicaStatus | None = None

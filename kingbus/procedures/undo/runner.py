@@ -10,7 +10,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
 from kingbus.procedures.progress import Update
-from kingbus.procedures.undo import hazards
+from kingbus.procedures.undo import hazards, rights
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.history import (
     Ddl,
@@ -26,13 +26,14 @@ from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.parent_keys import ParentKeys
 from kingbus.procedures.undo.reports import Report, rows_text
-from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, ServerError, Session
-from kingbus.procedures.undo.shapes import Catalogue, Shape, in_sql, is_granted
+from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, Session
+from kingbus.procedures.undo.shapes import Catalogue, Shape, in_sql
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import LAX_MODE
 from kingbus.search.question import transactions
+from kingbus.servers.errors import ServerError
 from kingbus.statements.statement import DELETE, Table
 from kingbus.texts import plain
 
@@ -76,8 +77,8 @@ class Undo:
         self._own_size = mistake.spool.size
         self._check_rows(found, mistake)
         # Read before the search for DDL, and again under lock, so that no change slips between.
-        catalogue = Catalogue(session.ask, is_mariadb=session.is_mariadb)
-        shapes = list(filter(None, map(catalogue.shape, mistake.uses)))
+        catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
+        shapes = self._shapes(catalogue, list(mistake.uses))
         executed = session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         firsts = {table: found[use.gtids[0]] for table, use in mistake.uses.items()}
@@ -115,7 +116,7 @@ class Undo:
             ]
         keys = (key for shape in shapes for key in (*shape.children, *shape.parents))
         report.cascades = sorted({str(key) for key in keys if key.may_change_rows})
-        if not is_granted(catalogue.grants, "SELECT", None):
+        if not catalogue.grants.allow("SELECT"):
             report.warnings.append(
                 "foreign keys of tables that this user cannot see are not checked"
             )
@@ -194,10 +195,23 @@ class Undo:
             try:
                 session.run("SET SESSION binlog_format = ROW")
             except ServerError as error:
+                if error.is_denied:
+                    session.require(rights.SET_FORMAT)
                 error.hint = (
                     f"binlog_format is {format_}, and an undo must set it to ROW for itself"
                 )
                 raise
+
+    def _shapes(self, catalogue: Catalogue, tables: Sequence[Table]) -> list[Shape]:
+        """Read the definitions, and check the privileges on all tables but sequences."""
+        needs = rights.ALWAYS if self._options.applies else rights.COMPARE
+        try:
+            shapes = list(filter(None, map(catalogue.shape, tables)))
+        except KingbusError:
+            self._session.require(needs, tables)  # a table may only be hidden
+            raise
+        self._session.require(needs, [shape.table for shape in shapes])
+        return shapes
 
     def _check_rows(self, found: Mapping[str, Found], mistake: Mistake) -> None:
         with_rows = {gtid for use in mistake.uses.values() for gtid in use.gtids}
@@ -242,7 +256,7 @@ class Undo:
             return
         for each in self._tables:
             session.ask(f"SELECT 1 FROM {in_sql(each.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
-        catalogue = Catalogue(session.ask, is_mariadb=session.is_mariadb)
+        catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
         for each in self._tables:
             if catalogue.shape(each.shape.table) != each.shape:
                 raise RefusedError(f"{each.shape.table} was altered a moment ago")

@@ -1,7 +1,7 @@
 """A table as the server has it now: engine, keys, triggers and foreign keys."""
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, Final
@@ -9,12 +9,11 @@ from typing import Any, Final
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.rows.definitions import Definition, definitions
 from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
+from kingbus.servers.privileges import Grants
 from kingbus.statements.statement import Table
 
 Ask = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
 
-_NAME: Final = r"\*|`(?:[^`]|``)+`"
-_GRANT: Final = re.compile(rf"(GRANT|REVOKE) (.+?) ON ({_NAME})\.({_NAME}) ")
 _WRITING: Final = frozenset(("insert", "update", "delete", "replace", "call"))
 _BUILT_IN: Final = re.compile(
     "if|elseif|and|or|not|in|ifnull|coalesce|concat|lower|upper|trim|length|now|uuid|round|abs"
@@ -56,30 +55,13 @@ def in_sql(table: Table) -> str:
     return quoted(table.schema, table.name)
 
 
-def is_granted(grants: Iterable[str], privilege: str, table: Table | None) -> bool:
-    """Whether the lines of SHOW GRANTS give it for a table, or with None for all."""
-    verbs = set()
-    for found in filter(None, map(_GRANT.match, grants)):
-        schema, name = (each[1:-1].replace("``", "`") for each in found.group(3, 4))
-        pattern = "".join(
-            {"%": ".*", "_": "."}.get(each) or re.escape(each[-1])
-            for each in re.findall(r"\\?.", schema)
-        )
-        if {privilege, "ALL PRIVILEGES"} & set(found[2].split(", ")) and (
-            not schema
-            or (table and re.fullmatch(pattern, table.schema) and name in {"", table.name})
-        ):
-            verbs.add(found[1])
-    return verbs == {"GRANT"}
-
-
 class Catalogue:
     """Asks the server about its tables."""
 
-    def __init__(self, ask: Ask, *, is_mariadb: bool) -> None:
+    def __init__(self, ask: Ask, grants: Grants, *, is_mariadb: bool) -> None:
         self._ask = ask
         self._is_mariadb = is_mariadb
-        self.grants = [line for (line,) in ask("SHOW GRANTS", ())]
+        self.grants = grants
         self._foreign_keys = keys_of(ask(KEYS, ()), ask(RULES, ()))
 
     def shape(self, table: Table) -> Shape | None:
@@ -126,7 +108,7 @@ class Catalogue:
             key_index=key_index,
             unique=tuple(unique.values()),
             triggers=self._triggers(table),
-            shows_triggers=is_granted(self.grants, "TRIGGER", table),
+            shows_triggers=self.grants.allow("TRIGGER", table),
             parents=tuple(key for key in self._foreign_keys if key.child == table),
             children=tuple(key for key in self._foreign_keys if key.parent == table),
             descendants=self._descendants(table),

@@ -7,9 +7,10 @@ from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.hazards import moved_keys
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.reports import TableReport
-from kingbus.procedures.undo.session import DUPLICATE, ServerError, Session
+from kingbus.procedures.undo.session import DUPLICATE, Session
 from kingbus.procedures.undo.shapes import quoted
 from kingbus.procedures.undo.stages import Mark, Stage
+from kingbus.servers.errors import ServerError
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 _ROUNDS_MAX: Final = 50

@@ -4,6 +4,7 @@ from kingbus.binlog.gtid import format_gtid
 from kingbus.binlog.mariadb_gtid import is_key
 from kingbus.filtering import kinds
 from kingbus.filtering.outbox import NeedsGtidsError, UnfilterableError, WrongTablesError
+from kingbus.filtering.refusals import refusal_text
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import ServedBatch
@@ -85,8 +86,5 @@ def unfilterable(
     if isinstance(reason, NeedsGtidsError) and transaction is not None and transaction[0]:
         option = "MASTER_USE_GTID=slave_pos" if is_key(transaction[0]) else "SOURCE_AUTO_POSITION=1"
         way = f"and connect by GTID ({option})"
-    text = f"Transaction {name} cannot be filtered by --tables."
-    if not isinstance(reason, WrongTablesError):
-        text += f" Wait until all before it is applied, {way}."
-    text += f" Reason: {reason}"  # last, because MySQL 5.6 shows only 320 characters
+    text = refusal_text(name, str(reason), "" if isinstance(reason, WrongTablesError) else way)
     return refused(errors.fatal_dump_error(text))

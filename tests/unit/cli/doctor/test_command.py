@@ -18,6 +18,7 @@ from kingbus.health.member_warnings import STALL_SECONDS, stalled_disk
 from kingbus.health.verdict import verdict_of
 from kingbus.pb.command_pb2 import ServerConfig
 from kingbus.problems import RESERVE_FULL
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.retention import reserve_warning
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import attached, seen
@@ -257,8 +258,8 @@ def test_a_node_that_does_not_answer(capsys: Captured) -> None:
 # What replicas say themselves --------------------------------------------------------------------
 
 
-def row(**told: Any) -> Facts:
-    return {"Replica_SQL_Running": "Yes", "Seconds_Behind_Source": 0, "Last_SQL_Error": ""} | told
+def row(**told: Any) -> ReplicaStatus:
+    return ReplicaStatus.of({"Slave_SQL_Running": "Yes", "Seconds_Behind_Master": 0} | told)
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """The next step of `source failover --promote`, for what relay and servers report."""
 
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import pytest
@@ -9,26 +10,26 @@ from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.promotion import rights, statements
+from kingbus.procedures.promotion import statements
 from kingbus.procedures.promotion.observations import (
-    Link,
     Old,
     PromotionError,
     Reach,
     RelayState,
-    SemiSync,
     ServerState,
     Verdict,
 )
 from kingbus.procedures.promotion.relay import relay_state
 from kingbus.procedures.promotion.steps import Kind, Scene, next_step, upstream_links
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import privileges_in
+from kingbus.servers.privileges import UNRESTRICTED, Grants
+from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from kingbus.servers.semi_sync import SemiSync
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 MYSQL, MARIADB = Dialect.of("mysql", "8.4.2"), Dialect.of("mariadb", "10.11.18-MariaDB")
 READ_ONLY = frozenset(("read_only", "super_read_only"))
-ON = SemiSync(word="source", settings={"enabled": "ON", "timeout": "600000"}, is_active=True)
+ON = SemiSync(word="source", settings={"enabled": "ON", "timeout": "600000"}, is_waiting=True)
 OFF = SemiSync(word="source", settings={"enabled": "OFF", "timeout": "10000"})
 SWITCHED = frozenset({(Kind.SEMI_SYNC, "")})
 DETACHED = SWITCHED | {(Kind.DETACH, "")}
@@ -38,9 +39,10 @@ def upto(last: int) -> GtidSet:
     return GtidSet.parse(f"{A}:1-{last}")
 
 
-RELAYED = Link(address="relay:3390", received=upto(9))
-DIRECT = Link(name="direct", address="vip:3306", source_uuid=A, received=upto(9))
-ELSEWHERE = Link(name="other", address="other:3306", received=GtidSet())
+running = partial(ReplicaStatus, receives="Yes", applies=True)
+RELAYED = running(address="relay:3390", received=upto(9))
+DIRECT = running(name="direct", address="vip:3306", source_uuid=A, received=upto(9))
+ELSEWHERE = running(name="other", address="other:3306", received=GtidSet())
 OLD = ServerState(
     address="old:3306",
     dialect=MYSQL,
@@ -48,7 +50,7 @@ OLD = ServerState(
     server_id=1,
     executed=upto(9),
     semi_sync=ON,
-    privileges=frozenset({"ALL PRIVILEGES"}),
+    grants=UNRESTRICTED,
 )
 NEW = replace(OLD, address="new:3306", uuid="b", guards=READ_ONLY, semi_sync=OFF, links=(RELAYED,))
 RELAY = RelayState(
@@ -71,7 +73,7 @@ def old(**changes: Any) -> Old:
     return Old(reach=Reach.ANSWERS, state=replace(OLD, **changes))
 
 
-def new(*links: Link, **changes: Any) -> ServerState:
+def new(*links: ReplicaStatus, **changes: Any) -> ServerState:
     return replace(NEW, links=links, **changes)
 
 
@@ -134,7 +136,7 @@ LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locke
         (Kind.WAIT, scene(verdict=UNASKED, new=READY, done=SWITCHED)),
         (
             Kind.WAIT,
-            scene(relay=CHANGED, new=new(semi_sync=replace(ON, is_active=False)), done=SWITCHED),
+            scene(relay=CHANGED, new=new(semi_sync=replace(ON, is_waiting=False)), done=SWITCHED),
         ),
         (
             Kind.WAIT,
@@ -169,14 +171,17 @@ def test_the_next_step(kind: Kind, given_: Scene) -> None:
             ),
         ),
         ("own primary", scene(new=new(is_in_group=True))),
-        ("RELOAD", scene(new=new(privileges=frozenset({"SUPER"})))),
-        ("old:3306: SYSTEM_VARIABLES_ADMIN", scene(old=old(privileges=frozenset()))),
+        ("to set up and", scene(new=new(grants=Grants(lines=["GRANT SUPER ON *.* TO u"])))),
+        ("old:3306 .* to set read-only", scene(old=old(grants=Grants()))),
+        ("old:3306 to read the replica", scene(old=old(guards=READ_ONLY, grants=Grants()))),
         ("is stopped", scene(relay=replace(RELAY, status="stopped"), old=old(executed=upto(10)))),
         (
             "Duplicate",
             scene(
                 verdict=LAGS,
-                new=new(replace(RELAYED, applies=False, apply_error="Duplicate")),
+                new=new(
+                    replace(RELAYED, applies=False, apply_error=ThreadError(1062, "Duplicate"))
+                ),
                 done=frozenset({(Kind.START, "")}),
             ),
         ),
@@ -240,16 +245,6 @@ def test_nothing_is_given_up_too_early(now: Scene) -> None:
         assert (ours, now.relay.status, now.relay.is_semi_sync_active) == ([], "running", True)
 
 
-def test_privileges_are_read_from_grants() -> None:
-    grants = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
-    grants.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
-    rights.check_candidate(new(privileges=privileges_in(grants)), installs=False)
-    with pytest.raises(PromotionError, match=r"INSERT ON mysql\.plugin"):
-        rights.check_candidate(new(privileges=privileges_in(grants)), installs=True)
-    grants.append("GRANT SELECT, INSERT ON `mysql`.* TO `a`@`%`")
-    rights.check_candidate(new(privileges=privileges_in(grants)), installs=True)
-
-
 def test_a_source_does_not_wait_for_more_replicas_than_it_has() -> None:
     two = {"wait_for_replica_count": "2"}
     own = replace(OFF, settings={"wait_for_replica_count": "1"})
@@ -291,12 +286,12 @@ def test_a_demoted_predecessor_says_nothing_of_semi_sync(
     assert settings == ({"enabled": known} if known else None)
 
 
-FOLLOWING = Link(address="up:3306", received=upto(9))
+FOLLOWING = running(address="up:3306", received=upto(9))
 ALONE = replace(CHANGED, former="", former_uuid="", upstream=frozenset())
 """The relay has always pulled from the candidate."""
 
 
-def following(link: Link = FOLLOWING, relay: RelayState = ALONE, **changes: Any) -> Scene:
+def following(link: ReplicaStatus = FOLLOWING, relay: RelayState = ALONE, **changes: Any) -> Scene:
     """The candidate replicates from a server that the relay does not pull from."""
     upstream = replace(old(address=link.address, **changes), address=link.address)
     former = old(guards=READ_ONLY) if relay.former else Old(reach=Reach.GONE)
@@ -319,7 +314,7 @@ def following(link: Link = FOLLOWING, relay: RelayState = ALONE, **changes: Any)
     ],
 )
 def test_the_upstream_is_distinguished_from_servers_with_other_data(
-    relay: RelayState, links: list[Link], wanted: list[Link]
+    relay: RelayState, links: list[ReplicaStatus], wanted: list[ReplicaStatus]
 ) -> None:
     assert list(upstream_links(relay, new(*links))) == wanted
 

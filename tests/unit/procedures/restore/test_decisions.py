@@ -12,9 +12,10 @@ from kingbus.cli.recover.options import left_out_by
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.restore import checks, evidence, steps
 from kingbus.procedures.restore.nodes import Nodes
-from kingbus.procedures.restore.steps import Leg, Step
-from kingbus.procedures.restore.target_status import Replication, TargetError, TargetStatus
+from kingbus.procedures.restore.steps import Stage, Step
+from kingbus.procedures.restore.target_status import TargetError, TargetStatus
 from kingbus.servers.dialect import Dialect
+from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from tests.support.cli.restored_servers import OWN, RESTORED, SOURCE
 
 NODE = Address(host="10.0.0.1", port=3390)
@@ -40,11 +41,11 @@ PLAN: Mapping[str, Any] = {
             r"in use: its binary log is read by repl@10\.0\.0\.9",
         ),
         (
-            {"replication": Replication(host="db1", port=3306, user="repl", receives="Yes")},
+            {"replication": ReplicaStatus(address="db1:3306", user="repl", receives="Yes")},
             "is a live replica of db1:3306",
         ),
         (
-            {"replication": Replication(host="db1", port=3306, user="repl")},
+            {"replication": ReplicaStatus(address="db1:3306", user="repl")},
             "is still set up as a replica of db1:3306",
         ),
         ({"has_gtids": False}, "has no GTIDs"),
@@ -86,7 +87,7 @@ def test_before_8_0_17_only_binary_logs_surely_know(
         return
     with pytest.raises(TargetError, match="may contain more than its gtid_executed"):
         checks.check(facts, names_backup=False)
-    ours = Replication(host="10.0.0.1", port=3390, user="recovery-1")
+    ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1")
     checks.check(replace(facts, replication=ours), names_backup=False)
 
 
@@ -100,7 +101,7 @@ def test_without_binary_logs_mariadb_only_knows_what_it_replicated() -> None:
 
 
 def test_a_server_in_the_middle_of_a_recovery_is_not_a_live_replica() -> None:
-    ours = Replication(host="10.0.0.1", port=3390, user="recovery-1", receives="Yes", applies=True)
+    ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1", receives="Yes", applies=True)
     checks.check(replace(RESTORED, replication=ours), names_backup=False)
 
 
@@ -172,7 +173,7 @@ def test_a_server_that_counts_more_than_its_backup_is_refused() -> None:
     checks.check_named(facts, had("1-4"), end=had("1-6"), claimed=None)
     with pytest.raises(TargetError, match="are not in its backup"):
         checks.check_named(facts, had("1-4"), end=had("1-6"), claimed=had("1-6"))
-    ours = Replication(host="10.0.0.1", port=3390, user="recovery-1")
+    ours = ReplicaStatus(address="10.0.0.1:3390", user="recovery-1")
     checks.check_named(replace(facts, replication=ours), had("1-4"), end=had("1-9"), claimed=None)
 
 
@@ -232,7 +233,7 @@ def test_what_an_earlier_run_left_out_is_not_forgotten(
     earlier: str | None, executed: str, wanted: str, why: str
 ) -> None:
     """The server counts it as executed, so nothing else would tell that it is missing."""
-    replication = Replication(host="10.0.0.1", port=3390, user="recovery-without-1")
+    replication = ReplicaStatus(address="10.0.0.1:3390", user="recovery-without-1")
     facts = replace(RESTORED, executed=had(executed), replication=replication)
     known = had(earlier) if earlier is not None else None
     left_out = had(wanted) if wanted else GtidSet()
@@ -276,7 +277,7 @@ def test_a_server_is_not_brought_back() -> None:
 
 # -- steps ----------------------------------------------------------------------------------------
 
-LEG = Leg(
+STAGE = Stage(
     user="recovery-1",
     password="it's",
     addresses=(NODE,),
@@ -286,14 +287,12 @@ LEG = Leg(
     left_out=GtidSet.parse(f"{SOURCE}:8"),
     passed=GtidSet(),
 )
-RUNNING = Replication(
-    host=NODE.host,
-    port=NODE.port,
+RUNNING = ReplicaStatus(
+    address=str(NODE),
     user="recovery-1",
     receives="Yes",
     applies=True,
-    file="binlog.000002",
-    position=400,
+    executed_until=("binlog.000002", 400),
 )
 
 
@@ -316,16 +315,16 @@ def had(numbers: str) -> GtidSet:
     ],
 )
 def test_the_next_step_follows_from_what_the_server_says(
-    replication: Replication | None, executed: str, step: Step
+    replication: ReplicaStatus | None, executed: str, step: Step
 ) -> None:
-    assert steps.next_step(LEG, replication, had(executed)) is step
+    assert steps.next_step(STAGE, replication, had(executed)) is step
 
 
 @pytest.mark.parametrize(
     ("found", "executed", "why"),
     [
         (
-            {"apply_error": "Duplicate entry (error 1062)"},
+            {"apply_error": ThreadError(1062, "Duplicate entry")},
             "1-8",
             "cannot apply a transaction: Dupl",
         ),
@@ -335,11 +334,16 @@ def test_the_next_step_follows_from_what_the_server_says(
             "replication filters: Replicate_Do_DB=shop",
         ),
         (
-            {"receive_error": "Got fatal error (error 1236)"},
+            {"receive_error": ThreadError(1236, "Got fatal error")},
             "1-8",
             "cannot receive the missing transactions",
         ),
-        ({"position": 700}, "1-8", "has read everything, but has not applied .*:9$"),
+        ({"receive_error": ThreadError(13114, "Got fatal error")}, "1-8", "cannot receive"),
+        (
+            {"executed_until": ("binlog.000002", 700)},
+            "1-8",
+            "has read everything, but has not applied .*:9$",
+        ),
         ({}, "1-10", "has transactions that are not before the end: .*:10$"),
     ],
 )
@@ -347,7 +351,7 @@ def test_a_server_that_cannot_go_on_is_told_why(
     found: dict[str, Any], executed: str, why: str
 ) -> None:
     with pytest.raises(TargetError, match=why):
-        steps.next_step(LEG, replace(RUNNING, **found), had(executed))
+        steps.next_step(STAGE, replace(RUNNING, **found), had(executed))
 
 
 def test_nothing_is_received_before_it_is_left_out() -> None:
@@ -355,7 +359,7 @@ def test_nothing_is_received_before_it_is_left_out() -> None:
     dialect = Dialect.of("mysql", "8.4.6")
     workers = {"replica_parallel_workers": 4}
     said = steps.attaching(
-        dialect, LEG, NODE, executed=had("1-6"), is_set_up=True, settings=workers
+        dialect, STAGE, NODE, executed=had("1-6"), is_set_up=True, settings=workers
     )
     assert said[:3] == [
         "STOP REPLICA",
@@ -374,18 +378,20 @@ def test_nothing_is_received_before_it_is_left_out() -> None:
     )
     assert "SOURCE_PASSWORD='it''s'" in said[8]
     assert "SOURCE_AUTO_POSITION=1" in said[8]
-    again = steps.attaching(dialect, LEG, NODE, executed=had("1-6:8"), is_set_up=False, settings={})
+    again = steps.attaching(
+        dialect, STAGE, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
+    )
     assert again == said[8:]
 
 
-def test_mariadb_passes_what_is_left_out_at_the_end_of_a_leg() -> None:
+def test_mariadb_passes_what_is_left_out_at_the_end_of_a_stage() -> None:
     dialect = Dialect.of("mariadb", "11.8.3-MariaDB")
-    leg = replace(
-        LEG, end=GtidSet.parse("0-1-7"), left_out=GtidSet(), passed=GtidSet.parse("0-1-8..8")
+    stage = replace(
+        STAGE, end=GtidSet.parse("0-1-7"), left_out=GtidSet(), passed=GtidSet.parse("0-1-8..8")
     )
     said = steps.attaching(
         dialect,
-        leg,
+        stage,
         NODE,
         executed=GtidSet.parse("0-1-6"),
         is_set_up=True,
@@ -399,8 +405,8 @@ def test_mariadb_passes_what_is_left_out_at_the_end_of_a_leg() -> None:
     ]
     assert said[4].startswith("CHANGE MASTER TO MASTER_HOST='10.0.0.1'")
     assert "MASTER_USE_GTID=slave_pos" in said[4]
-    assert steps.passing(dialect, leg) == ["STOP SLAVE", "SET GLOBAL gtid_slave_pos='0-1-8'"]
-    assert steps.next_step(leg, None, GtidSet.parse("0-1-8")) is Step.REACHED
+    assert steps.passing(dialect, stage) == ["STOP SLAVE", "SET GLOBAL gtid_slave_pos='0-1-8'"]
+    assert steps.next_step(stage, None, GtidSet.parse("0-1-8")) is Step.REACHED
 
 
 def test_a_server_has_its_own_settings_again_at_the_end() -> None:
@@ -419,14 +425,14 @@ def test_a_server_has_its_own_settings_again_at_the_end() -> None:
 
 
 def test_a_node_that_requires_tls_gets_it() -> None:
-    refused = replace(RUNNING, receives="Connecting", receive_error="insecure (error 3159)")
-    assert steps.wants_tls(LEG, refused)
-    assert not steps.wants_tls(LEG, RUNNING)
-    leg = replace(LEG, tls=True)
-    assert not steps.wants_tls(leg, refused)
+    refused = replace(RUNNING, receives="Connecting", receive_error=ThreadError(3159, "insecure"))
+    assert steps.wants_tls(STAGE, refused)
+    assert not steps.wants_tls(STAGE, RUNNING)
+    stage = replace(STAGE, tls=True)
+    assert not steps.wants_tls(stage, refused)
     for dialect, word in ((Dialect.of("mysql", "8.4.6"), "SOURCE"), (MARIADB_10, "MASTER")):
         said = steps.attaching(
-            dialect, leg, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
+            dialect, stage, NODE, executed=had("1-6:8"), is_set_up=False, settings={}
         )
         assert f"{word}_SSL=1" in said[-1]
 
@@ -440,7 +446,7 @@ def test_a_server_goes_to_the_next_node_when_it_reaches_none() -> None:
     assert nodes.why_moved(connecting, now=34) == ""
     assert nodes.why_moved(connecting, now=35) == "10.0.0.1:3390 does not answer"
     assert nodes.present == OTHER
-    refused = replace(connecting, receive_error="Connection refused (error 2003)")
+    refused = replace(connecting, receive_error=ThreadError(2003, "Connection refused"))
     assert nodes.why_moved(refused, now=49) == ""
     assert nodes.why_moved(refused, now=50) == "Connection refused (error 2003)"
     assert nodes.present == NODE
@@ -449,11 +455,13 @@ def test_a_server_goes_to_the_next_node_when_it_reaches_none() -> None:
 @pytest.mark.parametrize(
     ("error", "reached", "why"),
     [
-        ("", False, "cannot reach any member: 10.0.0.2:3390 does not answer"),
-        ("Access denied (error 1045)", True, "the recovery was removed"),
+        (ThreadError(), False, "cannot reach any member: 10.0.0.2:3390 does not answer"),
+        (ThreadError(1045, "Access denied"), True, "the recovery was removed"),
     ],
 )
-def test_a_server_that_no_node_lets_in_is_told_why(error: str, reached: bool, why: str) -> None:
+def test_a_server_that_no_node_lets_in_is_told_why(
+    error: ThreadError, reached: bool, why: str
+) -> None:
     nodes = Nodes([NODE, OTHER], now=0)
     if reached:
         nodes.why_moved(RUNNING, now=0)

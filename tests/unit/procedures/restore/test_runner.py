@@ -16,6 +16,7 @@ from kingbus.procedures.restore.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import one_transaction
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import Dialect
+from kingbus.servers.privileges import Needs
 from kingbus.statements.statement import Table
 from tests.support.admin.held_log import SOURCE, hold
 from tests.support.admin.running_api import RunningApi
@@ -36,6 +37,9 @@ class Loaded(Target):
         self.has_only_new_passwords = True
 
     def claim(self) -> None:
+        pass
+
+    def require(self, needs: Needs) -> None:
         pass
 
     def status(self) -> TargetStatus:
@@ -84,7 +88,7 @@ def test_a_server_passes_its_next_transaction_without_a_user_of_the_relay(api: R
     plan = {"end": "0-1-9", "stops": [{"gtid": "0-1-5", "before": "0-1-4"}]}
     with AdminClient(api.url) as client:
         recovery = Recovery(client, server, options, report=print, shown=print)
-        first = next(recovery._legs(plan, GtidSet.parse("0-1-4")))
+        first = next(recovery._stages(plan, GtidSet.parse("0-1-4")))
     assert next_step(first, None, GtidSet.parse("0-1-4")) is Step.REACHED
     assert passing(server.dialect, first)[1] == "SET GLOBAL gtid_slave_pos='0-1-5'"
 

@@ -6,10 +6,11 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.filtering.outbox import UnfilterableError, WrongTablesError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.restore import selection
-from kingbus.procedures.restore.target_status import Replication, TargetError
+from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.plan import one_transaction
 from kingbus.replicas.dump.transaction_bounds import unfilterable
 from kingbus.servers.foreign_keys import keys_of
+from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from kingbus.statements.programs import program_of
 
 BACKUP, LATER = GtidSet.parse("0-1-4"), GtidSet.parse("0-1-9")
@@ -55,7 +56,9 @@ def test_a_new_cascading_key_cannot_be_left_out() -> None:
 def test_the_end_of_a_dump_gets_advice_for_a_recovery(kind: type[UnfilterableError]) -> None:
     error = unfilterable(kind("why"), (b"\x11" * 16, "", 7), "f", 4, by_gtid=True)
     with pytest.raises(TargetError, match=":7 cannot be filtered by --only: why") as refused:
-        selection.check_replication(Replication(receive_error=error.message), is_filtered=True)
+        selection.check_replication(
+            ReplicaStatus(receive_error=ThreadError(1236, error.message)), is_filtered=True
+        )
     assert ("--without" in refused.value.hint) is (kind is UnfilterableError)
 
 

@@ -1,0 +1,43 @@
+"""Writes and reads the error with which a filtered dump ends.
+
+It reaches a recovery only as text, in a MySQL server's Last_IO_Error. Members of released versions
+send the same text, so its words must stay.
+"""
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+OPTION: Final = "--tables"
+"""What reasons call the list of tables."""
+
+_HEAD: Final = "Transaction {} cannot be filtered by " + OPTION
+_REASON: Final = " Reason: "
+_TEXT: Final = re.compile(_HEAD.format(r"(\S+)") + rf"\.(.*?){_REASON}(.*)")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Refusal:
+    """`may_skip`: later transactions are filtered correctly without this one."""
+
+    transaction: str
+    reason: str
+    may_skip: bool
+
+
+def refusal_text(transaction: str, reason: str, way_past: str) -> str:
+    """Write the error; `way_past` is "" if the transaction must not be skipped."""
+    advice = f" Wait until all before it is applied, {way_past}." if way_past else ""
+    # The reason is last, because MySQL 5.6 shows only 320 characters.
+    return f"{_HEAD.format(transaction)}.{advice}{_REASON}{reason}"
+
+
+def refusal_in(text: str) -> Refusal | None:
+    """Find the error in a replica's message."""
+    found = _TEXT.search(text)
+    return found and Refusal(transaction=found[1], reason=found[3], may_skip=bool(found[2]))
+
+
+def reason_for(option: str, reason: str) -> str:
+    """Reword a reason for a command that names its tables with another option."""
+    return reason.replace(OPTION, option)

@@ -1,0 +1,31 @@
+"""The privileges that an undo needs at the source."""
+
+from dataclasses import replace
+from typing import Final
+
+from kingbus.servers.privileges import SEE_REPLICATION, Need, Needs
+
+COMPARE: Final[Needs] = (
+    Need(purpose="read the tables", both=("SELECT",), on=None),
+    Need(purpose="compare rows", both=("CREATE TEMPORARY TABLES",), on=None, on_schemas=True),
+)
+"""Without `--apply`."""
+SEE_TRIGGERS: Final[Needs] = (Need(purpose="see their triggers", both=("TRIGGER",), on=None),)
+"""Not checked: without it, hidden triggers count as a hazard."""
+SEE_SOURCES: Final[Needs] = tuple(
+    replace(need, purpose="see whether it is a replica, if another server logged the mistake")
+    for need in SEE_REPLICATION
+)
+SET_FORMAT: Final[Needs] = (
+    Need(
+        purpose="log rows although binlog_format is not ROW",
+        mysql=("SESSION_VARIABLES_ADMIN",),
+        mariadb=("BINLOG ADMIN",),
+    ),
+)
+
+ALWAYS: Final[Needs] = (
+    *COMPARE,
+    Need(purpose="change rows", both=("INSERT", "UPDATE", "DELETE"), on=None),
+)
+SOMETIMES: Final = SEE_TRIGGERS + SEE_SOURCES + SET_FORMAT

@@ -1,0 +1,134 @@
+"""A row of SHOW REPLICA STATUS, in one form for all flavors and versions. Pure."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.inputs.addresses import Address
+
+_FILTERS: Final = ("Replicate_Do", "Replicate_Ignore", "Replicate_Wild", "Replicate_Rewrite")
+_NO_FILTER: Final = "Replicate_Ignore_Server_Ids"
+_IDLE: Final = "has read all relay log"
+"""Servers give this state no number."""
+_ACCESS_DENIED: Final = 1045
+_INSECURE_TRANSPORT: Final = 3159
+_FATAL_DUMP_ERRORS: Final = frozenset((1236, 13114))
+"""MySQL 8 reports the source's 1236 under a number of its own."""
+
+
+@dataclass(frozen=True, slots=True)
+class ThreadError:
+    """The last error of a replication thread; false if there is none."""
+
+    number: int = 0
+    text: str = ""
+
+    def __bool__(self) -> bool:
+        return bool(self.number)
+
+    def __str__(self) -> str:
+        return f"{self.text} (error {self.number})" if self else ""
+
+
+NO_ERROR: Final = ThreadError()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaStatus:
+    """One replication channel of a server.
+
+    `receives` is Yes, No or Connecting. `received` is None if the server does not list the GTIDs in
+    its relay log; then `has_backlog` says whether some of it is not applied.
+    """
+
+    name: str = ""
+    address: str = ""
+    user: str = ""
+    source_uuid: str = ""
+    source_id: int = 0
+    receives: str = "No"
+    applies: bool = False
+    received: GtidSet | None = None
+    has_backlog: bool = False
+    read_until: tuple[str, int] = ("", 0)
+    executed_until: tuple[str, int] = ("", 0)
+    """Both are places in the source's binary log."""
+    applied_until: tuple[str, int] = ("", 0)
+    """A place in the relay log."""
+    receive_error: ThreadError = NO_ERROR
+    apply_error: ThreadError = NO_ERROR
+    state: str = ""
+    """What the applier does, for display."""
+    delay: int = 0
+    seconds_behind: int = 0
+    filters: Sequence[str] = ()
+
+    @classmethod
+    def of(cls, row: Mapping[str, Any]) -> "ReplicaStatus":
+        """Read a row with the column names of any version."""
+        named = {
+            name.replace("Master", "Source").replace("Slave", "Replica"): str(value)
+            for name, value in row.items()
+            if value is not None
+        }
+
+        def text(name: str) -> str:
+            return named.get(name, "")
+
+        def number(name: str) -> int:
+            return int(text(name)) if text(name).isdecimal() else 0
+
+        read_until = text("Source_Log_File"), number("Read_Source_Log_Pos")
+        executed_until = text("Relay_Source_Log_File"), number("Exec_Source_Log_Pos")
+        state = text("Replica_SQL_Running_State")
+        received = named.get("Retrieved_Gtid_Set", named.get("Gtid_IO_Pos"))
+        return cls(
+            name=text("Channel_Name") or text("Connection_name"),
+            address=str(Address(host=text("Source_Host"), port=number("Source_Port"))),
+            user=text("Source_User"),
+            source_uuid=text("Source_UUID").lower(),
+            source_id=number("Source_Server_Id"),
+            receives=text("Replica_IO_Running"),
+            applies=text("Replica_SQL_Running") == "Yes",
+            received=None if text("Using_Gtid") == "No" else _gtids(received),
+            has_backlog=read_until != executed_until and _IDLE not in state,
+            read_until=read_until,
+            executed_until=executed_until,
+            applied_until=(text("Relay_Log_File"), number("Relay_Log_Pos")),
+            receive_error=ThreadError(number("Last_IO_Errno"), text("Last_IO_Error")),
+            apply_error=ThreadError(number("Last_SQL_Errno"), text("Last_SQL_Error")),
+            state=state,
+            delay=number("SQL_Delay"),
+            seconds_behind=number("Seconds_Behind_Source"),
+            filters=tuple(
+                f"{name}={value}"
+                for name, value in named.items()
+                if value and name.startswith(_FILTERS) and name != _NO_FILTER
+            ),
+        )
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.receives == "No" and not self.applies
+
+    @property
+    def is_login_refused(self) -> bool:
+        return self.receive_error.number == _ACCESS_DENIED
+
+    @property
+    def lacks_tls(self) -> bool:
+        """Whether the source has refused it because it did not use TLS."""
+        return self.receive_error.number == _INSECURE_TRANSPORT
+
+    @property
+    def is_dump_refused(self) -> bool:
+        """Whether the source has said that it cannot send what was requested."""
+        return self.receive_error.number in _FATAL_DUMP_ERRORS
+
+
+def _gtids(text: str | None) -> GtidSet | None:
+    try:
+        return None if text is None else GtidSet.parse(text)
+    except MalformedGtidSetError:
+        return None

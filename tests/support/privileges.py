@@ -1,0 +1,37 @@
+"""Users with exactly the privileges that a procedure declares."""
+
+from collections.abc import Collection
+
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.privileges import Needs, grantable
+from kingbus.statements.statement import Table
+from tests.support.servers import ADMIN_PASSWORD, MySQLServer
+
+
+def create_user(
+    server: MySQLServer,
+    name: str,
+    needs: Needs,
+    *,
+    tables: Collection[Table] = (),
+    password: str = ADMIN_PASSWORD,
+    is_logged: bool = False,
+) -> str:
+    """Create the user unless it exists, and return its name."""
+    with server.connect() as connection, connection.cursor() as cursor:
+        if cursor.execute("SELECT 1 FROM mysql.user WHERE user = %s", (name,)):
+            return name
+        cursor.execute("SELECT VERSION()")
+        dialect = Dialect.of_server(cursor.fetchall()[0][0])
+        cursor.execute(f"SET sql_log_bin = {int(is_logged)}")
+        cursor.execute("CREATE USER %s IDENTIFIED BY %s", (name, password))
+        for privileges in grantable(needs, dialect, tables):
+            cursor.execute(f"GRANT {privileges} TO {name}")
+    return name
+
+
+def grant_as_advised(server: MySQLServer, hint: str) -> None:
+    """Run the statements with which a refusal for lack of privileges ends."""
+    with server.connect() as connection, connection.cursor() as cursor:
+        for statement in hint.partition("as an administrator: ")[2].split("; "):
+            cursor.execute(statement)

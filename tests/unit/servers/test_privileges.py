@@ -1,0 +1,84 @@
+"""Grants are read, needs are translated for each release, and the manual lists what is declared."""
+
+from pathlib import Path
+
+import pytest
+
+from kingbus.cli.doctor.replica_servers import NEEDS
+from kingbus.errors import KingbusError
+from kingbus.procedures.promotion import rights as promotion
+from kingbus.procedures.restore import rights as restore
+from kingbus.procedures.undo import rights as undo
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.privileges import EXPLAIN_WORKERS, Grants, Need, Needs, grantable
+from kingbus.statements.statement import Table
+
+PAGES = Path(__file__).parents[3] / "docs" / "operating"
+SERVERS = {
+    "MySQL 8 and 9": Dialect.of_server("8.4.2"),
+    "MySQL 5.7": Dialect.of_server("5.7.20"),
+    "MariaDB": Dialect.of_server("10.11.18-MariaDB"),
+}
+LISTS = {
+    "promotion.md": (promotion.ALWAYS, promotion.SOMETIMES),
+    "recovery.md": (restore.ALWAYS, restore.SOMETIMES),
+    "undo.md": (undo.ALWAYS, undo.SOMETIMES),
+    "troubleshooting.md": (NEEDS, EXPLAIN_WORKERS),
+}
+
+
+def listed(needs: list[Need], dialect: Dialect) -> str:
+    words = []
+    for need in needs:
+        place = f" on `{need.on}`" if need.on is not None and need.on.schema else ""
+        words += [f"`{name}`{place}" for name in need.names(dialect)]
+    return ", ".join(dict.fromkeys(words))
+
+
+def table(always: Needs, sometimes: Needs) -> str:
+    rows = ["| server | the user needs |", "|---|---|"]
+    for server, dialect in SERVERS.items():
+        parts = [listed(list(always), dialect)]
+        for purpose in dict.fromkeys(need.purpose for need in sometimes):
+            if names := listed([need for need in sometimes if need.purpose == purpose], dialect):
+                parts.append(f"to {purpose}: {names}")
+        rows.append(f"| {server} | {'; '.join(parts)} |")
+    return "\n".join(rows) + "\n"
+
+
+@pytest.mark.parametrize("page", LISTS)
+def test_the_manual_lists_what_is_declared(page: str) -> None:
+    wanted = table(*LISTS[page])
+    if wanted not in (PAGES / page).read_text(encoding="utf-8"):
+        pytest.fail(f"{page} must have this table:\n{wanted}")
+
+
+def test_grants_are_read() -> None:
+    def allow(*lines: str) -> bool:
+        return Grants(lines=lines).allow("TRIGGER", Table("my_shop", "t"))
+
+    everything = "GRANT ALL PRIVILEGES ON *.* TO u"
+    assert allow(everything)
+    assert allow(r"GRANT SELECT, TRIGGER ON `my\_%`.* TO u")
+    assert allow("GRANT SELECT,TRIGGER ON my_shop.t TO u")  # with sql_quote_show_create=OFF
+    assert not allow("GRANT SELECT ON *.* TO u", "GRANT TRIGGER ON `my_shop`.`other` TO u")
+    assert not allow(everything, "REVOKE TRIGGER ON `my_shop`.* FROM u")
+    assert not Grants(lines=["GRANT ALL PRIVILEGES ON `%`.* TO u"]).allow("PROCESS")
+
+
+def test_a_refusal_grants_only_what_is_lacking() -> None:
+    lines = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
+    lines.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
+    grants, dialect = Grants(lines=lines, account="a@%"), SERVERS["MySQL 8 and 9"]
+    assert grants.meet(promotion.ALWAYS, dialect)
+    with pytest.raises(KingbusError, match="at db to install the semi-sync plugin") as refusal:
+        grants.check(
+            promotion.ALWAYS + promotion.INSTALL, dialect, address="db", error=KingbusError
+        )
+    assert "= 0; GRANT INSERT ON `mysql`.`plugin` TO 'a'@'%'; SET" in refusal.value.hint
+
+
+def test_an_old_mariadb_has_super_instead_of_its_parts() -> None:
+    assert grantable(promotion.TAKE_OVER, Dialect.of_server("10.4.34-MariaDB")) == [
+        "REPLICATION CLIENT, SUPER, RELOAD ON *.*"
+    ]
