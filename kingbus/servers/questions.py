@@ -20,6 +20,7 @@ from kingbus.binlog.mariadb_order import fallen_of, position_in_state
 from kingbus.mysql.versions import flavor_of
 from kingbus.servers import expiry
 from kingbus.servers.group import Group, group_of
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, semi_sync_of
 from kingbus.servers.server_info import (
     Pulse,
@@ -185,13 +186,7 @@ class Questions:
         channels = self._replica_status()
         if channels is None:
             return self._signs_of_replication(files)
-        threads = (
-            value
-            for channel in channels
-            for name, value in channel.items()
-            if name.endswith(("_IO_Running", "_SQL_Running"))
-        )
-        if any(each != "No" for each in threads):
+        if not all(ReplicaStatus.of(row).is_stopped for row in channels):
             return "running"
         return "stopped" if channels else "none"
 

@@ -12,7 +12,7 @@ from kingbus.cli.recover.commands import recover_group
 from kingbus.procedures.undo import rights
 from kingbus.statements.statement import Table
 from tests.support.installations import MARIADB, MYSQL_57, Installation
-from tests.support.privileges import create_user
+from tests.support.privileges import create_user, grant_as_advised
 from tests.support.relayed_files import wait_for_end
 from tests.support.servers import mariadb, modern, release
 from tests.support.waiting import wait_for
@@ -85,6 +85,15 @@ class Shop:
         assert self.undo(*gtids, "--apply")["applied"], transactions
         assert self.rows() == before, transactions
         assert not self.undo(*gtids, "--apply")["applied"], transactions
+
+
+def privileges_are_granted_as_advised(shop: Shop) -> None:
+    shop.run("REVOKE UPDATE, CREATE TEMPORARY TABLES ON shop.* FROM dba")
+    before, gtid = shop.rows(), shop.mistake("DELETE FROM t")
+    refusal = shop.undo(gtid, "--apply", refused="lacks privileges")["refused"]
+    grant_as_advised(shop.source, refusal.removesuffix(")"))
+    assert shop.undo(gtid, "--apply")["applied"] and shop.rows() == before
+    shop.run("GRANT UPDATE ON shop.* TO dba")
 
 
 def chains_and_swaps(shop: Shop) -> None:
@@ -337,6 +346,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
     shop = Shop(world, installed())
     with contextlib.closing(shop.connection):
         for case in (
+            privileges_are_granted_as_advised,
             chains_and_swaps,
             a_chain_is_undone_whole_or_not_at_all,
             later_changes,

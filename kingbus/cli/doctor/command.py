@@ -73,12 +73,12 @@ def doctor(
             not_asked = [{"subject": "replicas", "reason": _REPLICA_HINT}]
     status = worst_of(findings)
     if as_json:
-        listed = [_as_json(each) for each in findings]
+        listed = [_as_json(finding) for finding in findings]
         show_json({"status": status, "findings": listed, "not_asked": not_asked})
     else:
         _show(findings, is_alone=is_alone)
-        for each in not_asked:
-            complain(f"kingbus: not checked: {each['subject']}: {each['reason']}")
+        for skipped in not_asked:
+            complain(f"kingbus: not checked: {skipped['subject']}: {skipped['reason']}")
     if code := EXIT_CODES[status]:
         raise typer.Exit(code)
 
@@ -132,8 +132,8 @@ def _as_json(finding: Finding) -> dict[str, str | None]:
 def _show(findings: "Sequence[Finding]", *, is_alone: bool) -> None:
     if not findings:
         say("OK nothing found" + ("; a single member has no redundancy" if is_alone else ""))
-    for each in together(findings):
-        say(f"{each.level} {each.subject}: {each.problem}")
-        if each.cause:
-            say(f"  cause: {each.cause}")
-        say(f"  to do: {each.advice}")
+    for finding in together(findings):
+        say(f"{finding.level} {finding.subject}: {finding.problem}")
+        if finding.cause:
+            say(f"  cause: {finding.cause}")
+        say(f"  to do: {finding.advice}")

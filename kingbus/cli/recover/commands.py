@@ -145,7 +145,7 @@ def plan(
         body["backup_gtids"] = text_of(status.executed.subtract(checks.own_writes(status)))
     else:
         raise UsageError("give the backup by one of --backup-gtids, --backup and --target")
-    addresses = [_address(each) for each in listener or []]
+    addresses = [_address(text) for text in listener or []]
     if addresses:
         body["listener"] = str(addresses[0])
     with (
@@ -175,8 +175,8 @@ def plan(
     warnings += scope.warnings if scope else []
     warnings += of_end({**found, "certain": True})
     show_json(found) if as_json else _show(found)
-    for each in warnings:
-        complain(f"kingbus: warning: {each}")
+    for warning in warnings:
+        complain(f"kingbus: warning: {warning}")
     if not found["complete"]:
         complain(
             "kingbus: the backup lacks transactions that are in neither log nor archive "
@@ -223,7 +223,7 @@ def run(
         discarded=None if discard_gtids is None else _gtids(discard_gtids, "--discard-gtids"),
         accepts_dependent=accept_dependent,
         channel=channel,
-        addresses=[_address(each) for each in listener or []],
+        addresses=[_address(text) for text in listener or []],
         last_received=last_received,
     )
     with (
@@ -302,8 +302,8 @@ def _show_result(
     if names and not only:
         say("If it becomes the source, rebuild all replicas from it: they have what was left out,")
         say("and their GTID sets do not show it.")
-    for each in warnings:
-        say(f"Warning: {each}")
+    for warning in warnings:
+        say(f"Warning: {warning}")
 
 
 def _show_tables(recovery: "Recovery") -> None:
@@ -381,10 +381,14 @@ def _show_left_out(plan: RecoveryPlanData) -> None:
     say("", f"Left out: {', '.join(stop['gtid'] for stop in plan['stops'])}.")
     also = f"; that may have another result: {doubtful:,}" * bool(doubtful)
     say(f"Later transactions that depend on it: {dependent:,}{also}.")
-    listed = {each["gtid"]: each for stop in plan["stops"] for each in stop["later"]}
-    for each in listed.values():
-        tables = ", ".join(map(plain, each["tables"])) + "  (may)" * each.get("is_doubtful", False)
-        say(f"  {each['time']}  {each['gtid']}  {each['kind']}  {tables}")
+    listed = {
+        transaction["gtid"]: transaction for stop in plan["stops"] for transaction in stop["later"]
+    }
+    for transaction in listed.values():
+        tables = ", ".join(map(plain, transaction["tables"])) + "  (may)" * transaction.get(
+            "is_doubtful", False
+        )
+        say(f"  {transaction['time']}  {transaction['gtid']}  {transaction['kind']}  {tables}")
     if more := dependent + doubtful - len(listed):
         say(f"  and {more:,} more: --list-dependent")
     if dependent:

@@ -95,8 +95,8 @@ def begin(
         recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_SECONDS_MAX)
     if error := uncertain(recovery):
         complain(f"kingbus: {error}")
-    for each in warnings:
-        complain(f"kingbus: warning: {each}")
+    for warning in warnings:
+        complain(f"kingbus: warning: {warning}")
     if as_json:
         show_json(recovery)
         return
@@ -123,7 +123,7 @@ def list_recoveries(
     with client(admin, token_file) as api:
         found = api.get_recoveries()
     show_json(found) if as_json else show_table(
-        [{**each, **each["end"]} for each in found], COLUMNS
+        [{**recovery, **recovery["end"]} for recovery in found], COLUMNS
     )
 
 

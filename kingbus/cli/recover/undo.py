@@ -18,7 +18,7 @@ from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.common.server_url import SERVER_URL, server_url
 from kingbus.cli.common.trust import given_options
 from kingbus.errors import KingbusError
-from kingbus.procedures.undo.reports import Report, rows_text
+from kingbus.procedures.undo.reports import UndoReport, rows_text
 
 if TYPE_CHECKING:
     from kingbus.procedures.undo.history import History
@@ -125,7 +125,7 @@ def undo(
         limit=limit,
     )
     secret = Secret(option_values.password(target_password_file, "KINGBUS_TARGET_PASSWORD") or "")
-    report = Report(target=address)
+    report = UndoReport(target=address)
     with client(admin, token_file) as api:
         history = History(api, channel)
         history.received()  # fails for a wrong node or channel, before the source sees a login
@@ -166,7 +166,7 @@ def _check(gtids: list[str]) -> None:
         raise UsageError(f"at most {TRANSACTIONS_MAX:,} transactions can be undone at once")
 
 
-def _perform(work: "Undo", history: "History", report: Report, *, as_json: bool) -> bool:
+def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: bool) -> bool:
     """Notes a refusal in the report; returns whether a recovery from a backup is the way out."""
     import sqlite3
     import tempfile
@@ -181,7 +181,7 @@ def _perform(work: "Undo", history: "History", report: Report, *, as_json: bool)
             with progress_bar("searching", counts_bytes=False) as bar:
                 work.prepare(history, file, bar)
             if not as_json:
-                say(*(f"Note: {each}" for each in report.triggers + report.cascades))
+                say(*(f"Note: {note}" for note in report.triggers + report.cascades))
                 sys.stdout.flush()
             with progress_bar(counts_bytes=False) as bar:
                 work.run(bar)
@@ -199,9 +199,9 @@ def _perform(work: "Undo", history: "History", report: Report, *, as_json: bool)
     return False
 
 
-def _show(report: Report) -> None:
+def _show(report: UndoReport) -> None:
     _show_rows(report)
-    say(*(f"Warning: {each}" for each in report.warnings))
+    say(*(f"Warning: {warning}" for warning in report.warnings))
     if report.refused:
         return
     rows = f"{rows_text(report.planned)} on {report.target}"
@@ -214,15 +214,15 @@ def _show(report: Report) -> None:
         say(f"Nothing to do{skipped or ': all rows are as before the mistake'}.")
 
 
-def _show_rows(report: Report) -> None:
+def _show_rows(report: UndoReport) -> None:
     if report.tables:
         show_table(
-            [{name: getattr(each, name) for name in _COLUMNS} for each in report.tables], _COLUMNS
+            [{name: getattr(table, name) for name in _COLUMNS} for table in report.tables], _COLUMNS
         )
     if report.differing:
         say("Changed since the mistake:")
-        for each in report.tables:
-            count = each.changed + each.undone * bool(report.planned)
-            say(*(f"  {each.table} ({row['key']}): {row['reason']}" for row in each.rows[:count]))
-            if count > len(each.rows):
-                say(f"  and {count - len(each.rows):,} more of {each.table}: see --limit")
+        for table in report.tables:
+            count = table.changed + table.undone * bool(report.planned)
+            say(*(f"  {table.table} ({row['key']}): {row['reason']}" for row in table.rows[:count]))
+            if count > len(table.rows):
+                say(f"  and {count - len(table.rows):,} more of {table.table}: see --limit")

@@ -93,7 +93,7 @@ class RelayState:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Verdict:
+class Readiness:
     """What the relay says of the candidate; see `GET /binlog/syncer/candidates`."""
 
     verdict: str

@@ -12,8 +12,8 @@ from kingbus.procedures.member import Member
 from kingbus.procedures.promotion.next_source import CONFLICT, Request
 from kingbus.procedures.promotion.observations import (
     PromotionError,
+    Readiness,
     RelayState,
-    Verdict,
 )
 from kingbus.servers.server_info import mariadb_uuid
 
@@ -43,13 +43,13 @@ class Relay:
         )
         return relay_state(status, self._nodes["nodes"], to=self._request.to)
 
-    def verdict(self, *, with_old_source: bool) -> Verdict:
+    def verdict(self, *, with_old_source: bool) -> Readiness:
         """It may take a second longer `with_old_source`, which the change asks in any case."""
         found = self._request.compare(self._member.api, ignores_old_source=not with_old_source)
         # Somebody writes there already, so what it lacks may conflict with that.
         is_in_use = found.get("code") == "stray" and found["extra_transactions"]
         is_unfit = is_in_use and not self._request.accept_errant
-        return Verdict(
+        return Readiness(
             verdict="unfit" if is_unfit else found["verdict"],
             reason=found["reason"],
             hint=found["hint"],

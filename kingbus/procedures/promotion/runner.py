@@ -18,9 +18,9 @@ from kingbus.procedures.promotion.observations import (
     Old,
     PromotionError,
     Reach,
+    Readiness,
     RelayState,
     ServerState,
-    Verdict,
 )
 from kingbus.procedures.promotion.old_source import OldSource
 from kingbus.procedures.promotion.relay import Relay
@@ -161,14 +161,14 @@ class Promotion:
             is_late=now >= self._late_at,
         )
 
-    def _verdict(self, relay: RelayState, new: ServerState) -> Verdict:
+    def _verdict(self, relay: RelayState, new: ServerState) -> Readiness:
         """The relay compares transactions for each verdict, and again for the change. So after the
         first one it is only asked while something is amiss.
         """
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
         if self._scene is None or is_amiss or steps.beyond(new, relay.executed, new.executed):
             return self._relay.verdict(with_old_source=self._was_refused and not relay.is_changed)
-        return Verdict(verdict="ready")
+        return Readiness(verdict="ready")
 
     def _begin_observing_old(self, relay: RelayState) -> None:
         if self._former and not relay.is_changed and relay.former != self._former:

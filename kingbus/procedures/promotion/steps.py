@@ -17,9 +17,9 @@ from kingbus.procedures.promotion.observations import (
     Old,
     PromotionError,
     Reach,
+    Readiness,
     RelayState,
     ServerState,
-    Verdict,
     is_temporary,
 )
 from kingbus.servers.privileges import SEE_REPLICATION
@@ -70,7 +70,7 @@ class Scene:
     """
 
     relay: RelayState
-    verdict: Verdict
+    verdict: Readiness
     old: Old
     new: ServerState
     upstreams: tuple[Old, ...] = ()

@@ -293,11 +293,11 @@ def _check_done(file: Path) -> None:
 
 def _schemas_beside(file: Path) -> tuple[str, ...]:
     """Those that have tables."""
-    folders = (each for each in file.parent.iterdir() if _SCHEMA.fullmatch(each.name))
+    folders = (entry for entry in file.parent.iterdir() if _SCHEMA.fullmatch(entry.name))
     return tuple(
-        each.name
-        for each in sorted(folders)
-        if each.name not in SYSTEM_SCHEMAS and each.is_dir() and any(each.glob("*.ibd*"))
+        folder.name
+        for folder in sorted(folders)
+        if folder.name not in SYSTEM_SCHEMAS and folder.is_dir() and any(folder.glob("*.ibd*"))
     )
 
 

@@ -48,7 +48,7 @@ def lacking_end(head: str, tail: str) -> str:
     """What shows that a dump with this beginning and this end was cut off; "" if nothing."""
     if _HEADING.search(head, 0, _HEADING_MAX):
         # The last one counts if several dumps are in one file.
-        last = max((each.start() for each in _HEADING.finditer(tail)), default=0)
+        last = max((heading.start() for heading in _HEADING.finditer(tail)), default=0)
         return "" if _COMPLETED in tail[last:] else "it does not end with `-- Dump completed`"
     if _SAVES in head[:_HEADING_MAX] and _RESTORES not in tail:  # --skip-comments
         return "it does not set back the settings that it changes at its beginning"

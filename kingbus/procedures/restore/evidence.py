@@ -20,17 +20,17 @@ SET_CHARACTERS_MAX: Final = 500
 
 def same_tables(dumped: Collection[Table], found: Collection[Table]) -> dict[Table, Table]:
     """The server's name for each table of the dump that it has. It may keep them in lower case."""
-    names = ((each, Table(each.schema.lower(), each.name.lower())) for each in dumped)
+    names = ((table, Table(table.schema.lower(), table.name.lower())) for table in dumped)
     return {
-        each: each if each in found else lower
-        for each, lower in names
-        if each in found or lower in found
+        table: table if table in found else lower
+        for table, lower in names
+        if table in found or lower in found
     }
 
 
 def check_tables(dumped: Collection[Table], there: Collection[Table], backup: GtidSet) -> None:
     """Raise TargetError unless all tables of the dump are `there`."""
-    if missing := [str(each) for each in dumped if each not in there]:
+    if missing := [str(table) for table in dumped if table not in there]:
         raise _not_loaded(f"it lacks {some(missing)}", backup)
 
 
@@ -50,8 +50,8 @@ def check_programs(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
 
 def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet) -> None:
     """Raise TargetError unless the server has the schemas of a backup of files."""
-    there = {each.lower() for each in found}
-    if missing := [each for each in kept if each.lower() not in there]:
+    there = {schema.lower() for schema in found}
+    if missing := [schema for schema in kept if schema.lower() not in there]:
         raise _not_loaded(f"it lacks the schemas {some(missing)}", backup)
 
 

@@ -81,7 +81,9 @@ def dependents_of(plan: RecoveryPlanData) -> GtidSet:
     """The later transactions that depend on what is left out."""
     if "dependent_gtid_set" in plan:
         return GtidSet.parse(plan["dependent_gtid_set"])
-    return transactions(",".join(each["gtid"] for stop in plan["stops"] for each in stop["later"]))
+    return transactions(
+        ",".join(transaction["gtid"] for stop in plan["stops"] for transaction in stop["later"])
+    )
 
 
 def check_dependents(plan: RecoveryPlanData, left_out: GtidSet) -> None:
@@ -123,7 +125,7 @@ def of_foreign_keys(children: Sequence[str]) -> Iterator[str]:
 
 def of_untraced(named: Sequence[str], indirect: Collection[Table]) -> Iterator[str]:
     """`named` are the tables of the statements that are left out; see `Target.indirect`."""
-    if {each.casefold() for each in named} & {str(each).casefold() for each in (ANY, *indirect)}:
+    if {name.casefold() for name in named} & {str(table).casefold() for table in (ANY, *indirect)}:
         yield (
             "what is left out concerns a trigger, a view or a stored program. The log does not "
             "show which tables that changes, so later transactions may depend on it unnoticed"

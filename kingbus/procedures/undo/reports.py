@@ -17,7 +17,7 @@ class TableReport:
 
 
 @dataclass(slots=True, kw_only=True)
-class Report:
+class UndoReport:
     """`gtids` are newest first."""
 
     target: str

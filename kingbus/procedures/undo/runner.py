@@ -25,7 +25,7 @@ from kingbus.procedures.undo.log.later_log import UNDO_MARK, LaterLog
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.parent_keys import ParentKeys
-from kingbus.procedures.undo.reports import Report, rows_text
+from kingbus.procedures.undo.reports import UndoReport, rows_text
 from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, Session
 from kingbus.procedures.undo.shapes import Catalogue, Shape, in_sql
 from kingbus.procedures.undo.table_work import TableWork
@@ -54,7 +54,7 @@ class UndoOptions:
 class Undo:
     """Fills the report as it goes. After an error the session must be closed, which rolls back."""
 
-    def __init__(self, session: Session, options: UndoOptions, report: Report) -> None:
+    def __init__(self, session: Session, options: UndoOptions, report: UndoReport) -> None:
         self._session = session
         self._options = options
         self._report = report
@@ -68,11 +68,13 @@ class Undo:
         session, report = self._session, self._report
         executed = session.executed()
         lacking = history.lacking(executed, is_mariadb=session.is_mariadb)
-        found = {each["gtid"]: each for each in history.find(self._options.gtids)}
+        found = {
+            transaction["gtid"]: transaction for transaction in history.find(self._options.gtids)
+        }
         report.gtids = list(reversed(found))
         self._check_server(list(found.values()), executed)
         mistake = Mistake(file)
-        size = sum(each["size"] for each in found.values())
+        size = sum(transaction["size"] for transaction in found.values())
         history.read(list(found.values()), mistake, _phase(bar, "reading the log", size))
         self._own_size = mistake.spool.size
         self._check_rows(found, mistake)
@@ -87,8 +89,8 @@ class Undo:
         statements = history.read_ddl(ddl, {table.schema for table in chain(firsts, parents)})
         check_unaltered(firsts, statements)
         schemas = {t.schema for t, use in mistake.uses.items() if DELETE in use.cascading}
-        for each, statement in statements:
-            self._of_ddl += hazards.of_later_ddl(each["gtid"], statement, schemas)
+        for transaction, statement in statements:
+            self._of_ddl += hazards.of_later_ddl(transaction["gtid"], statement, schemas)
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
             report.warnings.append(
@@ -102,7 +104,10 @@ class Undo:
         self._size = mistake.spool.size
         self._is_first = later.excludes_undo
         for table, first in firsts.items():
-            known = [first, *(each for each in ddl if str(table) in each["tables"])]
+            known = [
+                first,
+                *(transaction for transaction in ddl if str(table) in transaction["tables"]),
+            ]
             if self._is_newer(table, max(map(time_of, known))):
                 stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
                 self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
@@ -111,8 +116,8 @@ class Undo:
             logged = LoggedTable(mistake, later, shape, decoders, session.ask)
             self._tables.append(TableWork(session, logged, number))
             report.triggers += [
-                f"trigger {each.name} on {each.kind.upper()} of {shape.table}"
-                for each in shape.triggers
+                f"trigger {trigger.name} on {trigger.kind.upper()} of {shape.table}"
+                for trigger in shape.triggers
             ]
         keys = (key for shape in shapes for key in (*shape.children, *shape.parents))
         report.cascades = sorted({str(key) for key in keys if key.may_change_rows})
@@ -131,8 +136,8 @@ class Undo:
             self._commit()
             return
         advance = _phase(bar, "sending rows", self._size)
-        for each in self._tables:
-            each.load(advance)
+        for work in self._tables:
+            work.load(advance)
         if session.has_lax_values:  # they are copied on, and the result is verified
             session.run(LAX_MODE)
         warnings = report.warnings
@@ -148,37 +153,39 @@ class Undo:
                 return
 
     def close(self) -> None:
-        for each in self._parents():
-            each.close()
+        for parent in self._parents():
+            parent.close()
 
     def _parents(self) -> list[ParentKeys]:
-        return [parent for each in self._tables for parent in each.logged.parents]
+        return [parent for work in self._tables for parent in work.logged.parents]
 
     def _attempt(self, bar: Update) -> None:
         session, report, options = self._session, self._report, self._options
         self._begin()
         bar(total=len(self._tables) * (3 if options.applies else 1), completed=0)
-        for each in _shown(bar, "comparing", self._tables):
-            report.tables.append(each.compare(locks=options.applies, limit=options.limit))
+        for work in _shown(bar, "comparing", self._tables):
+            report.tables.append(work.compare(locks=options.applies, limit=options.limit))
         self._judge()
         if not (options.applies and report.planned):
             return
         # No order of tables satisfies keys that form a circle, and none may cascade by accident.
         session.run("SET foreign_key_checks = 0")
         # What a trigger does to a row of the mistake is overwritten if that row's turn comes later.
-        ordered = sorted(self._tables, key=lambda each: not each.shape.triggers)
-        for each in _shown(bar, "undoing", ordered):
-            each.apply()
-        for each in _shown(bar, "verifying", ordered):
-            each.verify()
+        ordered = sorted(self._tables, key=lambda work: not work.shape.triggers)
+        for work in _shown(bar, "undoing", ordered):
+            work.apply()
+        for work in _shown(bar, "verifying", ordered):
+            work.verify()
         self._commit()
 
     def _check_server(self, found: Sequence[Found], executed: GtidSet) -> None:
         session = self._session
         hint = "--target is the server that applications write to"
-        for each in found:
-            if not executed.contains(transactions(each["gtid"])):
-                raise KingbusError(f"{session.address} has not executed {each['gtid']}", hint=hint)
+        for transaction in found:
+            if not executed.contains(transactions(transaction["gtid"])):
+                raise KingbusError(
+                    f"{session.address} has not executed {transaction['gtid']}", hint=hint
+                )
         read_only, logs, format_, server_id = session.ask(
             "SELECT @@read_only, @@log_bin AND @@sql_log_bin, @@binlog_format, @@server_id"
         )[0]
@@ -254,26 +261,26 @@ class Undo:
         session.run("BEGIN")
         if not self._options.applies:
             return
-        for each in self._tables:
-            session.ask(f"SELECT 1 FROM {in_sql(each.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
+        for work in self._tables:
+            session.ask(f"SELECT 1 FROM {in_sql(work.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
-        for each in self._tables:
-            if catalogue.shape(each.shape.table) != each.shape:
-                raise RefusedError(f"{each.shape.table} was altered a moment ago")
+        for work in self._tables:
+            if catalogue.shape(work.shape.table) != work.shape:
+                raise RefusedError(f"{work.shape.table} was altered a moment ago")
 
     def _insert_directly(self, bar: Update) -> bool:
         """The short way for a plain DELETE. If anything is in the way, the long one names it."""
-        if not all(each.is_plain_delete for each in self._tables):
+        if not all(work.is_plain_delete for work in self._tables):
             return False
         advance = _phase(bar, "following rows", self._size)
-        if any(each.was_deleted_again(advance) for each in self._tables):
+        if any(work.was_deleted_again(advance) for work in self._tables):
             return False
-        if not all(each.option in self._options.accepted for each in self._hazards()):
+        if not all(hazard.option in self._options.accepted for hazard in self._hazards()):
             return False
         self._begin()
         advance = _phase(bar, "undoing", self._own_size)
         try:
-            tables = [each.insert_directly(advance) for each in self._tables]
+            tables = [work.insert_directly(advance) for work in self._tables]
         except ServerError as error:
             if error.code not in {*DUPLICATE, *NO_PARENT, DEADLOCK}:
                 raise
@@ -289,42 +296,44 @@ class Undo:
 
     def _hazards(self) -> Iterable[hazards.Hazard]:
         yield from self._of_ddl
-        unread = (each.logged.unread.items() for each in self._tables)
+        unread = (work.logged.unread.items() for work in self._tables)
         yield from hazards.of_unread(dict(chain.from_iterable(unread)))
-        tables = [each.shape.table for each in self._tables]
-        for each in self._tables:
-            logged = each.logged
-            yield from hazards.of_cascades(each.shape, logged.use.cascading, logged.updated, tables)
-            yield from hazards.of_triggers(each.shape, each.planned)
+        tables = [work.shape.table for work in self._tables]
+        for work in self._tables:
+            logged = work.logged
+            yield from hazards.of_cascades(work.shape, logged.use.cascading, logged.updated, tables)
+            yield from hazards.of_triggers(work.shape, work.planned)
 
     def _warnings(self) -> Iterable[str]:
         report = self._report
-        yield from (each.text for each in self._hazards() if each.option in self._options.accepted)
-        for each, found in zip(self._tables, report.tables, strict=True):
-            if found.insert and (key := each.logged.rows.reused):
+        yield from (
+            hazard.text for hazard in self._hazards() if hazard.option in self._options.accepted
+        )
+        for work, found in zip(self._tables, report.tables, strict=True):
+            if found.insert and (key := work.logged.rows.reused):
                 yield (
                     f"deleted rows of {found.table} come back although other rows had their keys "
                     f"meanwhile, such as {plain(key, 100)}"
                 )
-        if self._is_first and not report.planned and any(each.undone for each in report.tables):
+        if self._is_first and not report.planned and any(table.undone for table in report.tables):
             yield "the log shows no undo, so other changes have made rows look as before"
 
     def _judge(self) -> None:
         report, options = self._report, self._options
         is_undone = not report.planned and any(
-            each.shape.key and found.undone
-            for each, found in zip(self._tables, report.tables, strict=True)
+            work.shape.key and found.undone
+            for work, found in zip(self._tables, report.tables, strict=True)
         )
         changed = {found.table for found in report.tables if found.changed}
-        for each in self._tables:
-            each.check(is_proven_undone=is_undone)
-            each.check_parents(changed=changed)
+        for work in self._tables:
+            work.check(is_proven_undone=is_undone)
+            work.check_parents(changed=changed)
         report.warnings += self._warnings()
         against = [h for h in self._hazards() if h.option not in options.accepted]
         if report.differing and not options.skips_changed:
             text = f"{rows_text(report.differing)} changed since the mistake"
             against.append(hazards.Hazard(text, "--skip-changed", "undoes the other rows"))
-            if any(each.has_hidden_changes for each in self._tables):
+            if any(work.has_hidden_changes for work in self._tables):
                 against.append(hazards.REWRITTEN)
         if against:
             raise RefusedError(
@@ -370,7 +379,7 @@ def _phase(bar: Update, description: str, total: int) -> Callable[[int], None]:
 
 
 def _shown(bar: Update, verb: str, tables: Sequence[TableWork]) -> Iterable[TableWork]:
-    for each in tables:
-        bar(description=f"{verb} {each.shape.table}")
-        yield each
+    for work in tables:
+        bar(description=f"{verb} {work.shape.table}")
+        yield work
         bar(advance=1)

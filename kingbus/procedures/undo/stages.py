@@ -41,7 +41,7 @@ class Mark(IntEnum):
     ADOPTED = 9
 
 
-class Stage:
+class Staging:
     """The statements for one table. Those after `values` depend on the rows that it has seen."""
 
     def __init__(self, logged: LoggedTable, number: int) -> None:

@@ -9,7 +9,7 @@ from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.reports import TableReport
 from kingbus.procedures.undo.session import DUPLICATE, Session
 from kingbus.procedures.undo.shapes import quoted
-from kingbus.procedures.undo.stages import Mark, Stage
+from kingbus.procedures.undo.stages import Mark, Staging
 from kingbus.servers.errors import ServerError
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
@@ -37,7 +37,7 @@ class TableWork:
         """Rows by the kind of statement that undoes them."""
         self._marked: dict[int, int] = {}
         self._session = session
-        self._stage = Stage(logged, number)
+        self._stage = Staging(logged, number)
 
     @property
     def is_plain_delete(self) -> bool:
@@ -46,8 +46,8 @@ class TableWork:
             self.logged.use.kinds == {DELETE}
             and bool(self.shape.key)
             and self.shape.shows_triggers
-            and not any(each.kind == INSERT for each in self.shape.triggers)
-            and not any(each.is_generated for each in self.logged.columns)
+            and not any(trigger.kind == INSERT for trigger in self.shape.triggers)
+            and not any(column.is_generated for column in self.logged.columns)
         )
 
     @property
@@ -130,11 +130,11 @@ class TableWork:
 
     def check_parents(self, *, changed: Collection[str]) -> None:
         """`changed` are the tables in which some rows would not be undone."""
-        for each in self.logged.parents:
-            if self.planned and each.needs_parents_undone and str(each.key.parent) in changed:
+        for parent in self.logged.parents:
+            if self.planned and parent.needs_parents_undone and str(parent.key.parent) in changed:
                 raise RefusedError(
                     f"rows of {self.shape.table} could get the wrong parent: keys of "
-                    f"{each.key.parent} have passed to other rows, and some have changed since"
+                    f"{parent.key.parent} have passed to other rows, and some have changed since"
                 )
 
     def apply(self) -> None:
@@ -160,7 +160,9 @@ class TableWork:
         try:
             session.run(stage.update_rows())
         except ServerError as error:
-            if error.code not in DUPLICATE or any(each.may_write for each in self.shape.triggers):
+            if error.code not in DUPLICATE or any(
+                trigger.may_write for trigger in self.shape.triggers
+            ):
                 raise
             # The server checks row by row, so no order of updates swaps two unique values.
             session.run(stage.delete_rows(UPDATE), stage.insert_rows(UPDATE))
@@ -170,10 +172,10 @@ class TableWork:
         if not self.planned:
             return
         stage, shape = self._stage, self.shape
-        triggers = ", ".join(each.name for each in shape.triggers)
+        triggers = ", ".join(trigger.name for trigger in shape.triggers)
         cause = f"; see trigger {triggers}" if triggers else ""
         checks = [(stage.wrong_rows(), f"would not have its former values{cause}")]
-        checks += [(each, "has a value that SQL cannot assign") for each in stage.wrong_copies()]
+        checks += [(query, "has a value that SQL cannot assign") for query in stage.wrong_copies()]
         checks += [
             (stage.without_parent(key), f"would refer to a row that is gone: {key}")
             for key in shape.parents

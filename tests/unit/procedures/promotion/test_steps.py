@@ -15,9 +15,9 @@ from kingbus.procedures.promotion.observations import (
     Old,
     PromotionError,
     Reach,
+    Readiness,
     RelayState,
     ServerState,
-    Verdict,
 )
 from kingbus.procedures.promotion.relay import relay_state
 from kingbus.procedures.promotion.steps import Kind, Scene, next_step, upstream_links
@@ -66,7 +66,7 @@ RELAY = RelayState(
 )
 CHANGED = replace(RELAY, is_changed=True)
 LOST = Old(reach=Reach.LOST)
-LAGS = Verdict(verdict="behind", missing=5, seconds_behind=60)
+LAGS = Readiness(verdict="behind", missing=5, seconds_behind=60)
 
 
 def old(**changes: Any) -> Old:
@@ -79,11 +79,11 @@ def new(*links: ReplicaStatus, **changes: Any) -> ServerState:
 
 def scene(**changes: Any) -> Scene:
     return replace(
-        Scene(relay=RELAY, verdict=Verdict(verdict="ready"), old=LOST, new=NEW), **changes
+        Scene(relay=RELAY, verdict=Readiness(verdict="ready"), old=LOST, new=NEW), **changes
     )
 
 
-UNASKED = Verdict(verdict="unreachable")
+UNASKED = Readiness(verdict="unreachable")
 READY = new(RELAYED, semi_sync=ON)
 STOPPED = {"receives": "No", "applies": False}
 LOCKED = replace(old(dialect=MARIADB, guards=frozenset({"read_only"})), is_locked=True)
@@ -154,7 +154,7 @@ def test_the_next_step(kind: Kind, given_: Scene) -> None:
 @pytest.mark.parametrize(
     ("text", "given_"),
     [
-        ("errant", scene(verdict=Verdict(verdict="unfit", reason="errant"), old=old())),
+        ("errant", scene(verdict=Readiness(verdict="unfit", reason="errant"), old=old())),
         ("is alive", scene(old=Old(reach=Reach.HIDDEN))),
         ("log_slave_updates=OFF", scene(new=new(dialect=MARIADB, unlogged="log_slave_updates"))),
         (
@@ -212,7 +212,7 @@ _LINKS = st.builds(
             status=st.sampled_from(["running", "connecting"]),
             is_semi_sync_active=st.booleans(),
         ),
-        verdict=st.sampled_from([Verdict(verdict="ready"), LAGS]),
+        verdict=st.sampled_from([Readiness(verdict="ready"), LAGS]),
         old=st.just(LOST) | st.builds(old, guards=_GUARDS, executed=_SETS),
         new=st.builds(
             replace,
