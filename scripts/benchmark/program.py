@@ -47,6 +47,7 @@ from scripts.benchmark.revisions import (
 from scripts.benchmark.runs import Measured, say
 from scripts.benchmark.tables import comparison_lines, report_lines
 from scripts.benchmark.workloads import workloads
+from scripts.runner import environment
 from tests.support import servers
 from tests.support.installations import MissingServerError
 
@@ -229,10 +230,13 @@ def read(files: Sequence[Path]) -> int:
     return 0
 
 
-def arguments(words: Sequence[str]) -> argparse.Namespace:
+def arguments(words: Sequence[str], description: str = "", epilog: str = "") -> argparse.Namespace:
     """The parsed arguments; wrong ones end the program with exit status 2."""
     parser = argparse.ArgumentParser(
-        prog="scripts/bench", description="Measure kingbus against references, as ratios."
+        prog="scripts/bench",
+        description=description,
+        epilog=epilog,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--turns", type=int, default=3, help="how often each is measured (3)")
     parser.add_argument("--scale", type=float, default=1.0, help="size of the workloads (1.0)")
@@ -291,11 +295,12 @@ def _set_sizes(parser: argparse.ArgumentParser, given: argparse.Namespace) -> No
         parser.error("--row-seconds must be above 0")
 
 
-def main(words: Sequence[str]) -> int:
+def main(words: Sequence[str], *, description: str = "", epilog: str = "") -> int:
     """Run it; the exit status."""
-    given = arguments(words)
+    given = arguments(words, description, epilog)
     if given.read:
         return read(given.read)
+    environment.fetch("modern")
     # Runs the finally clauses, which remove a worktree and the servers' directories.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     try:

@@ -6,7 +6,6 @@ import functools
 import itertools
 import random
 import shutil
-import signal
 import sys
 import tempfile
 import threading
@@ -24,7 +23,7 @@ from tests.clients.program import say
 from tests.clients.toolchains import UnreachableError
 from tests.support import servers
 from tests.support.cluster import KingbusNode, run_kingbus
-from tests.support.installations import MYSQL_9, MYSQL_57, RELEASES, Installation
+from tests.support.installations import MYSQL_9, MYSQL_57, Installation
 from tests.support.proxy import Proxy
 from tests.support.scenes import failover
 from tests.support.waiting import wait_for
@@ -284,25 +283,8 @@ class Drill:
         )
 
 
-def main(words: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="scripts/cdc-drills", description=__doc__)
-    which = parser.add_mutually_exclusive_group()
-    which.add_argument("--flink-starts", action="store_true", help="Flink CDC's startup modes")
-    which.add_argument("--only", action="append", choices=COMMANDS, help="may be repeated")
-    parser.add_argument("--tables", action="store_true", help="limit the user to `shop.*`")
-    parser.add_argument("--server", choices=RELEASES, help="default: one that the connector knows")
-    given = parser.parse_args(words)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    groups: dict[str, list[str]] = {}
-    for name in ["flink-cdc"] if given.flink_starts else given.only or COMMANDS:
-        groups.setdefault(given.server or SERVERS.get(name, MYSQL_9), []).append(name)
-    for server, names in groups.items():
-        if status := _run(server, names, given):
-            return status
-    return 0
-
-
-def _run(server: str, names: Sequence[str], given: argparse.Namespace) -> int:
+def run(server: str, names: Sequence[str], given: argparse.Namespace) -> int:
+    """Drill these connectors with one server, and return the exit status."""
     world = World(directory=Path(tempfile.mkdtemp(prefix="kingbus-cdc-")), started=[])
     try:
         for name in names:

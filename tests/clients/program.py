@@ -1,14 +1,12 @@
-"""The run that fills the table of clients; docs/testing.md says what it does.
+"""The run that fills the table of clients; `scripts/drill clients --help` has its method.
 
 Knows which clients there are and in what order they are tried; how each is tried is in `readers`,
 `replicas` and `tools`.
 """
 
-import argparse
 import fnmatch
 import functools
 import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -29,7 +27,7 @@ from tests.clients.replicas import (
 )
 from tests.clients.scene import Scene
 from tests.clients.statements import try_statements
-from tests.clients.table import Row, markdown
+from tests.clients.table import Row
 from tests.clients.tools import MARIADB_BINLOG, MYSQLBINLOG, try_tool
 from tests.support import servers
 from tests.support.installations import MYSQL_80, Installation, MissingServerError
@@ -39,11 +37,11 @@ _began = time.monotonic()
 
 HEADER = """# Clients
 
-These clients were tested with a kingbus cluster as their source. `scripts/clients` writes this page
-from tests with real servers ([how](testing.md#the-clients)); only the notes are written by hand.
+These clients were tested with real servers and a kingbus cluster as their source.
+`scripts/drill clients` writes this page, and its `--help` says how; only the notes are by hand.
 
 Flink CDC 3.6 (with MySQL 8.0 and 9.7) and Maxwell 1.22 (with MySQL 5.7 and 8.0) are tested
-by [the connector drills](testing.md#the-connector-drills) instead.
+by `scripts/drill cdc` instead.
 """
 
 Trial = Callable[[Scene], Row]
@@ -83,46 +81,7 @@ def _read(reader: Reader, scene: Scene) -> Row:
     return try_reader(reader, scene, say)
 
 
-def main(words: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(
-        prog="scripts/clients",
-        description="Try every client that reads a binary log against a relay, and tell of each.",
-    )
-    parser.add_argument(
-        "--only", action="append", metavar="NAME", help="this client, or a pattern; may be repeated"
-    )
-    parser.add_argument("--write", type=Path, metavar="FILE", help="write the table to a file")
-    parser.add_argument("--list", action="store_true", help="name the clients and end")
-    given = parser.parse_args(words)
-    chosen = list(_chosen(given.only))
-    if given.list:
-        names = [name for _, trials in scenes() for name, _, _ in trials]
-        sys.stdout.write("\n".join(names) + "\n")
-        return 0
-    if not chosen:
-        parser.error(f"no client is named {', '.join(given.only)}; see --list")
-    # An interrupted run ends what it started, too.
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
-    rows: list[Row] = []
-    try:
-        for find, trials in chosen:
-            _play(find, trials, rows)
-    except KeyboardInterrupt:
-        say("interrupted; everything is stopped")
-        return 130
-    text = markdown(rows, header=HEADER)
-    if given.write is not None:
-        given.write.write_text(text)
-        say(f"wrote {given.write}")
-    else:
-        sys.stdout.write(text)
-    for row in rows:
-        if row.missing:
-            say(f"{row.client} was not run: {row.missing}")
-    return 0 if all(row.is_good for row in rows) else 1
-
-
-def _chosen(
+def chosen_trials(
     patterns: Sequence[str] | None,
 ) -> Iterator[tuple[Callable[[], Installation], list[tuple[str, str, Trial]]]]:
     for find, trials in scenes():
@@ -135,7 +94,7 @@ def _chosen(
             yield find, wanted
 
 
-def _play(
+def play(
     find: Callable[[], Installation], trials: Sequence[tuple[str, str, Trial]], rows: list[Row]
 ) -> None:
     """One source and its cluster, and every client behind it in turn."""

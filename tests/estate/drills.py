@@ -1,9 +1,8 @@
-"""One drill from beginning to end, and many of them side by side."""
+"""One drill from beginning to end."""
 
 import shutil
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,7 +12,6 @@ from tests.estate.judges import Judge
 from tests.estate.operators import Operator
 from tests.estate.sequences import Drill
 from tests.estate.steps import Fate
-from tests.support.jobs import side_by_side
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,15 +75,3 @@ def perform(drill: Drill, pool: Pool, directory: Path) -> Outcome:
         has_reference_failed=judge.has_reference_failed,
         seconds=time.monotonic() - begun,
     )
-
-
-def perform_seeds(
-    seeds: Sequence[int], jobs: int, directory: Path
-) -> Iterator[tuple[int, Outcome]]:
-    """The outcomes as they come. Each job keeps its own servers."""
-
-    def begin(servers: Path) -> Callable[[int], Outcome]:
-        pool = Pool(servers)
-        return lambda seed: perform(Drill.of(seed), pool, directory / f"seed-{seed}")
-
-    return side_by_side(begin, seeds, jobs, directory)

@@ -1,4 +1,4 @@
-"""The clients that need nothing but Python and the servers; `scripts/clients` tries all of them."""
+"""The clients that need only Python and the servers; `scripts/drill clients` tries all."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def test_a_reader_of_rows_misses_nothing(world: World, modern: Installation) -> 
     assert row.is_good, (row.missing, row.cells)
 
 
-@pytest.mark.thorough  # `scripts/clients` does the same
+@pytest.mark.thorough  # `scripts/drill clients` does the same
 def test_every_remote_option_of_mysqlbinlog(world: World, modern: Installation) -> None:
     """Each prints of the relay what it prints of the source."""
     row = try_tool(MYSQLBINLOG, Scene(world, modern), say)

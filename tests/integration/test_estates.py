@@ -1,4 +1,4 @@
-"""A few of the drills of `scripts/estate-drills`, and that their judge notices wrong data."""
+"""A few of the drills of `scripts/drill estate`, and that their judge notices wrong data."""
 
 from collections.abc import Iterator
 from pathlib import Path

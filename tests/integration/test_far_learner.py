@@ -1,4 +1,4 @@
-"""A learner behind a long way that loses packets, as scripts/far-learner makes one."""
+"""A learner behind a long way that loses packets, as scripts/bench far-learner makes one."""
 
 import os
 import subprocess
@@ -37,7 +37,7 @@ def test_a_far_learner_gets_everything_while_the_load_goes_on(modern: Installati
     words = ["--seconds", "3", "--catch-up-mb", "4", "--mb-per-second", "0.3", "--busy-machine"]
     cache = {"KINGBUS_CACHE": str(installations.cache_directory())}
     answer = subprocess.run(
-        [sys.executable, str(REPOSITORY / "scripts" / "far-learner"), *words],
+        [sys.executable, str(REPOSITORY / "scripts" / "bench"), "far-learner", *words],
         env={**os.environ, **cache},
         capture_output=True,
         text=True,

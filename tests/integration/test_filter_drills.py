@@ -1,4 +1,4 @@
-"""One short seed of `scripts/filter-drills` for each flavor."""
+"""One short seed of `scripts/drill filter` for each flavor."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A few of the drills of `scripts/recovery-drills`, and that their judge notices what is wrong."""
+"""A few of the drills of `scripts/drill recovery`, and that their judge notices what is wrong."""
 
 import subprocess
 from collections.abc import Iterator

@@ -30,7 +30,7 @@ def three_free_ports() -> int:
 def test_a_cluster_runs_where_it_says(tmp_path: Path) -> None:
     """Each printed address is the named node's, and an interrupt ends all."""
     log = tmp_path / "log"
-    command = [sys.executable, REPOSITORY / "scripts/cluster", "--nodes", "1"]
+    command = [sys.executable, REPOSITORY / "scripts/demo", "cluster", "--nodes", "1"]
     options = ["--directory", tmp_path / "cluster", "--first-port", three_free_ports()]
     running = processes.start([str(word) for word in (*command, *options)], log=log)
     try:

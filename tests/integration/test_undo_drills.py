@@ -1,4 +1,4 @@
-"""A few seeds of `scripts/undo-drills` for each flavor, and the commands of the manual's page."""
+"""A few seeds of `scripts/drill undo` for each flavor, and the commands of the manual's page."""
 
 import shlex
 

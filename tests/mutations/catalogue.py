@@ -13,8 +13,8 @@ Every `*.toml` file here is one list:
     replace = '''...'''
 
 A defect of several places has more of them as `[[defect.also]]`, each with file, find, replace.
-`scripts/mutate` applies them one at a time. A text that is not there exactly once has drifted from
-the source, and is an error: such a defect proves nothing any more.
+`scripts/drill mutate` applies them one at a time. A text that is not there exactly once has drifted
+from the source, and is an error: such a defect proves nothing any more.
 """
 
 import tomllib

@@ -1,4 +1,4 @@
-"""What earlier runs of scripts/mutate found, kept in a file so that the next one is quicker."""
+"""What earlier runs of scripts/drill mutate found, kept so that the next one is quicker."""
 
 import hashlib
 import json

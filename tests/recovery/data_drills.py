@@ -3,7 +3,7 @@
 import shutil
 import time
 import traceback
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,7 +13,6 @@ from tests.recovery.incidents import Incident
 from tests.recovery.judges import REFUSED, WARNED, ending_of, judge
 from tests.recovery.operators import Operator
 from tests.recovery.sites import Site, ViolationError
-from tests.support.jobs import side_by_side
 
 _RUNS_MAX = 8
 
@@ -90,15 +89,3 @@ def _runs(site: Site, operator: Operator) -> Iterator[str]:
             raise ViolationError(f"the hints lead nowhere: {words}")
         refusals.append(words)
         operator.follow(hint_in(words))
-
-
-def perform_seeds(
-    seeds: Sequence[int], jobs: int, directory: Path
-) -> Iterator[tuple[int, Outcome]]:
-    """The outcomes as they come. Each job keeps its own servers."""
-
-    def begin(servers: Path) -> Callable[[int], Outcome]:
-        pool = Pool(servers)
-        return lambda seed: perform(Incident.of(seed), pool, directory / f"seed-{seed}")
-
-    return side_by_side(begin, seeds, jobs, directory)

@@ -26,7 +26,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Layer:
-    """What pytest and `scripts/simulate` run; all of it can be sent to another process."""
+    """What pytest and `scripts/drill simulate` run; all of it can be sent to another process."""
 
     name: str
     flag: str
@@ -64,7 +64,7 @@ class SimulationError(AssertionError):
     def command(self) -> str:
         off = f" --off {','.join(self.off)}" if self.off else ""
         run = f"--layer {self.layer.name} --seed {self.seed} --{self.layer.flag} {self.length}"
-        return f"scripts/simulate {run}{off}"
+        return f"scripts/drill simulate {run}{off}"
 
     def report(self, events: int = 40) -> str:
         """Reason, options, last events, and the command that shows it again."""

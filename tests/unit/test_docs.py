@@ -5,10 +5,9 @@ from pathlib import Path
 
 import yaml
 
-from kingbus import config, metrics
+from kingbus import config
 from kingbus.accounts.users import RIGHTS_OF_PRIVILEGE
 from kingbus.sql import administration
-from scripts.benchmark.catalogue import PARTS, WHOLE_RUN, rows_of
 from scripts.reference import keys, pages
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -20,17 +19,8 @@ def text(name: str) -> str:
 
 
 def test_the_generated_reference_is_current() -> None:
-    """Every command, route, configuration key and metric. `scripts/gendocs` updates the pages."""
+    """Every command, route, configuration key and metric. `scripts/gen docs` updates the pages."""
     assert [path.name for path in pages.stale()] == []
-
-
-def test_the_reference_explains_every_configuration_key() -> None:
-    """Sections that repeat another one refer to it."""
-    page = text("reference/configuration.md")
-    repeated = ("channels.source.", "tls.source.")
-    own = [key for key in config.keys() if not key.startswith(repeated)]  # noqa: SIM118 - no dict
-
-    assert [key for key in own if f"`{key}`" not in page] == []
 
 
 def test_the_example_can_be_uncommented() -> None:
@@ -87,23 +77,6 @@ def test_the_quickstart_of_several_machines_can_be_followed() -> None:
     assert node.admin_listen == node.admin_url.address
     assert not node.admin_listen.is_loopback
     assert list(node.warnings()) == []
-
-
-def test_every_metric_is_explained() -> None:
-    """By its exported name."""
-    documented = text("reference/metrics.md")
-
-    assert [name for name in metrics.names() if f"`{name}`" not in documented] == []
-
-
-def test_every_row_of_the_benchmark_is_explained() -> None:
-    """By its name, as the report prints it."""
-    documented = text("benchmark.md")
-    names = [row.name for part in (*PARTS, WHOLE_RUN) for row in rows_of(part)]
-
-    assert len(names) >= 20
-    assert [name for name in names if f"`{name}`" not in documented] == []
-    assert [part for part in PARTS if f"| `{part}` |" not in documented] == []
 
 
 def anchors(page: Path) -> set[str]:

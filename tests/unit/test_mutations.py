@@ -1,4 +1,4 @@
-"""The defects that scripts/mutate puts into the source still fit it."""
+"""The defects that scripts/drill mutate puts into the source still fit it."""
 
 import shutil
 

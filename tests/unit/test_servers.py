@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.installations import REPOSITORY
+from scripts.runner import server_choice
+from tests.support.installations import MYSQL_9, REPOSITORY
 
 
 @pytest.mark.process
@@ -33,7 +34,7 @@ def test_without_conda_it_says_what_to_install(tmp_path: Path) -> None:
 
 @pytest.mark.process
 def test_scripts_ask_for_servers_that_can_be_fetched() -> None:
-    """`environment.enter` passes the names on, but only when no environment is active yet."""
+    """`environment.fetch` passes the names on, but only in a script that was started by hand."""
     answer = subprocess.run(
         [sys.executable, REPOSITORY / "scripts/servers", "--only", "none"],
         capture_output=True,
@@ -44,12 +45,12 @@ def test_scripts_ask_for_servers_that_can_be_fetched() -> None:
     known = set(re.findall(r"[\w.-]+", answer.stderr.partition("choose from")[2]))
     asked = {
         word.value
-        for script in (REPOSITORY / "scripts").iterdir()
-        if script.is_file() and "environment.enter(" in (text := script.read_text())
+        for script in (REPOSITORY / "scripts").rglob("*.py")
+        if "environment.fetch(" in (text := script.read_text())
         for call in ast.walk(ast.parse(text))
-        if isinstance(call, ast.Call) and ast.unparse(call.func) == "environment.enter"
+        if isinstance(call, ast.Call) and ast.unparse(call.func) == "environment.fetch"
         for word in ast.walk(call)
         if isinstance(word, ast.Constant) and not str(word.value).startswith("-")
     }
     assert "modern" in asked & known
-    assert asked <= known
+    assert asked | set(server_choice.NAMES) - {MYSQL_9} <= known

@@ -1,5 +1,5 @@
 """The contract of the admin API, and its client. Knows nothing of a running node.
 
-`scripts/genclient` generates the client's methods, `client_routes`, and their types,
+`scripts/gen client` generates the client's methods, `client_routes`, and their types,
 `kingbus.api_types`, from the routes.
 """

@@ -1,12 +1,12 @@
-"""What `scripts/elections` does to a connection, and what it prints."""
+"""What `scripts/bench elections` does to a connection, and what it prints."""
 
 import os
 import socket
 
 import pytest
 
-from scripts.benchmark.elections import distribution
 from scripts.benchmark.resets import reset_one
+from scripts.measurements.elections import distribution
 
 
 def test_both_ends_of_one_connection_see_the_reset():

@@ -238,7 +238,7 @@ def test_figures_have_as_many_digits_as_a_model_knows():
 
 
 def test_the_page_shows_what_the_model_computes_by_the_committed_figures():
-    """All of its tables; `scripts/scaling --report FILE --write` makes both anew."""
+    """All of its tables; `scripts/bench scaling --report FILE --write` makes both anew."""
     costs = Calibration(**json.loads((REFERENCE / "capacity.json").read_text(encoding="utf-8")))
     page = (REFERENCE / "capacity.md").read_text(encoding="utf-8")
     assert sorted(names_in(page)) == sorted(TABLES)

@@ -158,7 +158,7 @@ def test_no_host_gets_two_voters() -> None:
 
 
 def test_the_image_is_built_from_pinned_versions() -> None:
-    """Every requirement has a pin that it allows; otherwise run scripts/genconstraints."""
+    """Every requirement has a pin that it allows; otherwise run scripts/gen constraints."""
     lines = (ROOT / "conf/constraints.txt").read_text().splitlines()[1:]
     assert [each for each in lines if not re.fullmatch(r"[a-z0-9-]+==[\w.]+", each)] == []
     pins = dict(each.split("==") for each in lines)

@@ -1,0 +1,208 @@
+"""Show kingbus at work: a source, three nodes, the death of a leader, a replica that catches up."""
+
+import argparse
+import contextlib
+import shutil
+import signal
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from scripts.runner import environment
+from tests.support import installations, servers, workload
+from tests.support.cluster import (
+    LISTENER_PASSWORD,
+    LISTENER_USER,
+    KingbusCluster,
+    KingbusNode,
+)
+from tests.support.raw_reader import RawReader
+from tests.support.servers import MySQLServer
+from tests.support.waiting import wait_for
+
+_started = time.monotonic()
+
+
+def say(text: str = "") -> None:
+    print(f"{time.monotonic() - _started:6.1f} s  {text}" if text else "", flush=True)
+
+
+class Demonstration:
+    """The servers and what is shown of them."""
+
+    def __init__(self, directory: Path, *, keep: bool) -> None:
+        installation = servers.modern()
+        self.source = MySQLServer(installation, directory / "source", server_id=1, stays=keep)
+        self.cluster = KingbusCluster(directory / "cluster", stays=keep)
+        self.replica = MySQLServer(installation, directory / "replica", server_id=2, stays=keep)
+
+    def start(self) -> None:
+        version = ".".join(str(part) for part in self.source.installation.version)
+        self.source.start()
+        workload.make_tables(self.source)
+        say(f"source   MySQL {version} on port {self.source.port}, pid {self.source.pid}")
+        self.cluster.start()
+        for node in self.cluster:
+            role = node.status()["role"]
+            say(f"{node.name}       pid {node.pid}, admin {node.admin_url}, {role}")
+        self.cluster.start_receiver(self.source)
+        self.cluster.start_listeners()
+        say(f"{self.cluster.leader().name}       leads, and pulls from the source")
+        self.replica.start()
+        through = self.cluster.followers()[0]
+        self.replica.change_source(
+            host="127.0.0.1",
+            port=through.listen_port,
+            user=LISTENER_USER,
+            password=LISTENER_PASSWORD,
+        )
+        self.replica.start_replica()
+        say(f"replica  MySQL {version} on port {self.replica.port}, attached to {through.name}")
+
+    def write(self, count: int) -> None:
+        """Write rows and tell when they have arrived where."""
+        begun = time.monotonic()
+        workload.small_transactions(self.source, count)
+        wanted = self.source.gtid_executed()
+        say(f"source   wrote {count} transactions in {time.monotonic() - begun:.2f} s")
+        waiting: dict[str, KingbusNode] = {node.name: node for node in self.cluster.running}
+
+        def arrived() -> bool:
+            for name, node in list(waiting.items()):
+                with contextlib.suppress(AssertionError):
+                    held = node.status()["executed_gtid_set"]
+                    if self.source.value("SELECT GTID_SUBSET(%s, %s)", wanted, held):
+                        status = node.listener_status()
+                        where = f"{status['last_binlog_file']}:{status['last_file_position']}"
+                        say(f"{name}       has all of them, at {where}")
+                        del waiting[name]
+            return not waiting
+
+        wait_for(arrived, what="all nodes to have them", seconds=60, explain=self.cluster.logs)
+        self.replica.wait_for_gtids(wanted)
+        rows = self.replica.value("SELECT COUNT(*) FROM shop.orders")
+        say(f"replica  has all of them: {rows} rows in shop.orders")
+
+    def kill_leader(self) -> None:
+        leader = self.cluster.leader()
+        say()
+        say(f"{leader.name}       kill -9 {leader.pid}, while rows are being written")
+        with workload.Writer(self.source, pause_seconds=0) as writer:
+            writer.wait_for_more(100)
+            begun = time.monotonic()
+            leader.kill9()
+            new = self.cluster.leader()
+            say(f"{new.name}       leads after {time.monotonic() - begun:.2f} s")
+            wait_for(
+                lambda: new.receiver_status()["status"] == "running",
+                what="the receiver to go on",
+                explain=new.receiver_status,
+            )
+            say(f"{new.name}       pulls after {time.monotonic() - begun:.2f} s")
+            writer.wait_for_more(100)
+            writer.stop()
+            written = writer.committed
+        say(f"source   took {written} transactions meanwhile")
+        self.write(200)
+        leader.start()
+        self.cluster.wait_for_gtids(self.source.gtid_executed(), self.source)
+        say(f"{leader.name}       is back, and has caught up")
+        self.cluster.wait_equal()
+
+    def catch_up(self, count: int) -> None:
+        """The replica misses transactions that the relay stores one by one, and comes back."""
+        leader = self.cluster.leader()
+        say()
+        self.replica.stop_replica()
+        say("replica  goes away")
+        first = leader.status()["applied_index"]
+        login = {"user": LISTENER_USER, "password": LISTENER_PASSWORD}
+        held = self.source.gtid_executed()
+        with RawReader(port=leader.listen_port, gtid_set=held, **login) as reader:
+            for number in range(count):
+                self.source.execute("INSERT INTO shop.orders (amount) VALUES (%s)", number)
+                # One at a time, so that a busy machine does not store several together.
+                wait_for(
+                    lambda number=number: len(reader.seen.transactions) > number,
+                    what="the relay to store it",
+                    every=0.001,
+                )
+        entries = leader.status()["applied_index"] - first
+        say(f"{leader.name}       stored {count} transactions as committed, in {entries} entries")
+        begun = time.monotonic()
+        self.replica.start_replica()
+        self.replica.wait_for_gtids(self.source.gtid_executed())
+        say(f"replica  is back, and has applied them after {time.monotonic() - begun:.2f} s")
+        self.cluster.wait_equal()
+
+    def compare(self) -> bool:
+        say()
+        there, here = self.source.checksums(), self.replica.checksums()
+        for table in sorted(there):
+            rows, checksum = there[table]
+            same = "equal" if here.get(table) == there[table] else "DIFFERENT"
+            say(f"{table:16}  {rows} rows, checksum {checksum}: {same} on the replica")
+        gtids = self.source.gtid_executed()
+        sets = {node.name: node.status()["executed_gtid_set"] for node in self.cluster.running}
+        sets["replica"] = self.replica.gtid_executed()
+        for name, held in sets.items():
+            say(f"{name:8} {held}: {'equal' if held == gtids else 'DIFFERENT'}")
+        errors = self.replica.replica_errors()
+        say(f"replica  errors in its status: {errors or 'none'}")
+        return here == there and set(sets.values()) == {gtids} and not errors
+
+    def tell(self, directory: Path) -> None:
+        """What runs on, and how to reach and end it."""
+        say()
+        print(f"files    {directory}")
+        client = " ".join(installations.tool("mysql"))
+        # MySQL 9 reads \G and the like only if asked to; older clients skip the option.
+        client += " --loose-commands"
+        print(f"client   {client} -h 127.0.0.1 -u {servers.ADMIN_USER} -p{servers.ADMIN_PASSWORD}")
+        for name, server in (("source", self.source), ("replica", self.replica)):
+            print(f"{name:8} client with -P {server.port}")
+        login = f"user {LISTENER_USER}, password {LISTENER_PASSWORD}"
+        for node in self.cluster:
+            print(f"{node.name:8} KINGBUS_ADMIN={node.admin_url} .venv/bin/kingbus status")
+            print(f"         for replicas: port {node.listen_port}, {login}")
+            print(f"         log: {node.log}")
+        pids = [self.source.pid, *(node.pid for node in self.cluster), self.replica.pid]
+        print(f"stop     kill {' '.join(str(pid) for pid in pids)}")
+
+    def end(self) -> None:
+        self.replica.kill9()
+        self.cluster.__exit__()
+        self.source.kill9()
+
+
+def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
+    parser.add_argument("--keep", action="store_true", help="leave everything running at the end")
+    keep = parser.parse_args(words).keep
+    environment.fetch("modern")
+    # An interrupted demonstration stops what it started, too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    directory = Path(tempfile.mkdtemp(prefix="kingbus-demo-"))
+    show = Demonstration(directory, keep=keep)
+    done = False
+    try:
+        show.start()
+        say()
+        show.write(500)
+        show.kill_leader()
+        show.catch_up(400)
+        done = show.compare()
+        say()
+        say("the replica has exactly what the source has" if done else "the comparison failed")
+    except KeyboardInterrupt:
+        say("interrupted")
+    finally:
+        if done and keep:
+            show.tell(directory)
+        else:
+            show.end()
+            if done:
+                shutil.rmtree(directory, ignore_errors=True)
+            else:
+                say(f"logs are in {directory}")
+    return 0 if done else 1

@@ -1,0 +1,82 @@
+"""Recover real servers from real backups, and compare their tables with a reference server's.
+
+    scripts/drill recovery             20 drills
+    scripts/drill recovery --seeds 100 --jobs 2
+    scripts/drill recovery --seed 17   one of them again
+    scripts/drill recovery --faults    other kinds of backup, kills and interruptions
+
+An application writes to a source with a one-node relay, makes a mistake, and goes on. `kingbus
+recover run` then recovers a server that was restored from a dump. The seed draws:
+
+* flavor: MySQL (a quarter of the seeds); MariaDB with `ROW` or `MIXED`
+* mistake: `DROP`, `TRUNCATE`, `DELETE`, `UPDATE` or `ALTER`, of a table with or without a primary
+  key
+* later transactions: on other tables only, also on other rows of that table, or also on the
+  mistake's rows
+* backup: sound, cut off, of a replica (with or without GTIDs), or without GTIDs
+* stored log: one of the forms; the long runs lie on both sides of the mistake
+* end: `--before`, `--after` or `--until`; `--without`, alone or with one of these
+
+The application names its rows by key and only touches rows that exist at the source, because a
+statement that finds no row is in no log. The drill does what each hint says: it adds the options,
+runs the SQL, repairs the table with `sql_log_bin=0` or restores again, and repeats the command.
+Where a hint offers two ways, the seed picks one. Each run is judged, and these are violations:
+
+* Exit 0 without a warning, while a table's checksum differs from that on a reference server which
+  ran the same workload to that end, without what was left out.
+* A refusal or a warning although all is sound: a whole dump with GTIDs, an end that is not a
+  time, and no later transaction that depends on what is left out.
+* A hint that cannot be followed, or that leads to the same refusal again.
+* Any other ending than `holds exactly`, a warning, or exit 1 with a hint.
+
+After a violation the dump and the logs are kept; `drill.log` has every transaction and all that
+the command printed. The last line counts the clean, warned and refused runs, and the hints that
+were followed. `scripts/test` runs a few seeds.
+
+With `--faults` a drill takes the backup under load (a dump, a copy of the stopped server's files,
+by the CLONE plugin or by mariadb-backup), and drops a table. The restored server is brought to
+the moment before that, to a later one, or to a later one without the mistake, and must have the
+checksums that the source had then. The seed also decides whether the files are only in the
+archive, whether the relay has to catch up, whether the source fails over, and whether the leader,
+the command or the restored server is killed meanwhile.
+"""
+
+import argparse
+from collections import Counter
+from collections.abc import Sequence
+from functools import partial
+
+from scripts.runner import environment, seeds
+from tests.recovery import data_drills, drills
+from tests.recovery.databases import Pool
+from tests.recovery.incidents import Incident
+
+
+def begin(job: seeds.Job) -> seeds.Perform:
+    pool = Pool(job.servers)
+
+    def perform_seed(seed: int) -> seeds.Result:
+        incident = Incident.of(seed)
+        outcome = data_drills.perform(incident, pool, job.logs / f"seed-{seed}")
+        counts = Counter(f"runs {ending}" for ending in outcome.endings)
+        counts.update(f"hint {name}" for name in outcome.followed)
+        return seeds.Result(f"{incident}: {outcome}", bool(outcome.violation), counts)
+
+    return perform_seed
+
+
+def perform_with_faults(job: seeds.Job, seed: int) -> seeds.Result:
+    drill = drills.Drill.of(seed)
+    with seeds.world_in(job.logs / f"seed-{seed}", drawn=drill) as world:
+        drills.perform(world, drill)
+    return seeds.Result(f"{drill}: right", is_violation=False)
+
+
+def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
+    parser.add_argument("--faults", action="store_true", help="the drills with kills; 30 s each")
+    given = seeds.parse(parser, words, count=20)
+    environment.fetch("modern", "mariadb")
+    if given.faults:
+        environment.fetch("mysql-5.7", "mysql-8.0", "mysql-8.4")
+        return seeds.run(given, lambda job: partial(perform_with_faults, job))
+    return seeds.run(given, begin)

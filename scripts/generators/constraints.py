@@ -1,0 +1,38 @@
+"""Write conf/constraints.txt: the newest versions that pyproject.toml allows, for the image.
+
+    scripts/gen constraints
+
+Run it with the oldest Python that kingbus supports, so that the versions fit that one too.
+"""
+
+import argparse
+import json
+import re
+import subprocess
+import sys
+import tomllib
+from collections.abc import Sequence
+
+from scripts.runner import environment
+
+
+def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
+    parser.parse_args(words)
+    project = tomllib.loads((environment.ROOT / "pyproject.toml").read_text())
+    wanted = [*project["build-system"]["requires"], *project["project"]["dependencies"]]
+    options = ["--dry-run", "--ignore-installed", "--only-binary=:all:", "--quiet", "--report=-"]
+    resolved = subprocess.run(
+        [sys.executable, "-m", "pip", "install", "--disable-pip-version-check", *options, *wanted],
+        stdout=subprocess.PIPE,
+        check=True,
+    )
+    # Only names and versions: the report's URLs are those of this machine's registry.
+    pins = {
+        re.sub(r"[-_.]+", "-", each["metadata"]["name"]).lower(): each["metadata"]["version"]
+        for each in json.loads(resolved.stdout)["install"]
+    }
+    (environment.ROOT / "conf/constraints.txt").write_text(
+        "# The versions that the image is built with. Written by scripts/gen constraints.\n"
+        + "".join(f"{name}=={pins[name]}\n" for name in sorted(pins))
+    )
+    return 0
