@@ -1,13 +1,15 @@
 """The defects that the tests must notice: each is a change of the source, kept as data.
 
-Every `*.toml` file here is one list:
+Every `*.toml` file here is the list of one area:
 
-    rest = [["tests/unit/raft", "tests/interaction"]]   # stages, tried in order
+    [stages]
+    raft = [["tests/unit/raft", "tests/interaction"]]   # tried in order
 
     [[defect]]
     name = "votes-twice"                  # unique over all files
     why = "two leaders in one term"       # what it would do to a cluster
     first = ["tests/unit/raft/test_elections.py"]       # tried before the rest
+    rest = "raft"                         # one of the [stages]
     file = "kingbus/raft/raft.py"
     find = '''...'''                      # exact text, to be found exactly once
     replace = '''...'''
@@ -18,7 +20,7 @@ from the source, and is an error: such a defect proves nothing any more.
 """
 
 import tomllib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -26,7 +28,7 @@ from typing import Any
 DIRECTORY = Path(__file__).resolve().parent
 ROOT = DIRECTORY.parents[1]
 
-_KEYS = {"name", "why", "first", "file", "find", "replace", "also"}
+_KEYS = {"name", "why", "first", "rest", "file", "find", "replace", "also"}
 
 
 class DriftError(Exception):
@@ -104,8 +106,7 @@ def load(paths: Iterable[Path] | None = None) -> list[Defect]:
     found: list[Defect] = []
     for path in sorted(DIRECTORY.glob("*.toml")) if paths is None else paths:
         table = tomllib.loads(path.read_text("utf-8"))
-        rest = tuple(tuple(stage) for stage in table["rest"])
-        found += [_parse(entry, path.stem, rest) for entry in table["defect"]]
+        found += [_parse(entry, path.stem, table["stages"]) for entry in table["defect"]]
     names = [defect.name for defect in found]
     twice = sorted({name for name in names if names.count(name) > 1})
     if twice:
@@ -113,10 +114,12 @@ def load(paths: Iterable[Path] | None = None) -> list[Defect]:
     return found
 
 
-def _parse(entry: dict[str, Any], group: str, rest: Sequence[tuple[str, ...]]) -> Defect:
+def _parse(entry: dict[str, Any], group: str, stages: dict[str, list[list[str]]]) -> Defect:
     unknown = entry.keys() - _KEYS
     if unknown:
         raise DriftError(f"{group}: {entry.get('name')}: unknown keys {sorted(unknown)}")
+    if entry.get("rest") not in stages:
+        raise DriftError(f"{group}: {entry.get('name')}: `rest` names none of the [stages]")
     first = tuple(entry.get("first", ()))
     edits = [entry, *entry.get("also", ())]
     return Defect(
@@ -126,5 +129,5 @@ def _parse(entry: dict[str, Any], group: str, rest: Sequence[tuple[str, ...]]) -
         edits=tuple(
             Edit(file=edit["file"], find=edit["find"], replace=edit["replace"]) for edit in edits
         ),
-        stages=((first,) if first else ()) + tuple(rest),
+        stages=((first,) if first else ()) + tuple(map(tuple, stages[entry["rest"]])),
     )
