@@ -15,6 +15,9 @@ from kingbus.binlog.header import HEADER_BYTES, BytesLike
 BODY_AT: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
 """Where a TABLE_MAP or row event continues after the table's number and the flags."""
 
+UNPACKED_BYTES_MAX: Final = 32 << 20
+"""The most that a search decompresses of one event."""
+
 TRUNCATED: Final = "the event is shorter than its content"
 
 METADATA_BYTES: Final = {

@@ -16,7 +16,7 @@ from kingbus.filtering import kinds
 from kingbus.filtering.kinds import ROWS_FLAGS_AT, STATEMENT_END
 from kingbus.filtering.outbox import NeedsGtidsError, Outbox, UnfilterableError, WrongTablesError
 from kingbus.filtering.savepoints import NAMES_MAX, Savepoints
-from kingbus.filtering.statements import Action, Verdict, judge
+from kingbus.filtering.statements import Action, Ruling, judge
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import Frame, Query, bare_query, completed_xid, frame_of
 
@@ -279,9 +279,9 @@ class EventFilter:
         if len(changed) > len(event):
             self._note_growth()
 
-    def _verdict(self, query: Query, text: bytes) -> Verdict:
-        if renamed := self._savepoints.renamed(text):
-            return Verdict(Action.REPLACE, text=renamed, database="")
+    def _verdict(self, query: Query, text: bytes) -> Ruling:
+        if renamed := self._savepoints.renamed(text, query.sql_mode):
+            return Ruling(Action.REPLACE, text=renamed, database="")
         return judge(
             text,
             database=_name(query.database),

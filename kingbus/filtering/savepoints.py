@@ -1,17 +1,16 @@
 """Renames savepoints, whose names are the text of any application. A name does not get longer."""
 
 import hashlib
-import re
-import unicodedata
 from typing import Final
 
 import numpy as np
 
 from kingbus.filtering.outbox import UnfilterableError
+from kingbus.statements.reader import UTF8, Dialect, StatementReader
+from kingbus.statements.statement import parse
 
 NAMES_MAX: Final = 100_000
 _HASH_CHARACTERS: Final = 12
-_STATEMENT: Final = re.compile(rb"""(SAVEPOINT|ROLLBACK TO) ([`"]?)(.*)\2""", re.DOTALL)
 
 
 class Savepoints:
@@ -20,17 +19,12 @@ class Savepoints:
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
 
-    def renamed(self, text: bytes) -> bytes | None:
+    def renamed(self, text: bytes, sql_mode: int = 0) -> bytes | None:
         """The statement with another name; None if it is not about a savepoint."""
-        found = _STATEMENT.fullmatch(text)
-        if found is None:
+        statement = parse(StatementReader(text, "", Dialect(sql_mode=sql_mode, charset=UTF8)))
+        if (key := statement.savepoint) is None:
             return None
-        verb, quote, name = found.groups()
-        # Servers compare these names without regard to case and accents.
-        letters = unicodedata.normalize(
-            "NFD", name.replace(2 * quote, quote).decode(errors="replace")
-        )
-        key = "".join(each.upper()[0] for each in letters if not unicodedata.combining(each))
+        verb = b"SAVEPOINT" if statement.verb == "SAVEPOINT" else b"ROLLBACK TO"
         if len(key) >= _HASH_CHARACTERS:
             alias = hashlib.sha256(key.encode()).hexdigest()[: min(len(key), 32)]
         else:

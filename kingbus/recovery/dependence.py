@@ -19,6 +19,7 @@ from kingbus.binlog.events import table_id
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.rows.row_counts import ROW_EVENTS, Form, Images, TableRows
 from kingbus.search.descriptions import TEXTS, Tables, rows_query_of
+from kingbus.statements.parser import Effect
 from kingbus.statements.statement import (
     ALL_TABLES,
     DDL,
@@ -26,7 +27,6 @@ from kingbus.statements.statement import (
     INSERT,
     QUERIES,
     UPDATE,
-    Effect,
     Statement,
     Table,
     read_among,
@@ -51,8 +51,8 @@ class Dependence(IntEnum):
 
 
 @dataclass(slots=True, kw_only=True)
-class Finding:
-    """About one transaction. `causes` are the GTIDs of those that are left out."""
+class Dependency:
+    """How one transaction depends on those that are left out; `causes` are their GTIDs."""
 
     dependence: Dependence = Dependence.NONE
     kind: str = ""
@@ -95,18 +95,19 @@ class Tracer:
         self._rows_left = ROWS_MAX
         self._left_out = ""
         self._read: list[_Trace] = []  # by the statement whose rows follow
-        self._finding = Finding()
+        self._finding = Dependency()
 
     @property
     def tables(self) -> list[Table]:
         """Those that differ from the source's; the list only grows."""
         return list(self._traces)
 
-    def begin(self, *, left_out: str = "") -> Finding:
-        """The finding about the next transaction, which `take` fills in. `left_out` is its GTID if
-        it is one of those.
+    def begin(self, *, left_out: str = "") -> Dependency:
+        """Begin a transaction and return its finding, which `take` fills in.
+
+        `left_out` is its GTID if it is left out.
         """
-        self._left_out, self._finding, self._read = left_out, Finding(), []
+        self._left_out, self._finding, self._read = left_out, Dependency(), []
         self._maps.clear()
         return self._finding
 
@@ -139,8 +140,8 @@ class Tracer:
         if found is None:
             found = self._by_name[name] = [
                 trace
-                for each, trace in self._traces.items()
-                if each.schema == ALL_TABLES or each.meets(name)
+                for table, trace in self._traces.items()
+                if table.schema == ALL_TABLES or table.meets(name)
             ]
         return found
 
@@ -194,7 +195,7 @@ class Tracer:
             found = self._judge_rows(trace, kind, images() if is_asked else None)
             self._note(found, kind, name, trace)
         for trace in self._read:
-            if not any(trace is each for each in traces):  # computed from what the source had
+            if not any(trace is own for own in traces):  # computed from what the source had
                 self._note(Dependence.DOUBTFUL, kind, name, trace)
 
     def _leave_out_rows(self, trace: _Trace, kind: str, images: Images | None) -> None:
@@ -253,9 +254,12 @@ class Tracer:
             for name in found.tables:
                 self._leave_out_statement(name, found)
             return
+        if found.effect is Effect.CALLS:
+            self._call()
+            return
         written = [trace for name in found.tables for trace in self._traces_of(name)]
         read = self._read_by(found.text, found.sql_mode)
-        read = [each for each in read if not any(each is own for own in written)]
+        read = [trace for trace in read if not any(trace is own for own in written)]
         for name in found.tables:
             for trace in self._traces_of(name):
                 self._note(_judge_statement(trace, found.kind), found.kind, name, trace)
@@ -273,6 +277,12 @@ class Tracer:
                     other.is_blurred = True
                     other.is_reshaped |= trace.is_reshaped
 
+    def _call(self) -> None:
+        """Note a stored program that runs again, and may read and write any table that differs."""
+        for name, trace in self._traces.items():
+            self._note(_judge_statement(trace, UPDATE), UPDATE, name, trace)
+            trace.is_blurred |= bool(trace.changed)
+
     def _leave_out_statement(self, name: Table, statement: Statement) -> None:
         kind = statement.kind
         self.left_out_changes[kind, name] = None
@@ -288,7 +298,7 @@ class Tracer:
         """The traces of tables that a statement seems to read, in whatever schema."""
         names = {table.name.casefold() for table in self._traces if table.name != ALL_TABLES}
         names = read_among(names, text, sql_mode=sql_mode)
-        return [trace for each, trace in self._traces.items() if each.name.casefold() in names]
+        return [trace for table, trace in self._traces.items() if table.name.casefold() in names]
 
 
 def _judge_statement(trace: _Trace, kind: str) -> Dependence:

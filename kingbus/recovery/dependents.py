@@ -19,7 +19,7 @@ from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.payload import is_whole as is_whole_inside
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.dependence import Dependence, Finding, Tracer
+from kingbus.recovery.dependence import Dependence, Dependency, Tracer
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
@@ -43,7 +43,7 @@ class Later:
 
     gtid: str
     time: int
-    finding: Finding
+    finding: Dependency
 
 
 @dataclass(slots=True, kw_only=True)
@@ -111,7 +111,7 @@ class _Reader:
         self._crc_bytes = 0
         self._payload: PayloadReader | None = None
         self._last: tuple[_Gtid, int] | None = None  # of the batch before, with its time
-        self._open: tuple[_Gtid, int, Finding] | None = None
+        self._open: tuple[_Gtid, int, Dependency] | None = None
 
     def needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
         wanted = self._wanted()

@@ -13,7 +13,7 @@ from typing import Final
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.filtering.statements import Action, Verdict, judge
+from kingbus.filtering.statements import Action, Ruling, judge
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.dependents import read_from
@@ -25,7 +25,7 @@ from kingbus.relay.served_rows import Readable, Row
 from kingbus.search.criteria import Criteria
 from kingbus.search.prefilter import Relevant
 from kingbus.search.scanner import events_in
-from kingbus.statements.programs import program_of
+from kingbus.statements.parser import PROGRAMS
 from kingbus.statements.query_events import Query
 from kingbus.statements.statement import ALL_TABLES, statement_of
 
@@ -40,7 +40,7 @@ class Survey:
 
     unseen: set[str]
     """The patterns whose tables no CREATE, ALTER or RENAME names."""
-    refused: dict[str, Verdict] = field(default_factory=dict)
+    refused: dict[str, Ruling] = field(default_factory=dict)
     definitions: dict[str, str] = field(default_factory=dict)
     """What is not applied, such as `view shop.totals`, and the last transaction that changes it."""
 
@@ -48,7 +48,10 @@ class Survey:
 async def survey_filter(
     log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
 ) -> Survey:
-    """About these transactions. Raises PurgedWhileReadingError, InstallingError and StoreError."""
+    """Judge the statements of these transactions.
+
+    Raises PurgedWhileReadingError, InstallingError and StoreError.
+    """
     reader = _Reader(patterns, gtids)
     await read_from(log, gtids, end, _has_statements, reader.take)
     return reader.found
@@ -86,24 +89,22 @@ class _Reader:
         statement = statement_of(event)
         if not statement.kind:
             return
-        query, patterns, database = Query.decode(event), self._patterns, statement.schema
-        text, mode, charset = query.text(), query.sql_mode, query.charset
+        query, patterns = Query.decode(event), self._patterns
         verdict = judge(
-            text,
-            database=database,
+            query.text(),
+            database=statement.schema,
             patterns=patterns,
-            sql_mode=mode,
-            charset=charset,
+            sql_mode=query.sql_mode,
+            charset=query.charset,
             was_not_run=query.was_not_run(server_version),
         )
-        names = [(each.schema, each.name) for each in statement.tables if each.name != ALL_TABLES]
+        names = [(name.db, name.table) for name in statement.names if name.table != ALL_TABLES]
         own = [name for name in names if patterns.matches(*name)]
         if verdict.action is Action.REFUSE:
             self.found.refused.setdefault(gtid, verdict)
-        elif program := program_of(text, database=database, sql_mode=mode, charset=charset):
-            kind, name = program
+        elif statement.object in PROGRAMS and (name := statement.subject):
             if verdict.action is Action.DROP and patterns.has_any_of(name.db):
-                self._note(f"{kind} {name.db}.{name.table}", gtid)
+                self._note(f"{statement.object.lower()} {name.db}.{name.table}", gtid)
         elif own:
             if verdict.loses_keys:
                 self._note(f"a foreign key of {'.'.join(own[0])}", gtid)

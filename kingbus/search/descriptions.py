@@ -209,7 +209,7 @@ class Description:
             return
         self.thread_id = int.from_bytes(event[HEADER_BYTES : HEADER_BYTES + 4], "little")
         self._say(found.text, found.schema)
-        self._has_unknown_tables |= found.is_unreadable
+        self._has_unknown_tables |= found.has_unknown_tables
         self.kinds.setdefault(found.kind, 0)
         for table in found.tables:
             self._changed(table, found.kind, 0)

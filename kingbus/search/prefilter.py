@@ -210,9 +210,10 @@ def _names(tables: tuple[Table, ...]) -> list[bytes]:
     if not tables or any(table.name == ALL_TABLES for table in tables):
         return []
     # Other character sets and quotation marks are encoded differently.
-    if not all(letter.isascii() and letter not in '`"' for letter in "".join(map(str, tables))):
+    if not all(letter.isascii() and letter not in '`"]' for letter in "".join(map(str, tables))):
         return []
-    return [*(table.name.lower().encode() for table in tables), b"database", b"schema"]
+    # Servers log any call of a function that writes as a SELECT, also that by DO or SET.
+    return [*(table.name.lower().encode() for table in tables), b"database", b"schema", b"select"]
 
 
 def _words(text: str) -> list[bytes]:

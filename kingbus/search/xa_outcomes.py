@@ -4,7 +4,6 @@ The changes are logged at XA PREPARE. XA COMMIT or XA ROLLBACK is a transaction 
 later, and has only the id in common with them. After that the id may be used again.
 """
 
-import re
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
@@ -31,19 +30,19 @@ COMMITTED: Final = "committed"
 ROLLED_BACK: Final = "rolled back"
 
 _XA: Final = Criteria(text="XA")
-_END: Final = re.compile(r"XA (COMMIT|ROLLBACK) (X'\w*',X'\w*',-?\d+)", re.IGNORECASE)
+_OUTCOMES: Final = {("XA", "COMMIT"): COMMITTED, ("XA", "ROLLBACK"): ROLLED_BACK}
 
 _End = tuple[int, str, str]
 """Position, id in lower case, and outcome."""
 
 
 async def with_outcomes(log: Readable, every: Sequence[Found]) -> list[Found]:
-    """The same transactions, which are in log order, with `xa` for those that have an id.
+    """Fill in `xa` for those of these transactions, in log order, that have an id.
 
     Reads on from the first of them until all have ended. Raises what reading raises.
     """
-    result = [replace(each, xa=PREPARED) if each.xid else each for each in every]
-    ahead = deque(at for at, each in enumerate(every) if each.xid)
+    result = [replace(found, xa=PREPARED) if found.xid else found for found in every]
+    ahead = deque(at for at, found in enumerate(every) if found.xid)
     if not ahead:
         return result
     first, files = every[ahead[0]], list(log.state.files)
@@ -89,10 +88,9 @@ def _ends(file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> list[_End]
         for packet in packets[np.isin(batch.event_types[packets], list(QUERIES))].tolist():
             event, _, _ = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
             try:
-                found = _END.match(statement_of(event).text)
+                statement = statement_of(event)
             except MalformedEventError:
                 continue
-            if found:
-                outcome = COMMITTED if found[1].upper() == "COMMIT" else ROLLED_BACK
-                ends.append((batch.position_of(packet), found[2].lower(), outcome))
+            if outcome := _OUTCOMES.get((statement.verb, statement.object)):
+                ends.append((batch.position_of(packet), statement.label.lower(), outcome))
     return ends

@@ -3,8 +3,10 @@
 | module | contains |
 |---|---|
 | `reader` | the tokens of a statement, by its character set and `sql_mode` |
-| `statement` | what a statement does, and to which tables |
-| `table_definitions`, `programs` | the other tables in a definition; the name of a stored program |
+| `parser` | the grammar, as far as it tells verb, object, tables and effect |
+| `statement` | `Statement`, by which every caller decides |
+| `table_definitions` | the tables that a definition refers to |
+| `programs` | whether a trigger's body may write |
 | `query_events` | QUERY events, taken apart and put together |
 | `phrases` | compares typed text with statements, for `binlog find --statement` |
 """

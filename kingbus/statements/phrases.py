@@ -9,20 +9,13 @@ import re
 from functools import lru_cache
 from typing import Final
 
-from kingbus.statements.statement import Table, read_statement
+from kingbus.statements.reader import without_comments
+from kingbus.statements.statement import Statement, Table, read_statement
 
 COMPARED_CHARS_MAX: Final = 256 << 10
 """Beyond this part of a statement, only the literal text is found."""
 
 _WORD: Final = re.compile(r"[\w$]+")
-_COMMENT: Final = re.compile(
-    r"""
-    # A string may be cut off. If it failed to match, each quote in it would be read to the end.
-    ( `[^`]*+`? | '(?: [^'\\]++ | \\. )*+'? | "(?: [^"\\]++ | \\. )*+"? )
-  | \#[^\n]*+ | --(?=\s|\Z)[^\n]*+ | /\*(?!m?!).*?(?:\*/|\Z)
-    """,
-    re.VERBOSE | re.DOTALL,
-)
 _DEFINITION: Final = (
     r"\A(create|create or replace|alter) (?:algorithm|definer|sql security)\b.{0,500}?"
     r"\b(?=(?:view|trigger|procedure|function|event|package)\b)"
@@ -45,7 +38,6 @@ _REWRITES: Final = tuple(
 )
 """In this order they make the plain form, which has a space only between two words."""
 _REWRITTEN_WORDS: Final = frozenset({"table", "tables", "database", "schema"})
-_DROP: Final = re.compile(r"drop (?:temporary )?(?:table|view|sequence)\b")
 _ANY_SCHEMA: Final = r"(?:[\w$-]++\.)?"
 _QUOTES: Final = ("`", "'", '"')
 
@@ -60,8 +52,9 @@ class Phrase:
         # A name in quotes is meant as a whole.
         self._before = r"(?<![\w$])" if text.startswith((*_QUOTES, " ")) else ""
         self._after = r"(?![\w$])" if text.endswith((*_QUOTES, " ", ";")) else ""
-        self._drop = _drop_in(self._plain)
-        self._dropped = read_statement(text, "").tables if self._drop else ()
+        typed = read_statement(text, "")
+        self._drop = _drop_of(typed)
+        self._dropped = typed.tables if self._drop else ()
         # A schema's name may be missing in the log, and it may have hyphens.
         needed = "drop" if self._dropped else re.sub(r"(?<![\w$-])[\w$-]++\.", " ", self._plain)
         words = set(_WORD.findall(needed)) & set(_WORD.findall(text.lower()))
@@ -76,12 +69,13 @@ class Phrase:
         if not self._plain or not all(word in folded for word in self.words):
             return False
         pattern = self._pattern(schema.casefold())
-        bare = _plain(_COMMENT.sub(lambda found: found[1] or " ", folded))
+        bare = _plain(without_comments(statement[:COMPARED_CHARS_MAX]).casefold())
         if pattern.search(bare) or pattern.search(_plain(folded)):
             return True
-        if not self._dropped or _drop_in(bare) != self._drop:
+        if not self._dropped:
             return False
-        return self._drops_the_same(read_statement(statement, schema).tables)
+        logged = read_statement(statement, schema)
+        return _drop_of(logged) == self._drop and self._drops_the_same(logged.tables)
 
     def _pattern(self, schema: str) -> re.Pattern[str]:
         own = f"{schema}." if schema and f"{schema}." in self._plain else ""
@@ -102,14 +96,14 @@ class Phrase:
     def _drops_the_same(self, logged: tuple[Table, ...]) -> bool:
         """Whether one list has the other: a server may log a DROP in parts, or in another order."""
         pairs = [
-            (typed, each)
+            (typed, table)
             for typed in self._dropped
-            for each in logged
-            if Table(typed.schema or each.schema, typed.name).meets(each)
+            for table in logged
+            if Table(typed.schema or table.schema, typed.name).meets(table)
         ]
         return bool(pairs) and (
             {typed for typed, _ in pairs} == set(self._dropped)
-            or {each for _, each in pairs} == set(logged)
+            or {table for _, table in pairs} == set(logged)
         )
 
 
@@ -125,7 +119,7 @@ def _plain(folded: str) -> str:
     return folded
 
 
-def _drop_in(plain: str) -> str:
-    """The first words of a statement that drops a list of tables; otherwise ""."""
-    found = _DROP.match(plain)
-    return found[0] if found else ""
+def _drop_of(statement: Statement) -> tuple[str, bool] | None:
+    """The object of a DROP that takes a list, and whether it is temporary; otherwise None."""
+    is_drop = statement.verb == "DROP" and statement.object in {"TABLE", "VIEW", "SEQUENCE"}
+    return (statement.object, "TEMPORARY" in statement.options) if is_drop else None

@@ -6,13 +6,16 @@ It keeps the positions of bytes, so that parts can be cut out, and gives up wher
 import functools
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from kingbus.binlog import charsets
 from kingbus.errors import KingbusError
 
 ANSI_QUOTES: Final = 1 << 2
+MSSQL: Final = 1 << 10
+"""In this mode MariaDB takes `[name]` for a quoted name."""
 NO_BACKSLASH_ESCAPES: Final = 1 << 20
 UTF8: Final = 45
 
@@ -37,8 +40,8 @@ _TOKEN: Final = r"""
   | (?P<opening> /\* EXECUTED (?:\d{5,6})? )
   | (?P<comment> \#[^\n]*+ | --(?![!-~\x80-\xff])[^\n]*+ | /\*.*?\*/ | \Z )
   | (?P<closing> \*/(?!\*) )
-  | (?P<quoted> `(?:[^`]++|``)*+` | DOUBLE )
-  | (?P<value> SINGLE | \\N | (?<![LETTER`".]) (?: (?:\d++\.\d*+|\.\d++) (?:POWER)? | \d++POWER ) )
+  | (?P<quoted> `(?:[^`]++|``)*+` | DOUBLE BRACKETS )
+  | (?P<value> SINGLE | \\N | (?<![LETTER`"\].]) (?:(?:\d++\.\d*+|\.\d++) (?:POWER)? | \d++POWER) )
   | (?P<name> (?<=\.)(?<![^LETTER]\d\.) [LETTER]++ | [LETTER]++ (?=\.[LETTER]) )  # never a keyword
   | (?P<word> [LETTER]++ )
   | (?P<unclosed> ['"`\[] | /\* )
@@ -76,11 +79,13 @@ class Token(NamedTuple):
 
 
 class Name(NamedTuple):
-    """A table's name, and the bytes of its one or two parts."""
+    """A table's name, the bytes of its one or two parts, and the numbers of its tokens."""
 
     db: str
     table: str
-    parts: tuple[bytes, ...]
+    parts: tuple[bytes, ...] = ()
+    start: int = 0
+    end: int = 0
 
     @property
     def written(self) -> bytes:
@@ -92,7 +97,8 @@ def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
     literal, escaping = "Q(?:[^Q]++|QQ)*+Q", r"Q(?:[^Q\\]++|\\.|QQ)*+Q"
     parts = {
         "SINGLE": (literal if sql_mode & NO_BACKSLASH_ESCAPES else escaping).replace("Q", "'"),
-        "DOUBLE": (literal if sql_mode else escaping).replace("Q", '"'),
+        "DOUBLE": (literal if sql_mode & ~MSSQL else escaping).replace("Q", '"'),
+        "BRACKETS": r"| \[(?:[^\]]++|\]\])*+\]" if sql_mode & MSSQL else "",
         "EXECUTED": "M?!" if is_mariadb else "!",
         "LETTER": r"\w$\x80-\xff",
         "POWER": r"[eE][+-]?\d++",
@@ -104,7 +110,7 @@ def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
 def _tokens(text: bytes, dialect: Dialect) -> Iterator[Token]:
     if wide := _WIDE_CHARACTERS.get(charsets.codec_of(dialect.charset)):
         text = wide.sub(lambda found: b"\x80" * len(found[0]), text)
-    mode = dialect.sql_mode & (ANSI_QUOTES | NO_BACKSLASH_ESCAPES)
+    mode = dialect.sql_mode & (ANSI_QUOTES | MSSQL | NO_BACKSLASH_ESCAPES)
     is_in_comment = has_ended = False
     for count, found in enumerate(_token_pattern(mode, dialect.is_mariadb).finditer(text)):
         kind = found.lastgroup or ""
@@ -123,15 +129,48 @@ def _tokens(text: bytes, dialect: Dialect) -> Iterator[Token]:
             yield Token(kind, key, *found.span(kind))
 
 
+def dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
+    """Yield the ways in which the source may have read the text, the stated one first."""
+    yield stated
+    if b"/*M!" in text:
+        yield replace(stated, is_mariadb=False)
+    # After SET STATEMENT, the event has the new mode, but the text was read in the old one.
+    if b"\\" in text and _may_set_mode(text, stated):
+        brackets = stated.sql_mode & MSSQL
+        for mode in (0, ANSI_QUOTES, NO_BACKSLASH_ESCAPES):
+            yield replace(stated, sql_mode=mode | brackets)
+
+
+def _may_set_mode(text: bytes, dialect: Dialect) -> bool:
+    with suppress(RefusedStatementError):
+        is_wrapped = StatementReader(text, "", dialect).take_all("SET", "STATEMENT")
+        return is_wrapped and b"sql_mode" in text.lower()
+    return False
+
+
+def without_comments(text: str) -> str:
+    """Replace each comment that servers do not run by a space. The text may be cut off."""
+    data, pieces, position = text.encode(errors="replace"), [], 0
+    for found in _token_pattern(0, is_mariadb=True).finditer(data):
+        kind = found.lastgroup or ""
+        if kind == "comment":
+            pieces.append(data[position : found.start(kind)])
+            position = found.end()
+        elif kind == "unclosed" and found[kind] != b"[":
+            data = data[: found.start(kind)] if found[kind] == b"/*" else data
+            break
+    return b" ".join([*pieces, data[position:]]).decode()
+
+
 class StatementReader:
     """Reads no more tokens than are asked for. Any method may raise RefusedStatementError."""
 
     def __init__(self, text: bytes, database: str, dialect: Dialect) -> None:
         self.database = database
+        self.dialect = dialect
         self.index = 0
         """The number of the next token."""
         self._text = text
-        self._charset = dialect.charset
         self._unread = _tokens(text, dialect)
         self._tokens: list[Token] = []
 
@@ -148,7 +187,7 @@ class StatementReader:
 
     def _decoded(self, token: Token) -> str:
         data = self._text[token.start : token.end]
-        text = data.decode() if data.isascii() else charsets.decode(data, self._charset)
+        text = data.decode() if data.isascii() else charsets.decode(data, self.dialect.charset)
         if text is None:
             raise unreadable()
         return text
@@ -201,24 +240,37 @@ class StatementReader:
         """Take IF EXISTS or IF NOT EXISTS."""
         return self.take_all("IF", "EXISTS") or self.take_all("IF", "NOT", "EXISTS")
 
+    def skip_wait(self) -> None:
+        """Take MariaDB's WAIT with its number, or NOWAIT."""
+        if self.take("WAIT", "NOWAIT") == "WAIT":
+            self.advance()
+
     def identifier(self) -> str:
         if not self.has_name:
             raise unreadable()
         token = self._tokens[self.index]
         self.index += 1
         text = self._decoded(token)
-        return text[1:-1].replace(text[0] * 2, text[0]) if token.kind == "quoted" else text
+        return text[1:-1].replace(text[-1] * 2, text[-1]) if token.kind == "quoted" else text
 
     def name(self, database: str = "") -> Name:
         """Take a table's name; `database` replaces the statement's default one."""
-        self.take(".")  # older servers accept `.table`
         start = self.index
+        self.take(".")  # older servers accept `.table`
+        first = self.index
         db, table = database or self.database, self.identifier()
-        if self.take("."):
+        if self._has_part():
+            self.index += 1
             db, table = table, self.identifier()
-        if not db or self.key() == ".":
-            raise unreadable()
-        return Name(db, table, tuple(self.text(at, at + 1) for at in range(start, self.index, 2)))
+            if self._has_part():
+                raise unreadable()
+        parts = tuple(
+            self._text[part.start : part.end] for part in self._tokens[first : self.index : 2]
+        )
+        return Name(db, table, parts, start, self.index)
+
+    def _has_part(self) -> bool:
+        return self.key() == "." and self.key(1) != "*"
 
     def names(self) -> list[Name]:
         """Take names that are separated by commas."""

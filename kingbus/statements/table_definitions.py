@@ -1,4 +1,4 @@
-"""Finds the other tables that a CREATE TABLE or an ALTER TABLE involves."""
+"""Finds the tables that a CREATE TABLE or an ALTER TABLE refers to without changing them."""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -26,15 +26,14 @@ class Definition:
 
     needs: list[Name] = field(default_factory=list)
     """The model of LIKE, and the sequences of default values."""
-    shares_rows: list[Name] = field(default_factory=list)
-    """Tables that are exchanged with, made of or turned into a partition, or merged."""
+    merged: list[Name] = field(default_factory=list)
+    """The tables whose rows a MERGE table shows."""
     foreign_keys: list[ForeignKey] = field(default_factory=list)
-    new_names: list[Name] = field(default_factory=list)
     has_query: bool = False
 
 
 def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> Definition:
-    """Reads to the end of the statement, or to the query that fills the table."""
+    """Read what follows the name, to the end or to the query that fills the table."""
     found = Definition()
     if reader.take("LIKE") or reader.take_all("(", "LIKE"):
         found.needs.append(reader.name())
@@ -44,15 +43,10 @@ def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> De
                 found.has_query = True
             case "VALUES" | "TABLE" if is_new:
                 found.has_query = reader.key(-1) == "TABLE" or reader.key() not in {"LESS", "IN"}
-            case "TABLE":
-                found.shares_rows.append(reader.name())
             case "UNION":
                 reader.take("=")
                 reader.expect("(")
-                found.shares_rows += [] if reader.take(")") else reader.names()
-            case "RENAME" if reader.key() not in {"COLUMN", "INDEX", "KEY"}:
-                reader.take("TO", "AS", "=")
-                found.new_names.append(reader.name())
+                found.merged += [] if reader.take(")") else reader.names()
             case "FOREIGN" | "REFERENCES" if reader.key(-2) != "DROP":
                 found.foreign_keys.append(_foreign_key(reader, table))
             case key if _begins_sequence(reader, key):
@@ -69,10 +63,10 @@ def _begins_sequence(reader: StatementReader, key: str) -> bool:
 
 
 def _foreign_key(reader: StatementReader, table: Name) -> ForeignKey:
-    """After FOREIGN, or after REFERENCES in a column's definition."""
-    back = next((each for each in (2, 3) if reader.key(-each) == "CONSTRAINT"), 1)
+    """Read a foreign key, after FOREIGN or after REFERENCES in a column's definition."""
+    back = next((count for count in (2, 3) if reader.key(-count) == "CONSTRAINT"), 1)
     start = reader.index - back - (reader.key(-back - 1) == "ADD")
-    name = reader.text(reader.index - back + 1, reader.index - 1).strip(b'`"').lower()
+    name = reader.text(reader.index - back + 1, reader.index - 1).strip(b'`"[]').lower()
     is_numbered = not name or name.isdigit() or b"_ibfk_" in name
     if reader.key(-1) == "FOREIGN":
         reader.skip_past("REFERENCES")

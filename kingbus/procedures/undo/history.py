@@ -158,16 +158,21 @@ class History:
         ], "the log has too much DDL to be searched" if last["is_cut"] else unseen
 
     def read_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> Ddl:
-        """Read the whole statements of those transactions that may concern these schemas."""
+        """Read the whole statements of those transactions that may concern these schemas.
+
+        A search does not list all tables of an unreadable statement. So only a CREATE TABLE ...
+        SELECT is passed over: it may be huge, and its rows show the one table that it changes.
+        """
         prefixes = tuple(f"{schema}.".casefold() for schema in schemas)
         near = [
-            each
-            for each in found
-            if not each["tables"] or any(t.casefold().startswith(prefixes) for t in each["tables"])
+            ddl
+            for ddl in found
+            if not ddl["rows"]
+            or any(name.casefold().startswith(prefixes) for name in ddl["tables"])
         ]
         into = LaterDdl()
         self.read(near, into, lambda _: None)
-        return [(each, statement) for each in near for statement in into.statements[each["gtid"]]]
+        return [(ddl, statement) for ddl in near for statement in into.statements[ddl["gtid"]]]
 
     def _search(self, **conditions: Any) -> tuple[list[Found], Mapping[str, Any]]:
         found: list[Found] = []
@@ -191,7 +196,8 @@ def alteration(table: Table, since: Found, ddl: Ddl) -> str:
     """Names the first DDL after a transaction that may have changed the table; otherwise empty."""
     for found, statement in ddl:
         if statement.may_alter(table) and _is_after(found, since):
-            return f"was altered since, by {found['gtid']}: {plain(statement.text, 120)}"
+            how = "may have been" if statement.is_unreadable else "was"
+            return f"{how} altered since, by {found['gtid']}: {plain(statement.text, 120)}"
     return ""
 
 

@@ -1,23 +1,18 @@
 """A table as the server has it now: engine, keys, triggers and foreign keys."""
 
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any, Final
+from typing import Any
 
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.rows.definitions import Definition, definitions
 from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.servers.privileges import Grants
+from kingbus.statements.programs import may_write
 from kingbus.statements.statement import Table
 
 Ask = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
-
-_WRITING: Final = frozenset(("insert", "update", "delete", "replace", "call"))
-_BUILT_IN: Final = re.compile(
-    "if|elseif|and|or|not|in|ifnull|coalesce|concat|lower|upper|trim|length|now|uuid|round|abs"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,12 +131,3 @@ class Catalogue:
             for name, kinds, body in found
             for kind in kinds.lower().split(",")
         )
-
-
-def may_write(body: str | None) -> bool:
-    """Whether a trigger may change other rows. An unknown function may be a stored one."""
-    if not body:
-        return True
-    words = set(re.findall(r"\w+", body.lower()))
-    called = re.findall(r"([\w$.`\"]+)\s*\(", body.lower())
-    return bool(words & _WRITING) or not all(map(_BUILT_IN.fullmatch, called))

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.filtering.statements import Action, Verdict, judge
+from kingbus.filtering.statements import Action, Ruling, judge
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.reader import ANSI_QUOTES, NO_BACKSLASH_ESCAPES, UTF8
 
@@ -101,21 +101,19 @@ REPLACED = {
 }
 
 
-def verdict(
-    text: str | bytes, database: str = "crm", mode: int = 0, charset: int = UTF8
-) -> Verdict:
+def verdict(text: str | bytes, database: str = "crm", mode: int = 0, charset: int = UTF8) -> Ruling:
     data = text.encode() if isinstance(text, str) else text
     return judge(data, database=database, patterns=PATTERNS, sql_mode=mode, charset=charset)
 
 
 @pytest.mark.parametrize("text", KEPT.splitlines())
 def test_kept(text: str) -> None:
-    assert verdict(text) == Verdict(Action.KEEP)
+    assert verdict(text) == Ruling(Action.KEEP)
 
 
 @pytest.mark.parametrize("text", DROPPED.splitlines())
 def test_dropped(text: str) -> None:
-    assert verdict(text) == Verdict(Action.DROP)
+    assert verdict(text) == Ruling(Action.DROP)
 
 
 @pytest.mark.parametrize("text", REFUSED.splitlines())
@@ -144,7 +142,7 @@ def test_a_tie_to_another_table_must_not_be_skipped(text: str) -> None:
 
 
 def test_another_default_database_is_not_shown() -> None:
-    assert verdict("TRUNCATE crm.a", "secret") == Verdict(Action.KEEP, database="")
+    assert verdict("TRUNCATE crm.a", "secret") == Ruling(Action.KEEP, database="")
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,9 @@
 
 import pytest
 
+from kingbus.statements.parser import Effect
 from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, TOKENS_MAX
-from kingbus.statements.statement import Effect, Table, read_among, read_statement
+from kingbus.statements.statement import Table, read_among, read_statement
 
 T = Table("shop", "t")
 COLUMNS = "".join(f"ADD line_{number} VARCHAR(100), " for number in range(100))
@@ -50,6 +51,8 @@ def test_alter_table(clauses: str, alters: bool) -> None:
         ("SET PASSWORD FOR a = 'b'", Effect.ADMINISTERS),
         ("GRANT SELECT ON t TO a", Effect.ADMINISTERS),
         ("ROLLBACK TO a", Effect.NONE),
+        ("SELECT `shop`.`f`()", Effect.CALLS),
+        ("ALTER TABLE t ADD KEY (a) /*M! , DROP b */", Effect.ALTERS),
         ("DROP TABLE", Effect.UNREADABLE),
         ("UPDATE [t] SET a = 1", Effect.UNREADABLE),
         ("ALTER TABLE u COMMENT 'cut off", Effect.UNREADABLE),
@@ -107,3 +110,8 @@ def test_the_mode_decides_where_a_string_ends() -> None:
 )
 def test_tables_that_are_read(text: str, names: str) -> None:
     assert read_among({"a", "b", "c"}, text) == set(names.split())
+
+
+def test_a_statement_that_sets_its_mode_is_read_in_every_mode() -> None:
+    text = r"SET STATEMENT sql_mode='' FOR ALTER TABLE u COMMENT 'c:\', RENAME t -- '"
+    assert read_statement(text, "shop").may_alter(T)

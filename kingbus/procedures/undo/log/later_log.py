@@ -14,6 +14,7 @@ from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.spools import Run
 from kingbus.rows.row_counts import ROW_EVENTS
 from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, INSERT, QUERIES, Statement, Table, statement_of
 
 UNDO_MARK: Final = "kingbus_undo"
@@ -85,10 +86,10 @@ class LaterLog:
         return table in self.tables and self.tables[table] <= self._turn
 
     def _read_statement(self, statement: Statement) -> None:
-        if statement.text == f"SAVEPOINT `{UNDO_MARK}`":
+        if (statement.verb, statement.label) == ("SAVEPOINT", UNDO_MARK):
             self._borders += self._begun, self._spool.size
             self._begun = self._spool.size
-        if statement.kind not in {"", DDL}:
+        if statement.kind not in {"", DDL} or statement.effect is Effect.CALLS:
             for table in filter(self._matters, self.tables):
                 if statement.may_name(table):
                     self.unread[table] = "they were logged as statements"

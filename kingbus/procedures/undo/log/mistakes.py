@@ -1,6 +1,5 @@
 """Takes the transactions to undo as a stream of bytes, and keeps their row events in a file."""
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import IO, Final
@@ -13,13 +12,13 @@ from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.log.spools import Run, Spool
 from kingbus.rows.row_counts import ROW_EVENTS
+from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, QUERIES, Statement, Table, statement_of
 from kingbus.texts import plain
 
 _NO_FOREIGN_KEY_CHECKS: Final = 2
 _CASCADES_ARE_LOGGED: Final = 16
 """Set by MySQL 9.6 and later, unless it runs with `innodb_native_foreign_keys`."""
-_SAVEPOINT: Final = re.compile(r"(SAVEPOINT|ROLLBACK TO) [`\"]?(.*?)[`\"]?", re.DOTALL)
 
 
 @dataclass(slots=True)
@@ -57,7 +56,7 @@ class Mistake:
         self.spool.begin()
 
     def take(self, data: bytes) -> None:
-        """The next bytes of the transaction; they may end anywhere."""
+        """Take the next bytes of the transaction; they may end anywhere."""
         self._cutter.take(data)
 
     def end(self) -> None:
@@ -97,15 +96,19 @@ class Mistake:
     def _read_statement(self, statement: Statement) -> None:
         text = statement.text
         if kind := statement.kind:
-            what = "is DDL" if kind == DDL else "was logged in statement format"
+            what = (
+                "is DDL"
+                if kind == DDL and statement.effect is not Effect.CALLS
+                else "was logged in statement format"
+            )
             raise RefusedError(
                 f"{self._gtid} {what}, so the log lacks the former values: {plain(text, 120)}"
             )
-        found = _SAVEPOINT.fullmatch(text)
-        if found and found[1] == "SAVEPOINT":
-            self._savepoints[found[2].casefold()] = self.spool.size
-        elif found and found[2].casefold() in self._savepoints:
-            size = self._savepoints[found[2].casefold()]
+        savepoint = statement.savepoint
+        if savepoint is not None and statement.verb == "SAVEPOINT":
+            self._savepoints[savepoint] = self.spool.size
+        elif savepoint is not None and savepoint in self._savepoints:
+            size = self._savepoints[savepoint]
             self.spool.cut_back(size)
             self.uses = {table: use for table, use in self.uses.items() if use.start < size}
             for use in self.uses.values():

@@ -11,7 +11,7 @@ from kingbus.recovery.plan import one_transaction
 from kingbus.replicas.dump.transaction_bounds import unfilterable
 from kingbus.servers.foreign_keys import keys_of
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
-from kingbus.statements.programs import program_of
+from kingbus.statements.statement import read_statement
 
 BACKUP, LATER = GtidSet.parse("0-1-4"), GtidSet.parse("0-1-9")
 RECORD = {"only": ["a.*", "b.t"], "since": "0-1-4"}
@@ -71,8 +71,9 @@ def test_the_end_of_a_dump_gets_advice_for_a_recovery(kind: type[UnfilterableErr
     ],
 )
 def test_programs_are_named(text: str, named: str | None) -> None:
-    found = program_of(text.encode(), database="a", sql_mode=0, charset=0)
-    assert (found and f"{found[0]} {found[1].db}.{found[1].table}") == named
+    found = read_statement(text, "a")
+    name = found.subject
+    assert (name and f"{found.object.lower()} {name.db}.{name.table}") == named
 
 
 def test_nothing_is_left_out_for_a_reason_that_was_not_shown() -> None:

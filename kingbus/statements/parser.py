@@ -1,0 +1,338 @@
+"""The grammar of logged SQL, as far as it tells a statement's verb, object, tables and effect."""
+
+from collections.abc import Container
+from enum import IntEnum, auto
+from typing import Final
+
+from kingbus.statements.reader import Name, StatementReader, unreadable
+
+ALL_TABLES: Final = "*"
+"""The name of the table if a statement changes a whole schema."""
+PROGRAMS: Final = frozenset(
+    {"VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "PACKAGE", "LIBRARY"}
+)
+"""The objects that hold SQL: views and stored programs."""
+SERVER_OBJECTS: Final = frozenset(
+    {"USER", "ROLE", "SERVER", "INSTANCE", "RESOURCE", "REFERENCE", "MASKING"}
+    | {"TABLESPACE", "LOGFILE"}
+)
+"""The objects that belong to no schema."""
+
+_DEPTH: Final = {"(": 1, ")": -1}
+_NO_CHANGE: Final = frozenset(
+    {"", "BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "XA", "USE"}
+)
+_MODIFIERS: Final = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "IGNORE", "INTO")
+"""Reserved words, so no table has such a name without quotes."""
+_DML: Final = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT"})
+_CALLS: Final = frozenset({"SELECT", "DO", "CALL"})
+_ADMINISTRATION: Final = frozenset({"GRANT", "REVOKE", "FLUSH", "INSTALL", "UNINSTALL"})
+_NAMED_TABLES: Final = frozenset({"TABLE", "VIEW", "SEQUENCE"})
+_OBJECTS: Final = _NAMED_TABLES | PROGRAMS | SERVER_OBJECTS | {"INDEX", "DATABASE"}
+_SYNONYMS: Final = {"TABLES": "TABLE", "SCHEMA": "DATABASE"}
+_OPTIONS: Final = (
+    *("OR", "REPLACE", "GLOBAL", "TEMPORARY", "ONLINE", "OFFLINE", "IGNORE", "UNDO"),
+    *("UNIQUE", "FULLTEXT", "SPATIAL", "VECTOR", "LOCAL", "NO_WRITE_TO_BINLOG"),
+)
+_PROGRAM_OPTIONS: Final = frozenset(
+    {"DEFINER", "ALGORITHM", "SQL", "AGGREGATE", "JSON", "MATERIALIZED"}
+)
+_DATABASE_OPTIONS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE", "READ"})
+_UNRESERVED_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
+"""Of a database. They can also be its name, but then an option follows and not a value."""
+_INDEXES: Final = frozenset({"INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"})
+_AFTER_TABLES: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT", "RETURNING"})
+_AFTER_SOURCES: Final = _AFTER_TABLES | {"GROUP", "HAVING", "WINDOW", "SELECT", "UPDATE"}
+_AFTER_NAME: Final = frozenset({",", "UPDATE", "DROP"})
+_JOINS: Final = frozenset({"JOIN", "STRAIGHT_JOIN"})
+_SUBQUERIES: Final = frozenset({"SELECT", "WITH", "VALUES", "TABLE"})
+
+
+class Effect(IntEnum):
+    """What a statement does to its tables. Of two effects, the greater one allows for more."""
+
+    NONE = auto()
+    """It begins or ends a transaction, or marks a place in one."""
+    ADMINISTERS = auto()
+    """It changes accounts, caches or statistics, and no definition or row."""
+    DEFINES = auto()
+    """It changes definitions, but not the columns or rows of a table that exists."""
+    WRITES = auto()
+    EMPTIES = auto()
+    ALTERS = auto()
+    """It may change names, columns or rows."""
+    CALLS = auto()
+    """It runs a stored program, which may read and write the rows of any table."""
+    UNREADABLE = auto()
+    """It may do anything, also to tables that were not found."""
+
+
+class Parser:
+    """Reads one statement. Any method may raise RefusedStatementError; what was found stays.
+
+    `Statement` describes the attributes.
+    """
+
+    def __init__(self, reader: StatementReader) -> None:
+        self.verb = self.object = self.label = ""
+        self.options: set[str] = set()
+        self.names: list[Name] = []
+        self.renames: list[tuple[Name, Name]] = []
+        self.subject: Name | None = None
+        self.drops_constraint = False
+        self._reader = reader
+        self._common: set[str] = set()  # names of common table expressions
+
+    def effect(self) -> Effect:
+        """Read as much of the statement as it takes to tell what it does."""
+        reader = self._reader
+        match verb := self._read_verb():
+            case "INSERT" | "REPLACE" | "LOAD":
+                if verb == "LOAD":
+                    self._take_next({"TABLE"})
+                self._skip(*_MODIFIERS)
+                self._take_table()
+            case "UPDATE" | "DELETE":
+                if verb == "DELETE":
+                    self._take_next({"FROM"})
+                self._take_references()
+            case "TRUNCATE":
+                self.object = reader.take("TABLE") or "TABLE"
+                self._take_table()
+                return Effect.EMPTIES
+            case "CREATE" | "ALTER" | "DROP" | "RENAME" | "OPTIMIZE" | "ANALYZE" | "REPAIR":
+                return self._definition()
+            case _:
+                return self._without_tables()
+        return Effect.WRITES if self.names else Effect.UNREADABLE
+
+    def _without_tables(self) -> Effect:
+        reader, verb = self._reader, self.verb
+        if verb in _CALLS or (verb == "BEGIN" and reader.take("NOT")):
+            return Effect.CALLS
+        if verb in _ADMINISTRATION or (verb == "SET" and reader.take("PASSWORD", "DEFAULT")):
+            return Effect.ADMINISTERS
+        if verb == "SAVEPOINT" or (verb == "ROLLBACK" and reader.take("TO")):
+            self.object, self.label = "SAVEPOINT", reader.identifier()
+        elif verb == "XA":
+            self.object, start = reader.advance(), reader.index
+            while reader.key() != "ONE" and reader.has_more:
+                reader.advance()
+            self.label = reader.text(start, reader.index).decode(errors="replace")
+        return Effect.NONE if verb in _NO_CHANGE else Effect.UNREADABLE
+
+    # -- tokens -----------------------------------------------------------------------------
+
+    def _advance(self) -> str:
+        """Take the next token and return its key; a variable or a host has none."""
+        key = self._reader.advance()
+        if key == "@" and self._reader.has_name:
+            self._reader.advance()
+        return key
+
+    def _skip(self, *keys: str) -> None:
+        while self._reader.take(*keys):
+            pass
+
+    def _take_next(self, keys: Container[str]) -> str:
+        """Skip to one of these outside of parentheses, and take it; "" if there is none."""
+        depth = 0
+        while self._reader.has_more:
+            key = self._advance()
+            if not depth and key in keys:
+                return key
+            depth += _DEPTH.get(key, 0)
+        return ""
+
+    def _take_condition(self) -> None:
+        if self._reader.condition():
+            self.options.add("EXISTS")
+
+    def _take_table(self) -> Name:
+        self.names.append(self._reader.name())
+        return self.names[-1]
+
+    # -- verbs ------------------------------------------------------------------------------
+
+    def _read_verb(self) -> str:
+        """Take the word that says what the statement does, after whatever wraps it."""
+        reader = self._reader
+        while reader.take_all("SET", "STATEMENT"):
+            reader.skip_past("FOR")
+        if reader.has_more:
+            self.verb = self._advance() or "?"  # a name or a value
+        if self.verb in {"ANALYZE", "EXPLAIN", "DESCRIBE", "DESC"}:
+            # These run the statement that they measure; otherwise they would not be logged.
+            reader.take("ANALYZE")
+            if reader.take_all("FORMAT", "="):
+                reader.advance()
+            self.verb = reader.take(*_DML, "WITH") or self.verb
+        if self.verb == "WITH":
+            reader.take("RECURSIVE")
+            found = ","
+            while found == ",":
+                self._common.add(reader.identifier().casefold())
+                found = self._take_next(_DML | {","})
+            self.verb = found or self.verb
+        return self.verb
+
+    # -- changes of rows --------------------------------------------------------------------
+
+    def _take_references(self) -> None:
+        """Take a list of tables with joins, however nested, up to what comes after it."""
+        reader = self._reader
+        self._skip(*_MODIFIERS)
+        self.names += self._factor()
+        is_joined = False
+        while reader.has_more and reader.key() not in _AFTER_TABLES:
+            key = self._advance()
+            if key == "(":  # a condition, or a list of columns, indexes or partitions
+                self._take_next({")"})
+            elif key == "FOR":  # an index hint: FOR JOIN, FOR ORDER BY
+                self._advance()
+            elif key == "USING" and not is_joined:  # DELETE FROM aliases USING tables
+                self.names = self._factor()
+            elif key == "," or key in _JOINS:
+                is_joined |= key in _JOINS
+                self.names += self._factor()
+
+    def _factor(self) -> list[Name]:
+        """Take the table that begins an element of such a list; empty for a derived one."""
+        reader = self._reader
+        while opening := reader.take("(", "{"):
+            if opening == "{":
+                reader.advance()  # ODBC's OJ
+            elif reader.key() in _SUBQUERIES:
+                self._take_next({")"})
+                return []
+        if not reader.has_name and reader.key() != ".":
+            return []
+        name = reader.name()
+        is_common = len(name.parts) == 1 and name.table.casefold() in self._common
+        return [] if is_common or reader.key() == "(" else [name]  # LATERAL (…), JSON_TABLE(…)
+
+    def sources(self, *, may_nest: bool) -> set[str]:
+        """Read the statement for the case-folded names after FROM, JOIN, LIKE and TABLE.
+
+        Unless it `may_nest` a query, it is read only up to the VALUES of an INSERT.
+        """
+        reader, names = self._reader, set[str]()
+        is_dml = reader.key() in _DML
+        has_own_table = is_dml  # in DDL, the first TABLE is the statement's own
+        in_list, is_next = [False], False
+        while reader.has_more and not (is_dml and not may_nest and reader.key() == "VALUES"):
+            if is_next and reader.has_name and reader.key() not in _SUBQUERIES:
+                names.add(reader.name().table.casefold())
+                is_next = False
+            elif reader.take("("):
+                in_list.append(is_next)
+            elif not reader.take_all("{", "OJ"):
+                key = self._advance()
+                if key == ")" and len(in_list) > 1:
+                    in_list.pop()
+                elif key in {"FROM", ";"} or key in _AFTER_SOURCES:
+                    in_list[-1] = key == "FROM"
+                is_next = key in {"FROM", "LIKE", *_JOINS} or (key == "," and in_list[-1])
+                if key == "TABLE":
+                    is_next, has_own_table = has_own_table, True
+        return names
+
+    # -- definitions ------------------------------------------------------------------------
+
+    def _definition(self) -> Effect:
+        verb, what, options = self.verb, self._read_object(), self.options
+        replaces, is_of_indexes = "REPLACE" in options, False
+        if verb == "RENAME" and what not in {"TABLE", "USER"}:
+            raise unreadable()
+        self._take_condition()
+        if what == "DATABASE":
+            self._take_database(is_emptied=verb == "DROP" or replaces)
+        elif what == "INDEX":
+            self._reader.skip_past("ON")
+            self._take_table()
+        elif (verb, what) == ("RENAME", "TABLE"):
+            self._take_renames()
+        elif (verb, what) == ("ALTER", "TABLE"):
+            # With IGNORE, a unique index deletes the rows that are in its way.
+            is_of_indexes = self._take_clauses(self._take_table()) and "IGNORE" not in options
+        elif what in _NAMED_TABLES:
+            first = self._take_table()
+            self.subject = first if what in PROGRAMS else None
+            # UPDATE and DROP begin the columns of a histogram.
+            while verb not in {"CREATE", "ALTER"} and self._take_next(_AFTER_NAME) == ",":
+                self._take_table()
+        elif what in PROGRAMS:
+            self.subject = self._reader.name()
+            if (verb, what) == ("CREATE", "TRIGGER"):  # DROP TRIGGER does not name the table
+                self._reader.skip_past("ON")
+                self._take_table()
+        if what in {"USER", "ROLE"} or verb in {"ANALYZE", "OPTIMIZE"}:
+            return Effect.ADMINISTERS
+        keeps_rows = {
+            "CREATE": not replaces or what not in {"TABLE", "DATABASE"},
+            "ALTER": is_of_indexes or what == "DATABASE",
+            "DROP": what in {"VIEW", "INDEX", "TRIGGER"},
+        }
+        return Effect.DEFINES if keeps_rows.get(verb) or "TEMPORARY" in options else Effect.ALTERS
+
+    def _read_object(self) -> str:
+        """Take the options after the verb, and the word for what the statement works on."""
+        reader = self._reader
+        while option := reader.take(*_OPTIONS):
+            self.options.add(option)
+        key = reader.advance()
+        if key in _PROGRAM_OPTIONS:
+            while (key := self._advance()) not in PROGRAMS:
+                if key == "=":  # a definer may be named like a keyword
+                    reader.advance()
+        key = _SYNONYMS.get(key, key)
+        if key not in _OBJECTS:
+            raise unreadable()
+        self.object = key
+        if key == "PACKAGE" and reader.key() == "BODY" and reader.key(1) not in {"AS", "IS"}:
+            reader.advance()
+        return key
+
+    def _take_database(self, *, is_emptied: bool) -> None:
+        reader = self._reader
+        is_current = self.verb == "ALTER" and (
+            reader.key() in _DATABASE_OPTIONS
+            or (
+                reader.key() in _UNRESERVED_OPTIONS
+                and reader.key(1) not in _DATABASE_OPTIONS | _UNRESERVED_OPTIONS
+            )
+        )
+        self.subject = Name(reader.database if is_current else reader.identifier(), ALL_TABLES)
+        if is_emptied:
+            self.names.append(self.subject)
+
+    def _take_renames(self) -> None:
+        reader = self._reader
+        while not self.renames or reader.take(","):
+            old = self._take_table()
+            reader.skip_wait()
+            reader.expect("TO")
+            self.renames.append((old, self._take_table()))
+        if reader.has_more:
+            raise unreadable()
+
+    def _take_clauses(self, table: Name) -> bool:
+        """Take the rest of an ALTER TABLE; True if it only changes indexes or adds partitions."""
+        reader, is_of_indexes = self._reader, True
+        reader.skip_wait()
+        while reader.has_more:
+            first, second = reader.key(), reader.key(1)
+            is_of_indexes &= (
+                first in {"ALGORITHM", "LOCK"}
+                or (first in {"ADD", "DROP"} and second in _INDEXES)
+                or (first, second) == ("ADD", "PARTITION")
+            )
+            while (word := self._take_next({",", "DROP", "RENAME", "TABLE"})) not in {",", ""}:
+                if word == "DROP":
+                    self.drops_constraint |= reader.key() in {"FOREIGN", "CONSTRAINT"}
+                elif word == "TABLE":  # it trades rows with a partition
+                    self._take_table()
+                elif reader.key() not in {"COLUMN", "INDEX", "KEY"}:
+                    self._skip("TO", "AS", "=")
+                    self.renames.append((table, self._take_table()))
+        return is_of_indexes

@@ -1,0 +1,151 @@
+"""One corpus of statements, on which search, filter, recovery and undo must agree.
+
+Each statement is about `shop.NAME` or leaves it alone, however it is spelled.
+"""
+
+import io
+import itertools
+from collections.abc import Iterator
+from struct import pack
+from typing import NamedTuple
+
+import pytest
+
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.header import EventHeader
+from kingbus.filtering.statements import Action, judge
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.procedures.undo.history import alteration
+from kingbus.procedures.undo.log.later_ddl import LaterDdl
+from kingbus.procedures.undo.log.later_log import LaterLog
+from kingbus.procedures.undo.log.mistakes import Mistake, Use
+from kingbus.recovery.dependence import Tracer
+from kingbus.search.criteria import Criteria
+from kingbus.search.descriptions import Description, Tables
+from kingbus.statements.reader import ANSI_QUOTES, MSSQL, NO_BACKSLASH_ESCAPES, UTF8
+from kingbus.statements.statement import Table
+from tests.support.spelling import KEYWORDS, SPELLINGS
+
+# {t} is the table, {u} another one, and {s} a string that ends only in the statement's mode.
+CHANGES = """\
+INSERT INTO {t} VALUES ({s})
+REPLACE {t} SET a = {s}
+UPDATE {t} SET a = {s}
+UPDATE {u} JOIN {t} ON b = {s} SET a = 1
+DELETE FROM {t} WHERE a = {s}
+TRUNCATE {t}
+DROP TABLE IF EXISTS {u}, shop.{t}
+RENAME TABLE {u} TO x, {t} TO {u}
+ALTER TABLE {t} {long}DROP a
+ALTER TABLE {u} COMMENT {s}, {long}RENAME {t}
+ALTER TABLE other.{u} EXCHANGE PARTITION p WITH TABLE shop.{t}
+CREATE OR REPLACE TABLE {t} (a INT COMMENT {s})
+DROP DATABASE shop
+SET STATEMENT lock_wait_timeout = 1 FOR TRUNCATE TABLE {t}"""
+MAY_CHANGE = """\
+SELECT `shop`.`f`({s})
+DO f()
+CALL p()
+ALTER TABLE other.{u} COMMENT 'cut off
+CREATE NOVELTY {u}
+NOVELTY {u}"""
+LEAVES_ALONE = """\
+TRUNCATE other.{t}
+DROP TABLE {u}
+ALTER TABLE {u} {long}ADD {t} INT COMMENT {s}
+ALTER TABLE {u} RENAME COLUMN a TO {t}
+DROP DATABASE {t}
+DROP USER {t}
+GRANT SELECT ON {u} TO {t}
+DROP EVENT {t}"""
+LONG = "ADD INDEX (a), " * 70
+
+
+class Mode(NamedTuple):
+    sql_mode: int
+    quoted: str
+    string: str
+
+
+MODES = (
+    Mode(0, "{}", r'''"a\", DROP b"'''),
+    Mode(0, "`{}`", r"'a\', DROP b'"),
+    Mode(ANSI_QUOTES, '"{}"', "'a\"'"),
+    Mode(NO_BACKSLASH_ESCAPES, "{}", r"'c:\'"),
+    Mode(MSSQL | ANSI_QUOTES, "[{}]", "'['"),
+)
+
+
+def query(text: str, sql_mode: int = 0) -> bytes:
+    status = pack("<BQBHHH", 1, sql_mode, 4, UTF8, UTF8, UTF8)
+    body = pack("<IIBHH", 1, 0, 4, 0, len(status)) + status + b"shop\0" + text.encode()
+    size = 19 + len(body)
+    head = EventHeader(
+        timestamp=0, type=EventType.QUERY, server_id=1, size=size, log_pos=0, flags=0
+    )
+    return head.encode() + body
+
+
+def search_finds(table: Table, event: bytes) -> bool:
+    description = Description(Tables(), Criteria(tables=(table,)))
+    description.take(event)
+    return description.matches
+
+
+def filter_heeds(table: Table, text: str, sql_mode: int) -> bool:
+    patterns = TablePatterns.parse(str(table))
+    ruling = judge(
+        text.encode(), database="shop", patterns=patterns, sql_mode=sql_mode, charset=UTF8
+    )
+    return ruling.action is not Action.DROP
+
+
+def recovery_warns(table: Table, event: bytes) -> bool:
+    tracer = Tracer()
+    tracer.begin(left_out="0-1-1")
+    tracer.take(query(f"TRUNCATE `{table.name}`"))
+    later = tracer.begin()
+    tracer.take(event)
+    return bool(later.dependence)
+
+
+def undo_refuses(table: Table, event: bytes) -> bool:
+    mistake, ddl = Mistake(io.BytesIO()), LaterDdl()
+    mistake.uses[table] = Use(turn=1)
+    later = LaterLog(mistake, ())
+    later.cutter.has_checksums = False
+    later.cutter.take(event)
+    ddl.begin("0-1-2", has_checksums=False)
+    ddl.take(event)
+    first, second = ({"gtid": f"0-1-{at}", "file": "f", "position": at} for at in (1, 2))
+    statements = [(second, statement) for statement in ddl.statements["0-1-2"]]
+    return table in later.unread or bool(alteration(table, first, statements))
+
+
+def spelled(template: str) -> Iterator[tuple[Table, str, int]]:
+    """Yield the statement in each mode and spelling, with the table's name going round."""
+    names = itertools.cycle(KEYWORDS)
+    for mode, spell in itertools.product(MODES, SPELLINGS):
+        name = next(names)
+        own, other = mode.quoted.format(name), mode.quoted.format("u")
+        text = template.format(t=own, u=other, s=mode.string, long=LONG)
+        yield Table("shop", name), spell(text), mode.sql_mode
+
+
+@pytest.mark.parametrize(
+    ("template", "matters"),
+    [
+        *((line, True) for line in f"{CHANGES}\n{MAY_CHANGE}".splitlines()),
+        *((line, False) for line in LEAVES_ALONE.splitlines()),
+    ],
+)
+def test_all_callers_agree(template: str, matters: bool) -> None:
+    for table, text, sql_mode in spelled(template):
+        event = query(text, sql_mode)
+        answers = {
+            "search": search_finds(table, event),
+            "filter": filter_heeds(table, text, sql_mode),
+            "recovery": recovery_warns(table, event),
+            "undo": undo_refuses(table, event),
+        }
+        assert answers == dict.fromkeys(answers, matters), (text, sql_mode)
