@@ -4,8 +4,8 @@ These texts are frozen with their versions. No other module may match English.
 """
 
 import re
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
 
 from kingbus.api_types import MemberStatusData, NodeStatusData, ProblemData, SyncerStatusData
 from kingbus.health.table import TABLE
@@ -42,6 +42,7 @@ _REFUSALS: Final = {
     r"^the cluster already pulls from ": "already-source",
     r"^no such operation": "no-such-operation",
 }
+_SEARCH: Final = {r"is in an accepted gap": "accepted-gap"}
 _BYTES: Final = re.compile(r"\((\d+)\)")
 
 
@@ -57,6 +58,13 @@ def code_of_warning(text: str) -> str:
 def code_of_refusal(message: str) -> str:
     """The code of an error of the admin API; "" if it has none."""
     return _code(_REFUSALS, message, "")
+
+
+def codes_of_search(last: Mapping[str, Any]) -> set[str]:
+    """The codes in the last line of a search. Of a mere text, only those that clients act on."""
+    if "warnings" in last:
+        return {warning["code"] for warning in last["warnings"]}
+    return {code for pattern, code in _SEARCH.items() if re.search(pattern, last["warning"] or "")}
 
 
 def problems_of(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemData]:

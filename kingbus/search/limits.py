@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from datetime import datetime
+from enum import StrEnum
 from typing import Any, Final
 
 from kingbus.search.criteria import Criteria
@@ -9,6 +10,34 @@ from kingbus.statements.statement import DDL
 
 SILENT_SECONDS_MAX: Final = 5
 """A connected source sends events or heartbeats more often than this."""
+
+
+class Code(StrEnum):
+    """What kind of thing an answer lacks. The values are part of the API."""
+
+    BEHIND = "behind"
+    NO_ARCHIVE = "no-archive"
+    BEFORE_LOG = "before-log"
+    GAP = "accepted-gap"
+    NOT_IN_LOG = "not-in-log"
+    XA_ROLLED_BACK = "xa-rolled-back"
+    XA_PREPARED = "xa-prepared"
+    NOT_LOGGED = "not-logged"
+
+
+Limits = dict[Code, str]
+"""What a search could not see: a sentence for each code. An empty one does not count."""
+
+
+def joined(limits: Limits) -> str:
+    """Join the sentences into one warning."""
+    return "; ".join(filter(None, limits.values()))
+
+
+def limits_as_json(limits: Limits) -> dict[str, Any]:
+    """Write the warning's fields of an answer's last line."""
+    coded = [{"code": code.value, "text": text} for code, text in limits.items() if text]
+    return {"warning": joined(limits) or None, "warnings": coded}
 
 
 def not_logged(criteria: Criteria) -> str:

@@ -19,7 +19,7 @@ from kingbus.relay.served_rows import Readable, ServedState
 from kingbus.search.commit_times import MICROSECONDS
 from kingbus.search.criteria import Criteria, Found
 from kingbus.search.ends import EndError
-from kingbus.search.limits import not_logged
+from kingbus.search.limits import Code, Limits, not_logged
 from kingbus.search.search import Search, find_beside
 from kingbus.search.times import TimeError, parse_time
 from kingbus.search.xa_outcomes import PREPARED, ROLLED_BACK, with_outcomes
@@ -134,11 +134,11 @@ def _microseconds(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answered:
-    """`is_cut`: there may be more than the limit. `warning` says what the answer lacks."""
+    """`is_cut`: there may be more than the limit. `limits` says what the answer lacks."""
 
     is_cut: bool
     is_empty: bool
-    warning: str
+    limits: Limits
 
 
 async def answer(log: Readable, question: Question, report: Report) -> Answered:
@@ -149,9 +149,9 @@ async def answer(log: Readable, question: Question, report: Report) -> Answered:
     if question.moment is not None:
         before, after = await find_beside(log, question.moment)
         for side, found in (("before", before), ("after", after)):
-            for each in await with_outcomes(log, [found] if found else []):
-                await report([{"found": {**found_as_json(each), "side": side}}])
-        return Answered(is_cut=False, is_empty=False, warning=await outside(log, question))
+            for ended in await with_outcomes(log, [found] if found else []):
+                await report([{"found": {**found_as_json(ended), "side": side}}])
+        return Answered(is_cut=False, is_empty=False, limits=await outside(log, question))
     search = Search(log, question.criteria, limit=question.limit)
     results = _Results(log, question.criteria, report)
     reported_at = trio.current_time()
@@ -161,11 +161,10 @@ async def answer(log: Readable, question: Question, report: Report) -> Answered:
             await report([{"read": search.progress.read, "size": search.progress.size}])
             reported_at = trio.current_time()
     await results.flush()
-    warnings = [await outside(log, question), *results.warnings()]
     return Answered(
         is_cut=search.left <= 0,
         is_empty=results.is_empty,
-        warning="; ".join(filter(None, warnings)),
+        limits=await outside(log, question) | dict(results.limits()),
     )
 
 
@@ -182,7 +181,7 @@ class _Results:
         self._left_out: list[str] = []
 
     async def add(self, part: Sequence[Found]) -> None:
-        is_waiting = bool(self._held) or any(each.xid for each in part)
+        is_waiting = bool(self._held) or any(found.xid for found in part)
         self._held += part
         if not is_waiting or len(self._held) >= HELD_MAX:
             await self.flush()
@@ -191,52 +190,55 @@ class _Results:
         criteria, held, self._held = self._criteria, self._held, []
         wants_changes = any((criteria.tables, criteria.kind, criteria.text, criteria.min_rows))
         listed = []
-        for each in await with_outcomes(self._log, held):
-            name = each.gtid or f"{each.file}:{each.position}"
-            if each.xa == PREPARED:
+        for found in await with_outcomes(self._log, held):
+            name = found.gtid or f"{found.file}:{found.position}"
+            if found.xa == PREPARED:
                 self._prepared.append(name)
-            if each.xa == ROLLED_BACK and wants_changes:
+            if found.xa == ROLLED_BACK and wants_changes:
                 self._left_out.append(name)
             else:
-                listed.append(each)
+                listed.append(found)
                 self.is_empty = False
         for at in range(0, len(listed), REPORTED_AT_ONCE):
             some = listed[at : at + REPORTED_AT_ONCE]
-            await self._report([{"found": found_as_json(each)} for each in some])
+            await self._report([{"found": found_as_json(found)} for found in some])
 
-    def warnings(self) -> Iterator[str]:
-        for what, names in (
-            ("rolled back, and are not listed", self._left_out),
-            ("only prepared, as far as the log goes", self._prepared),
+    def limits(self) -> Iterator[tuple[Code, str]]:
+        for code, what, names in (
+            (Code.XA_ROLLED_BACK, "rolled back, and are not listed", self._left_out),
+            (Code.XA_PREPARED, "only prepared, as far as the log goes", self._prepared),
         ):
             if names:
-                yield f"XA transactions that were {what}: {plain(', '.join(names), _NAMED_MAX)}"
+                named = plain(", ".join(names), _NAMED_MAX)
+                yield code, f"XA transactions that were {what}: {named}"
         if self.is_empty:
-            yield not_logged(self._criteria)
+            yield Code.NOT_LOGGED, not_logged(self._criteria)
 
 
-async def outside(log: Readable, question: Question) -> str:
-    """What was asked for and cannot be found, because the log does not have it; "" if nothing.
+async def outside(log: Readable, question: Question) -> Limits:
+    """Tell what was asked for and cannot be found, because the log does not have it.
 
     Raises InstallingError.
     """
     criteria, state = question.criteria, log.state
     older = before_files(state)
     begins = state.files[0].first_time * MICROSECONDS if state.files and older else 0
-    is_early = any(each is not None and each < begins for each in (criteria.since, criteria.until))
+    is_early = any(time is not None and time < begins for time in (criteria.since, criteria.until))
     early = f"log and archive only begin at {time_text(begins)}" if is_early else ""
     gtids = criteria.gtids
     if gtids is None:
-        return "; ".join(filter(None, [early, _gaps_in_time(state, question, older)]))
+        return {Code.BEFORE_LOG: early, Code.GAP: _gaps_in_time(state, question, older)}
 
-    def compare() -> str:
-        missing = {
-            "is older than log and archive": gtids.intersect(older),
-            _IN_GAP: gtids.intersect(state.purged).subtract(older),
-            "is not in the log": gtids.subtract(state.executed),
+    def said(missing: GtidSet, why: str) -> str:
+        return f"{_named(missing)} {why}" if missing else ""
+
+    def compare() -> Limits:
+        too_old = said(gtids.intersect(older), "is older than log and archive")
+        return {
+            Code.BEFORE_LOG: "; ".join(filter(None, [early, too_old])),
+            Code.GAP: said(gtids.intersect(state.purged).subtract(older), _IN_GAP),
+            Code.NOT_IN_LOG: said(gtids.subtract(state.executed), "is not in the log"),
         }
-        reasons = [f"{_named(each)} {why}" for why, each in missing.items() if each]
-        return "; ".join(filter(None, [early, *reasons]))
 
     return await log.in_thread(compare)
 

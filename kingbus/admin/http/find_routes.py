@@ -30,7 +30,7 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.relay.served_rows import Readable
 from kingbus.search.commit_times import MICROSECONDS
-from kingbus.search.limits import not_received
+from kingbus.search.limits import Code, limits_as_json, not_received
 from kingbus.search.question import FOUND_MAX, Question, answer
 from kingbus.search.whole_log import whole_log
 from kingbus.state.gaps import before_files
@@ -64,7 +64,8 @@ class Searches:
         summary="Search log and archive for transactions",
         description='One JSON object per line: `{"found": …}` for each transaction, oldest first; '
         '`{"read", "size"}` in bytes at intervals, and at the end `{"message", "is_cut", '
-        '"warning"}`.',
+        '"warning", "warnings"}`. `warnings` has the parts of `warning` as `{"code", "text"}`, '
+        f"with the codes {', '.join(f'`{code}`' for code in Code)}.",
         responses={
             200: {"content": {MEDIA_TYPE: {}}},
             **{status: {"model": replies.Failure} for status in (400, 404, 409, 503)},
@@ -169,8 +170,8 @@ class _Answer(LongReply):
             ):
                 behind = ""
             answered = await answer(log, self._question, send_lines)
-            warning = "; ".join(filter(None, (behind, warning, answered.warning)))
-            last = {"message": "success", "is_cut": answered.is_cut, "warning": warning or None}
+            limits = {Code.BEHIND: behind, Code.NO_ARCHIVE: warning} | answered.limits
+            last = {"message": "success", "is_cut": answered.is_cut, **limits_as_json(limits)}
             await send_lines([last], is_last=True)
         except KingbusError as error:
             if not is_begun:

@@ -178,6 +178,7 @@ def _search_directory(
     import trio
 
     from kingbus.cli.binlog.file_sources import DirectoryFiles
+    from kingbus.search.limits import joined
     from kingbus.search.question import Question, QuestionError, answer
 
     async def take_all(lines: Sequence[Mapping[str, Any]]) -> None:
@@ -192,7 +193,7 @@ def _search_directory(
     async def search(log: "Readable") -> tuple[bool, str]:
         answered = await answer(log, question, take_all)
         stopped = "only what this node received before it stopped was searched, not the archive"
-        warnings = [stopped if answered.is_empty else "", answered.warning]
+        warnings = [stopped if answered.is_empty else "", joined(answered.limits)]
         return answered.is_cut, "; ".join(filter(None, warnings))
 
     with DirectoryFiles(data_dir, key_file, channel) as directory:

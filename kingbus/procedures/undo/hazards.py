@@ -29,22 +29,22 @@ REWRITTEN: Final = Hazard(
 
 
 def of_unread(unread: Mapping[Table, str]) -> Iterator[Hazard]:
-    """For `LoggedTable.unread`."""
+    """Yield a hazard for each table whose later changes are unknown, with the reason."""
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
         yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")
 
 
 def of_triggers(shape: Shape, kinds: Collection[str]) -> Iterator[Hazard]:
-    """`kinds` are the changes that the undo makes."""
+    """Yield the triggers that an undo with these kinds of changes may fire."""
     does = "lets triggers run, and keeps what they write to other rows"
     if kinds and not shape.shows_triggers:
         grant = f"GRANT TRIGGER ON {in_sql(shape.table)}"
         text = f"this user cannot see whether {shape.table} has triggers, which takes {grant}"
         yield Hazard(text, RUN_TRIGGERS, does)
-    for each in shape.triggers:
-        if each.kind in kinds and each.may_write:
-            text = f"trigger {each.name} on {shape.table} would run, and may change other rows"
+    for trigger in shape.triggers:
+        if trigger.kind in kinds and trigger.may_write:
+            text = f"trigger {trigger.name} on {shape.table} would run, and may change other rows"
             yield Hazard(text, RUN_TRIGGERS, does)
 
 
@@ -60,23 +60,24 @@ def moved_keys(shape: Shape, kinds: Collection[str], updated: Collection[str]) -
 def of_cascades(
     shape: Shape, kinds: Collection[str], updated: Mapping[str, bool], tables: Collection[Table]
 ) -> Iterator[Hazard]:
-    """`kinds` and `updated` are as in `LoggedTable`; `tables` are all that the mistake changed.
+    """Yield the foreign keys that may have changed rows without a trace in the log.
 
+    `kinds` and `updated` are those of the `LoggedTable`; `tables` are all that the mistake changed.
     An update cascades back if each child still has exactly one parent, and is not itself put back.
     """
     lossy = [key for key in shape.children if DELETE in kinds and key.on_delete]
     for key in moved_keys(shape, kinds, updated):
-        is_unique = any(set(each) <= set(key.referenced) for each in shape.unique)
+        is_unique = any(set(unique) <= set(key.referenced) for unique in shape.unique)
         if not is_unique or any(map(updated.get, key.referenced)):
             lossy.append(key)
         reached = _reached(key, shape.descendants)
-        lossy += [each for each in reached if each.on_update != "CASCADE" or each.child in tables]
+        lossy += [link for link in reached if link.on_update != "CASCADE" or link.child in tables]
     for key in dict.fromkeys(lossy):
         yield _unlogged(f"{key} may have changed rows of {key.child} that are not in the log")
 
 
 def of_later_ddl(gtid: str, statement: Statement, schemas: Collection[str]) -> Iterator[Hazard]:
-    """Nothing shows any more what a dropped key did. Rows were deleted in these `schemas`."""
+    """Yield a hazard if DDL dropped a key in the `schemas` in which rows were deleted."""
     is_near = any(statement.may_name(Table(schema, ALL_TABLES)) for schema in schemas)
     if is_near and statement.may_drop_constraint:
         yield _unlogged(
@@ -95,6 +96,6 @@ def _reached(first: ForeignKey, keys: Collection[ForeignKey]) -> list[ForeignKey
     while ahead:
         if (key := ahead.pop()).on_update and key not in reached:
             reached.append(key)
-            below = (each for each in keys if each.parent == key.child)
-            ahead += [each for each in below if set(each.referenced) & set(key.columns)]
+            below = (link for link in keys if link.parent == key.child)
+            ahead += [link for link in below if set(link.referenced) & set(key.columns)]
     return reached

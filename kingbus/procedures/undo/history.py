@@ -11,12 +11,14 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.errors import KingbusError
+from kingbus.health.released_texts import codes_of_search
 from kingbus.inputs.table_patterns import pattern_for
 from kingbus.procedures.progress import Update
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.log.later_ddl import LaterDdl
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.search.limits import Code
 from kingbus.search.question import transactions
 from kingbus.search.xa_outcomes import COMMITTED
 from kingbus.statements.statement import DDL, Statement, Table
@@ -46,7 +48,7 @@ class History:
         return GtidSet.parse(status["executed_gtid_set"])
 
     def lacking(self, executed: GtidSet, *, is_mariadb: bool) -> GtidSet:
-        """What the relay does not have of these, after a moment to receive them."""
+        """Return those of these GTIDs that the relay lacks, after a moment to receive them."""
         if is_mariadb:  # it tells each server's last number, and earlier ones may be another's
             runs, executed = executed.runs(), GtidSet()
             for uuid, tag, _, last in runs:
@@ -59,14 +61,14 @@ class History:
             time.sleep(0.05)
 
     def find(self, texts: Sequence[str]) -> list[Found]:
-        """All of these transactions, oldest first. Raises KingbusError."""
+        """Find all of these transactions, oldest first. Raises KingbusError."""
         missing = transactions(",".join(texts))
         found, last = self._search(gtid=",".join(texts))
-        for each in found:
-            missing = missing.subtract(transactions(each["gtid"]))
-            if each["xa"] not in {None, COMMITTED}:
+        for hit in found:
+            missing = missing.subtract(transactions(hit["gtid"]))
+            if hit["xa"] not in {None, COMMITTED}:
                 raise KingbusError(
-                    f"{each['gtid']} is an XA transaction that was {each['xa']}, not committed",
+                    f"{hit['gtid']} is an XA transaction that was {hit['xa']}, not committed",
                     hint="XA RECOVER lists those that XA ROLLBACK can still take back",
                 )
         if missing:
@@ -79,7 +81,7 @@ class History:
     def read(
         self, found: Sequence[Found], into: Mistake | LaterDdl, advance: Callable[[int], None]
     ) -> None:
-        for _, group in groupby(found, lambda each: each["file"]):
+        for _, group in groupby(found, lambda hit: hit["file"]):
             of_file = list(group)
             for at in range(0, len(of_file), _RANGES_AT_ONCE):
                 self._read(deque(of_file[at : at + _RANGES_AT_ONCE]), into, advance)
@@ -105,7 +107,7 @@ class History:
                 into.end()
 
         file = ahead[0]["file"]
-        ranges = ",".join(f"{each['position']}-{each['position'] + each['size']}" for each in ahead)
+        ranges = ",".join(f"{hit['position']}-{hit['position'] + hit['size']}" for hit in ahead)
         self._api.get_binlog_ranges(
             take, file=file, ranges=ranges, channel=self._channel, seconds=_LINE_SECONDS_MAX
         )
@@ -113,7 +115,7 @@ class History:
             raise KingbusError(f"the node has not sent all of the transactions in {file}")
 
     def read_later(self, first: Found, into: LaterLog, bar: Update) -> None:
-        """All that may have changed its tables after a transaction."""
+        """Read all that may have changed the log's tables after a transaction."""
 
         def take(line: Mapping[str, Any]) -> None:
             if "data" in line:
@@ -122,7 +124,7 @@ class History:
                 into.cutter.has_checksums = line["has_checksums"]
                 bar(description="reading the later log", completed=line["read"], total=line["size"])
 
-        names = ",".join(pattern_for(each.schema, each.name) for each in into.tables)
+        names = ",".join(pattern_for(table.schema, table.name) for table in into.tables)
         self._api.get_binlog_since(
             take,
             file=first["file"],
@@ -134,7 +136,7 @@ class History:
         into.cutter.end()
 
     def later_ddl(self, first: Found, executed: GtidSet) -> tuple[list[Found], str]:
-        """The DDL among `executed` that follows a transaction, and why some may be missing.
+        """Find the DDL among `executed` after a transaction, and why some may be missing.
 
         Not searched by time: an ALTER TABLE bears that of its start, which may be days earlier.
         """
@@ -150,11 +152,11 @@ class History:
             return [], ""
         text = _for_search(later)
         found, last = self._search(kind=DDL, gtid=text if len(text) < _SET_CHARS_MAX else None)
-        unseen = "the log has a gap" if "accepted gap" in (last["warning"] or "") else ""
+        unseen = "the log has a gap" if Code.GAP in codes_of_search(last) else ""
         return [
-            each
-            for each in found
-            if later.contains(transactions(each["gtid"] or "")) and _is_after(each, first)
+            hit
+            for hit in found
+            if later.contains(transactions(hit["gtid"] or "")) and _is_after(hit, first)
         ], "the log has too much DDL to be searched" if last["is_cut"] else unseen
 
     def read_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> Ddl:
@@ -202,7 +204,7 @@ def alteration(table: Table, since: Found, ddl: Ddl) -> str:
 
 
 def _for_search(gtids: GtidSet) -> str:
-    """MariaDB's numbers 1 to 9 are written `0-1-9`, which a search takes for one transaction."""
+    """Write a set for a search, which takes MariaDB's `0-1-9` for one transaction, not nine."""
     ones = GtidSet()
     for uuid, tag, first, _ in gtids.runs():
         if first == 1:
@@ -215,10 +217,10 @@ def time_of(found: Found) -> datetime:
 
 
 def _is_after(one: Found, other: Found) -> bool:
-    """By the numbers of one server's GTIDs; otherwise if either place or time says so."""
+    """Compare by place or by one server's GTIDs; otherwise either file or time suffices."""
     if one["file"] == other["file"]:
         return bool(one["position"] > other["position"])
-    runs = [run for each in (one, other) for run in transactions(each["gtid"] or "").runs()]
+    runs = [run for found in (one, other) for run in transactions(found["gtid"] or "").runs()]
     if len(runs) == 2 and runs[0][:2] == runs[1][:2]:
         return runs[0][2] > runs[1][2]
     return one["file"] > other["file"] or time_of(one) > time_of(other)

@@ -13,10 +13,12 @@ from kingbus.archive.verify import accepted_gaps, faults_of
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestStream
+from kingbus.health.released_texts import codes_of_search
 from kingbus.pb.command_pb2 import AcceptGap, Command, Purge, ReceiverSession, SourceChoice
 from kingbus.recovery.plan import plan_recovery
 from kingbus.relay.check import check_state
 from kingbus.search.ends import EndError, find_end
+from kingbus.search.limits import Code, joined
 from kingbus.search.question import Question, outside
 from kingbus.search.whole_log import whole_log
 from kingbus.state.command import encode
@@ -209,7 +211,10 @@ async def test_searches_and_recoveries_claim_nothing_across_it(purged: int) -> N
         ({"gtid": str(gtids("a:1-4"))}, False),
         ({"from": "2024-01-01 00:00:00"}, False),
     ):
-        told = await outside(log, Question(given, limit=9))
+        limits = await outside(log, Question(given, limit=9))
+        told = joined(limits)
+        assert told == limits[Code.GAP]
+        assert codes_of_search({"warning": told}) == {Code.GAP} if is_told else not told
         assert told.startswith(f"{gtids(GAP)} is in an accepted gap") if is_told else not told
 
 

@@ -301,6 +301,7 @@ def test_a_client_that_leaves_ends_its_search(
         "message": "success",
         "is_cut": False,
         "warning": None,
+        "warnings": [],
     }
 
 
