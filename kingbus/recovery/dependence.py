@@ -17,7 +17,8 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.rows.row_counts import ROW_EVENTS, Form, Images, TableRows
+from kingbus.rows.layout import ROW_EVENTS
+from kingbus.rows.row_counts import Form, Images, TableRows
 from kingbus.search.descriptions import TEXTS, Tables, rows_query_of
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import (

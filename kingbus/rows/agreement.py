@@ -13,7 +13,7 @@ from pymysqlreplication.constants import FIELD_TYPE
 from kingbus.binlog import charsets
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError, InexactError
-from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column, Table
+from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column, MappedTable
 
 FIXED_BINARY: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
 """MariaDB's types that are logged as BINARY of this length."""
@@ -56,7 +56,7 @@ _ESCAPE: Final = re.compile(r"''|\\[\\0nr]")
 _ESCAPED: Final = {"''": "'", "\\\\": "\\", "\\0": "\0", "\\n": "\n", "\\r": "\r"}
 
 
-def check_agreement(table: Table, defined: Sequence[Definition]) -> None:
+def check_agreement(table: MappedTable, defined: Sequence[Definition]) -> None:
     """Raises AlteredError, or InexactError for a column whose type is not supported."""
     name = f"{table.schema}.{table.name}"
     visible = [each for each in defined if not each.is_hidden]

@@ -13,9 +13,10 @@ from kingbus.binlog.event_types import ROWS_TYPES, EventType
 from kingbus.binlog.events import table_id
 from kingbus.binlog.payload import PayloadReader, is_whole
 from kingbus.rows.json_values import decode_changes
+from kingbus.rows.layout import PARTIAL_JSON, ROW_EVENTS
 from kingbus.rows.row_values import decode_value
-from kingbus.rows.rows_events import COMPRESSED, PARTIAL_JSON, decode_rows_event
-from kingbus.rows.table_maps import Bytes, Table, decode_table_map
+from kingbus.rows.rows_events import decode_rows_event
+from kingbus.rows.table_maps import Bytes, MappedTable, decode_table_map
 
 ROWS_MAX: Final = 1000
 """Rows shown per event, which can have millions."""
@@ -31,7 +32,7 @@ class RowDecoder:
     def __init__(self, *, crc: bool, is_mariadb: bool = False) -> None:
         self._crc = crc
         self._is_mariadb = is_mariadb
-        self._tables: dict[int, Table] = {}
+        self._tables: dict[int, MappedTable] = {}
 
     def decode(self, event: bytes) -> Decoded | None:
         """The changes of a row event; `{"error": ...}` if undecodable, None for another event."""
@@ -67,7 +68,7 @@ class RowDecoder:
                 table = decode_table_map(body, is_mariadb=self._is_mariadb)
                 self._tables[table_id(body)] = table
                 return None
-            if type_ not in ROWS_TYPES and type_ not in COMPRESSED:
+            if type_ not in ROW_EVENTS:
                 return None
             described = self._tables.get(table_id(body))
             if described is None:
@@ -78,7 +79,7 @@ class RowDecoder:
             return [{"error": str(error)}]
 
 
-def _changes(event: memoryview, table: Table) -> Decoded:
+def _changes(event: memoryview, table: MappedTable) -> Decoded:
     kind, is_partial, images, data = decode_rows_event(
         event, len(table.columns), bytes_max=_UNPACKED_BYTES_MAX
     )
@@ -104,7 +105,7 @@ def _changes(event: memoryview, table: Table) -> Decoded:
 
 
 def _image(
-    body: Bytes, table: Table, present: list[bool], *, may_be_partial: bool = False
+    body: Bytes, table: MappedTable, present: list[bool], *, may_be_partial: bool = False
 ) -> dict[str, Any]:
     """The columns of a row image; with `binlog_row_image=MINIMAL` not all of them."""
     changed_in_part: list[bool] = []

@@ -19,9 +19,10 @@ from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.json_literals import json_literal
+from kingbus.rows.layout import PARTIAL_JSON
 from kingbus.rows.literals import VALUE_BYTES_MAX, format_of
-from kingbus.rows.rows_events import PARTIAL_JSON, RowsEvent, decode_rows_event
-from kingbus.rows.table_maps import Table
+from kingbus.rows.rows_events import RowsEvent, decode_rows_event
+from kingbus.rows.table_maps import MappedTable
 
 ABSENT: Final = ""
 Image = list[str]
@@ -42,7 +43,7 @@ class Rows:
 class ExactTable:
     """A table whose map agrees with its definition."""
 
-    def __init__(self, table: Table, defined: Sequence[Definition]) -> None:
+    def __init__(self, table: MappedTable, defined: Sequence[Definition]) -> None:
         """Raises AlteredError or InexactError."""
         check_agreement(table, defined)
         self.columns = [ExactColumn(each) for each in defined if not each.is_hidden]

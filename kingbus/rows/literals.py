@@ -1,4 +1,4 @@
-"""For each type of column, how long its values are and which SQL stores the same bytes again.
+"""For each type of column, the SQL that stores the same bytes again.
 
 Text is never decoded: unless it is plain ASCII it is written in hexadecimal, which the server
 copies into a column of any character set. ENUMs and SETs are written as their numbers.
@@ -15,21 +15,25 @@ from pymysqlreplication.constants import FIELD_TYPE
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.json_literals import double_literal, json_literal
+from kingbus.rows.layout import size_of
 from kingbus.rows.sessions import FLOAT_MINUS_ZERO, LAX_MARK, NULL
 from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column
-from kingbus.rows.time_literals import TIME_BYTES, Write, time_writer
+from kingbus.rows.time_literals import TIME_TYPES, Write, time_writer
 from kingbus.rows.times import decimal_layout
 
 VALUE_BYTES_MAX: Final = 1 << 30
 """The largest `max_allowed_packet`."""
 
-_INTEGER_BYTES: Final = {
-    FIELD_TYPE.TINY: 1,
-    FIELD_TYPE.SHORT: 2,
-    FIELD_TYPE.INT24: 3,
-    FIELD_TYPE.LONG: 4,
-    FIELD_TYPE.LONGLONG: 8,
+_INTEGER_CODES: Final = {
+    FIELD_TYPE.TINY: "b",
+    FIELD_TYPE.SHORT: "h",
+    FIELD_TYPE.INT24: "",
+    FIELD_TYPE.LONG: "i",
+    FIELD_TYPE.LONGLONG: "q",
 }
+_PLAIN: Final = frozenset(
+    {FIELD_TYPE.STRING, FIELD_TYPE.VARCHAR, FIELD_TYPE.BLOB, FIELD_TYPE.GEOMETRY, VECTOR}
+)
 _ALWAYS_HEX: Final = frozenset({"binary", "ucs2", "utf16", "utf16le", "utf32", "swe7"})
 _is_plain: Final = re.compile(rb'[ !"#$&()+-\[\]-}]*').fullmatch
 _number: Final = int.from_bytes  # looking it up costs as much as calling it
@@ -54,50 +58,45 @@ class Format(NamedTuple):
 
 
 def format_of(column: Column, defined: Definition) -> Format:
-    """Raises InexactError, and so may the result's `write`."""
-    high, low = divmod(column.metadata, 256)
-    if size := _INTEGER_BYTES.get(column.type):
-        code = {1: "b", 2: "h", 4: "i", 8: "q"}.get(size, "")
-        if defined.is_unsigned:
-            return Format(size, 0, _unsigned, code.upper())
-        return Format(size, 0, _signed, code)
-    if sizes := TIME_BYTES.get(column.type):
-        digits = low or defined.precision
-        return Format(sizes[digits], 0, time_writer(column, digits))
+    """Tell how to cut and write a column's values. Raises InexactError, and so may `write`."""
+    digits = (column.metadata or defined.precision) if column.type in TIME_TYPES else 0
+    write = _writer(column, defined, digits)
+    code = _INTEGER_CODES.get(column.type, "")
+    size, prefix = size_of(column.type, column.metadata, digits)
+    return Format(size, prefix, write, code.upper() if defined.is_unsigned else code)
+
+
+def _writer(column: Column, defined: Definition, digits: int) -> Write:
+    if column.type in _INTEGER_CODES:
+        return _unsigned if defined.is_unsigned else _signed
+    if column.type in TIME_TYPES:
+        return time_writer(column, digits)
     match column.type:
         case FIELD_TYPE.FLOAT | FIELD_TYPE.DOUBLE:
-            layout = struct.Struct("<f" if column.type == FIELD_TYPE.FLOAT else "<d")
-            return Format(layout.size, 0, _real(layout, defined))
+            return _real(struct.Struct("<f" if column.type == FIELD_TYPE.FLOAT else "<d"), defined)
         case FIELD_TYPE.NEWDECIMAL:
-            size, write = decimal_layout(low, high)
-            return Format(size, 0, write)
+            return decimal_layout(column.metadata & 0xFF, column.metadata >> 8)[1]
         case FIELD_TYPE.BIT:
-            return Format(high + bool(low), 0, lambda raw: str(_number(raw)))
+            return lambda raw: str(_number(raw))
         case FIELD_TYPE.YEAR:
-            return Format(1, 0, lambda raw: str(raw[0] and raw[0] + 1900))
+            return lambda raw: str(raw[0] and raw[0] + 1900)
         case FIELD_TYPE.ENUM | FIELD_TYPE.SET:
-            return Format(high, 0, _enum if column.type == FIELD_TYPE.ENUM else _unsigned)
-    return _counted(column, defined)
+            return _enum if column.type == FIELD_TYPE.ENUM else _unsigned
+    return _string_writer(column, defined)
 
 
-def _counted(column: Column, defined: Definition) -> Format:
+def _string_writer(column: Column, defined: Definition) -> Write:
     write = _hex if defined.charset in _ALWAYS_HEX else _text
     if column.type == FIELD_TYPE.JSON:
-        return Format(0, column.metadata, lambda raw: json_literal(raw, defined))
-    if column.type == FIELD_TYPE.STRING:
+        return lambda raw: json_literal(raw, defined)
+    if column.type == FIELD_TYPE.STRING and defined.charset == "binary":
         size = column.char_bytes
-        if defined.charset == "binary":  # logged without its trailing zeros
-            return Format(0, 1, lambda raw: _hex(raw.ljust(size, b"\0")))
-        return Format(0, 1 + (size > 0xFF), write)
-    if column.type in {FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED}:
-        prefix = 1 + (column.metadata > 0xFF)
-    elif column.type in {FIELD_TYPE.BLOB, FIELD_TYPE.GEOMETRY, VECTOR, BLOB_COMPRESSED}:
-        prefix = column.metadata
-    else:
-        raise InexactError(f"column {defined.name} is of the unknown type {column.type}")
+        return lambda raw: _hex(raw.ljust(size, b"\0"))  # logged without its trailing zeros
     if column.type in {VARCHAR_COMPRESSED, BLOB_COMPRESSED}:
-        return Format(0, prefix, lambda raw: write(_uncompressed(raw)))
-    return Format(0, prefix, write)
+        return lambda raw: write(_uncompressed(raw))
+    if column.type not in _PLAIN:
+        raise InexactError(f"column {defined.name} is of the unknown type {column.type}")
+    return write
 
 
 def _signed(raw: bytes) -> str:

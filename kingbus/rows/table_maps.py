@@ -18,6 +18,7 @@ from kingbus.binlog.table_map import (
     TableMap,
     packed,
 )
+from kingbus.rows.layout import char_bytes
 
 VECTOR: Final = 242
 BLOB_COMPRESSED: Final = 140  # MariaDB's compressed columns
@@ -79,12 +80,12 @@ class Column:
 
     @property
     def char_bytes(self) -> int:
-        """The size of a CHAR or BINARY. Its two highest bits are inverted in those of the type."""
-        return ((self.metadata & 0x30) << 4 ^ 0x300) | self.metadata >> 8
+        """The size of a CHAR or BINARY."""
+        return char_bytes(self.metadata)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Table:
+class MappedTable:
     """A table as of one event. Its number changes with its definition."""
 
     schema: str
@@ -135,8 +136,8 @@ class Bytes:
             yield self.packed()
 
 
-def decode_table_map(event: memoryview, *, is_mariadb: bool) -> Table:
-    """`event` has no checksum. Raises MalformedEventError."""
+def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
+    """Decode a TABLE_MAP event without its checksum. Raises MalformedEventError."""
     table = TableMap.decode(bytes(event))
     metadata_bytes = sum(METADATA_BYTES.get(type_, 0) for type_ in table.types)
     if table.metadata_at + metadata_bytes > table.metadata_end:
@@ -154,7 +155,7 @@ def decode_table_map(event: memoryview, *, is_mariadb: bool) -> Table:
         kind = body.number(1)
         _apply_optional(columns, kind, body.part(body.packed()), is_mariadb=is_mariadb)
     schema, name = table.schema.decode(errors="replace"), table.name.decode(errors="replace")
-    return Table(schema=schema, name=name, columns=columns)
+    return MappedTable(schema=schema, name=name, columns=columns)
 
 
 def _apply_optional(columns: list[Column], kind: int, values: Bytes, *, is_mariadb: bool) -> None:
@@ -188,7 +189,7 @@ def _apply_optional(columns: list[Column], kind: int, values: Bytes, *, is_maria
 
 
 def _of(columns: list[Column], types: Collection[int]) -> list[Column]:
-    return [each for each in columns if each.type in types]
+    return [column for column in columns if column.type in types]
 
 
 def _set_collations(columns: list[Column], values: Bytes, *, by_default: bool) -> None:
@@ -204,5 +205,5 @@ def _set_collations(columns: list[Column], values: Bytes, *, by_default: bool) -
 
 
 def _pairs(numbers: Iterable[int]) -> Iterator[tuple[int, int]]:
-    each = iter(numbers)
-    return zip(each, each, strict=False)
+    rest = iter(numbers)
+    return zip(rest, rest, strict=False)

@@ -12,18 +12,10 @@ from kingbus.rows.times import clock_text, datetime_text
 
 Write = Callable[[bytes], str]
 
-TIME_BYTES: Final[dict[int, tuple[int, ...]]] = {
-    FIELD_TYPE.DATE: (3,),
-    FIELD_TYPE.NEWDATE: (3,),
-    FIELD_TYPE.TIME2: (3, 4, 4, 5, 5, 6, 6),
-    FIELD_TYPE.DATETIME2: (5, 6, 6, 7, 7, 8, 8),
-    FIELD_TYPE.TIMESTAMP2: (4, 5, 5, 6, 6, 7, 7),
-    FIELD_TYPE.TIME: (3, 4, 4, 5, 5, 5, 6),
-    FIELD_TYPE.DATETIME: (8, 6, 6, 7, 7, 7, 8),
-    FIELD_TYPE.TIMESTAMP: (4, 5, 5, 6, 6, 7, 7),
-}
-"""By type and digits of the fraction. The old types have a fraction only in MariaDB 5.3's format,
-and the table map does not show it."""
+TIME_TYPES: Final = frozenset(
+    {FIELD_TYPE.DATE, FIELD_TYPE.NEWDATE, FIELD_TYPE.TIME, FIELD_TYPE.TIME2}
+    | {FIELD_TYPE.DATETIME, FIELD_TYPE.DATETIME2, FIELD_TYPE.TIMESTAMP, FIELD_TYPE.TIMESTAMP2}
+)
 
 _number: Final = int.from_bytes  # looking it up costs as much as calling it
 _DAY: Final = 86400

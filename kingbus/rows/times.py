@@ -2,13 +2,10 @@
 
 import functools
 from collections.abc import Callable
-from typing import Final
 
 from kingbus.binlog.errors import MalformedEventError
+from kingbus.rows.layout import DIGIT_BYTES
 from kingbus.rows.table_maps import Bytes
-
-_DIGITS_BYTES: Final = (0, 1, 1, 2, 2, 3, 3, 4, 4, 4)
-"""Bytes for this many decimal digits; nine take four bytes."""
 
 
 def decode_decimal(precision: int, scale: int, data: Bytes) -> str:
@@ -28,7 +25,7 @@ def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], s
         raise MalformedEventError(f"a decimal of {precision} digits, {scale} of them a fraction")
     groups, bits, weight = [], 0, 1
     for digits in filter(None, [scale % 9, *[9] * (scale // 9 + whole // 9), whole % 9]):
-        width = 8 * _DIGITS_BYTES[digits]
+        width = 8 * DIGIT_BYTES[digits]
         groups.append((bits, (1 << width) - 1, weight))
         bits, weight = bits + width, weight * 10**digits
     first = 1 << bits - 1

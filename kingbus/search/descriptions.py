@@ -12,7 +12,8 @@ from kingbus.binlog.events import (
 from kingbus.binlog.header import HEADER_BYTES
 from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.payload import is_whole as is_whole_inside
-from kingbus.rows.row_counts import ROW_EVENTS, TableRows
+from kingbus.rows.layout import ROW_EVENTS
+from kingbus.rows.row_counts import TableRows
 from kingbus.search.criteria import Criteria
 from kingbus.statements.phrases import phrase_of
 from kingbus.statements.statement import DDL, QUERIES, Table, statement_of

@@ -27,7 +27,7 @@ from kingbus.relay.contents import (
     types_of,
 )
 from kingbus.relay.served_batch import ServedBatch
-from kingbus.rows.row_counts import ROW_EVENTS
+from kingbus.rows.layout import ROW_EVENTS
 from kingbus.search.criteria import Criteria
 from kingbus.statements.phrases import phrase_of
 from kingbus.statements.statement import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from kingbus.binlog.event_types import ROWS_TYPES, EventType
 from kingbus.rows.definitions import definitions
 from kingbus.rows.exact_rows import ExactTable, Image, Rows
-from kingbus.rows.rows_events import COMPRESSED
+from kingbus.rows.layout import COMPRESSED
 from kingbus.rows.sessions import LAX_MODE, SESSION, STRICT_MODE, needs_lax_mode
 from kingbus.rows.table_maps import decode_table_map
 from tests.support.installations import MARIADB

@@ -17,13 +17,10 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import Gtid, query_text, table_id
 from kingbus.binlog.gtid import format_gtid
 from kingbus.binlog.mariadb import COMPLETED_XA, STANDALONE, MariaDBGtid
-from kingbus.binlog.table_map import (
-    BODY_AT,
-    TableMap,
-    packed,
-)
+from kingbus.binlog.table_map import TableMap
 from kingbus.mysql.versions import version_of
 from kingbus.pb.command_pb2 import Fingerprint
+from kingbus.rows.layout import COMPRESSED, PARTIAL, ROW_EVENTS, head_of
 
 GTID_EVENTS: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
 CONTENT_BYTES_MAX: Final = 64 << 10
@@ -31,25 +28,7 @@ CONTENT_BYTES_MAX: Final = 64 << 10
 
 _FINGERPRINT_BYTES: Final = 1024
 _STATEMENT, _UNREADABLE = "statement", "unreadable"
-_ROWS_V1: Final[dict[int, str]] = {
-    EventType.WRITE_ROWS_V1: "insert",
-    EventType.UPDATE_ROWS_V1: "update",
-    EventType.DELETE_ROWS_V1: "delete",
-}
-_ROWS_V2: Final[dict[int, str]] = {
-    EventType.WRITE_ROWS: "insert",
-    EventType.UPDATE_ROWS: "update",
-    EventType.DELETE_ROWS: "delete",
-}
-_OTHER_ROWS: Final[dict[int, str]] = {
-    EventType.PARTIAL_UPDATE_ROWS: "update",
-    EventType.WRITE_ROWS_COMPRESSED_V1: "insert",
-    EventType.UPDATE_ROWS_COMPRESSED_V1: "update",
-    EventType.DELETE_ROWS_COMPRESSED_V1: "delete",
-    EventType.WRITE_ROWS_COMPRESSED: "insert",
-    EventType.UPDATE_ROWS_COMPRESSED: "update",
-    EventType.DELETE_ROWS_COMPRESSED: "delete",
-}
+_OTHER_ROWS: Final = frozenset({PARTIAL, *COMPRESSED})
 """Rows whose bytes depend on the server's settings, so that only their table is compared."""
 _UNREAD: Final = frozenset(
     {EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY}
@@ -154,7 +133,7 @@ class SampleReader:
                 self._query(query_text(event, crc_bytes=0), time)
             elif type_ == EventType.TABLE_MAP:
                 self._tables[table_id(event)] = _table_of(event)
-            elif type_ in _ROWS_V1 or type_ in _ROWS_V2 or type_ in _OTHER_ROWS:
+            elif type_ in ROW_EVENTS:
                 self._rows(event, time)
             elif type_ in _UNREAD:
                 self._changes.append(Change(kind=_UNREADABLE, time=0))
@@ -182,15 +161,12 @@ class SampleReader:
         self._changes.append(Change(kind=_STATEMENT, time=time, data=b" ".join(same)))
 
     def _rows(self, event: bytes, time: int) -> None:
-        type_, at = event[4], BODY_AT
-        kind = _ROWS_V1.get(type_) or _ROWS_V2.get(type_) or _OTHER_ROWS[type_]
+        kind = ROW_EVENTS[event[4]]
         table, columns = self._tables[table_id(event)]
         change = Change(kind=kind, time=time, table=table)
-        if type_ not in _OTHER_ROWS:
-            if type_ in _ROWS_V2:
-                at += int.from_bytes(event[at : at + 2], "little")
-            width, at = packed(event, at)
-            end = at + (width + 7) // 8 * (2 if kind == "update" else 1)
+        if event[4] not in _OTHER_ROWS:
+            _, bitmaps = head_of(event)
+            at, end = bitmaps.start, bitmaps.stop
             form = b" ".join((self._series, columns, event[at:end]))
             change = replace(change, form=form, data=event[end : end + CONTENT_BYTES_MAX])
         last = self._changes[-1] if self._changes else None

@@ -11,8 +11,7 @@ from kingbus.archive.errors import DamagedError
 from kingbus.binlog import payload
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.payload import PayloadReader, is_whole
-from kingbus.binlog.table_map import uncompressed
-from kingbus.rows.row_counts import UNPACKED_BYTES_MAX
+from kingbus.binlog.table_map import UNPACKED_BYTES_MAX, uncompressed
 from kingbus.search.criteria import Criteria
 from kingbus.search.descriptions import Description, Tables
 from tests.support.binlog.row_events import event

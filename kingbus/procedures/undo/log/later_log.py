@@ -12,7 +12,7 @@ from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.spools import Run
-from kingbus.rows.row_counts import ROW_EVENTS
+from kingbus.rows.layout import ROW_EVENTS
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, INSERT, QUERIES, Statement, Table, statement_of

@@ -11,7 +11,7 @@ from kingbus.binlog.table_map import BODY_AT
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.log.spools import Run, Spool
-from kingbus.rows.row_counts import ROW_EVENTS
+from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, QUERIES, Statement, Table, statement_of
 from kingbus.texts import plain

@@ -1,0 +1,109 @@
+"""The layout of row events: what precedes the rows, and how long each column's values are.
+
+See `libs/mysql/binlog/event/rows_event.h` and `calc_field_size` of MySQL; MariaDB shares them.
+"""
+
+from functools import lru_cache
+from typing import Final, TypeAlias
+
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.header import EVENT_TYPE_AT, BytesLike
+from kingbus.binlog.table_map import BODY_AT, TRUNCATED, packed
+from kingbus.statements.statement import DELETE, INSERT, UPDATE
+
+ROW_EVENTS: Final[dict[int, str]] = {
+    EventType.WRITE_ROWS_V1: INSERT,
+    EventType.WRITE_ROWS: INSERT,
+    EventType.WRITE_ROWS_COMPRESSED_V1: INSERT,
+    EventType.WRITE_ROWS_COMPRESSED: INSERT,
+    EventType.UPDATE_ROWS_V1: UPDATE,
+    EventType.UPDATE_ROWS: UPDATE,
+    EventType.UPDATE_ROWS_COMPRESSED_V1: UPDATE,
+    EventType.UPDATE_ROWS_COMPRESSED: UPDATE,
+    EventType.PARTIAL_UPDATE_ROWS: UPDATE,
+    EventType.DELETE_ROWS_V1: DELETE,
+    EventType.DELETE_ROWS: DELETE,
+    EventType.DELETE_ROWS_COMPRESSED_V1: DELETE,
+    EventType.DELETE_ROWS_COMPRESSED: DELETE,
+}
+"""Event types with rows, and what they do to the rows."""
+COMPRESSED: Final = range(EventType.WRITE_ROWS_COMPRESSED_V1, EventType.DELETE_ROWS_COMPRESSED + 1)
+"""MariaDB's types, with `log_bin_compress`."""
+PARTIAL: Final = int(EventType.PARTIAL_UPDATE_ROWS)
+PARTIAL_JSON: Final = 1
+"""The option of a partial update after which come bits for the JSON columns."""
+_WITHOUT_EXTRA_DATA: Final = frozenset(
+    {EventType.WRITE_ROWS_V1, EventType.UPDATE_ROWS_V1, EventType.DELETE_ROWS_V1}
+    | {EventType.WRITE_ROWS_COMPRESSED_V1, EventType.UPDATE_ROWS_COMPRESSED_V1}
+    | {EventType.DELETE_ROWS_COMPRESSED_V1}
+)
+
+_FIXED: Final = {1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 6: 0, 8: 8, 9: 3, 10: 3, 13: 1, 14: 3}
+"""Bytes of a value, by the column's type: integers, floats and dates."""
+_TIMES: Final = {17: 4, 18: 5, 19: 3}
+"""TIMESTAMP2, DATETIME2 and TIME2, without their fractions."""
+_OLD_TIMES: Final = {7: (4, 5, 5, 6, 6, 7, 7), 11: (3, 4, 4, 5, 5, 5, 6), 12: (8, 6, 6, 7, 7, 7, 8)}
+"""TIMESTAMP, TIME and DATETIME by the digits of their fraction, in MariaDB 5.3's format."""
+_VARCHARS: Final = frozenset({15, 253, 141})
+_BLOBS: Final = frozenset({249, 250, 251, 252, 255, 245, 242, 140})
+"""The blobs, GEOMETRY, JSON, VECTOR and MariaDB's compressed blob; the metadata has the length of
+the length."""
+_BIT, _ENUM, _SET, _DECIMAL, _STRING = 16, 247, 248, 246, 254
+DIGIT_BYTES: Final = (0, 1, 1, 2, 2, 3, 3, 4, 4, 4)
+"""Bytes for this many digits of a decimal; nine take four bytes."""
+
+Size: TypeAlias = tuple[int, int]
+"""The bytes of a value, or else those of the length that precedes it; the other is 0."""
+
+
+def head_of(event: BytesLike) -> tuple[int, range]:
+    """Read the head of a row event: the number of columns, and the offsets of its bitmaps.
+
+    There is a bitmap for each image of a row. The range's step is their size, and the rows begin at
+    its stop, which a truncated event does not reach. Raises MalformedEventError.
+    """
+    type_, at = event[EVENT_TYPE_AT], BODY_AT
+    if type_ not in _WITHOUT_EXTRA_DATA:
+        extra = int.from_bytes(event[at : at + 2], "little")  # it counts its own two bytes
+        if extra < 2:
+            raise MalformedEventError(TRUNCATED)
+        at += extra
+    width, at = packed(event, at)
+    if not width:
+        raise MalformedEventError("a row event without columns")
+    size = (width + 7) // 8
+    return width, range(at, at + size * (2 if ROW_EVENTS[type_] == UPDATE else 1), size)
+
+
+def char_bytes(metadata: int) -> int:
+    """Tell the size of a CHAR or BINARY. Its two highest bits are inverted in those of the type."""
+    return ((metadata & 0x30) << 4 ^ 0x300) | metadata >> 8
+
+
+@lru_cache(maxsize=4096)
+def size_of(type_: int, metadata: int, digits: int = 0) -> Size:
+    """Tell how long a column's values are. Raises MalformedEventError.
+
+    `digits` are those of an old time's fraction, which a table map does not show.
+    """
+    second, first = divmod(metadata, 0x100)
+    if type_ in _FIXED:
+        return _FIXED[type_], 0
+    if type_ in _TIMES:
+        return _TIMES[type_] + (first + 1) // 2, 0
+    if type_ in _OLD_TIMES:
+        return _OLD_TIMES[type_][digits], 0
+    if type_ in _VARCHARS:
+        return 0, 2 if second else 1
+    if type_ in _BLOBS:
+        return 0, first
+    if type_ == _BIT:
+        return second + (first > 0), 0
+    if type_ == _DECIMAL:
+        return sum(part // 9 * 4 + DIGIT_BYTES[part % 9] for part in (first - second, second)), 0
+    if type_ in {_ENUM, _SET} or (type_ == _STRING and first in {_ENUM, _SET}):
+        return second, 0
+    if type_ == _STRING:
+        return 0, 2 if char_bytes(metadata) > 0xFF else 1
+    raise MalformedEventError(f"a column of the unknown type {type_}")
