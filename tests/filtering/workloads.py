@@ -4,6 +4,7 @@ import random
 from collections.abc import Iterator
 
 from tests.support.installations import MARIADB, Installation
+from tests.support.spelling import KEYWORDS, Speller
 
 MARKER = "zqsecret"
 TABLES = "shop.*,crm.customers"
@@ -11,7 +12,7 @@ TABLES = "shop.*,crm.customers"
 _COLUMNS = "(id INT PRIMARY KEY AUTO_INCREMENT, v LONGTEXT)"
 
 # Statements end with ";". {m} is the marker, {n} a new number, {own} and {other} are tables, and
-# {value} and {secret} are values for them.
+# {value} and {secret} are values for them. {k} is a name that is also a keyword.
 _SCHEMA = """
 CREATE DATABASE shop; CREATE DATABASE crm; CREATE DATABASE {m};
 CREATE TABLE shop.orders {columns}; CREATE TABLE crm.customers {columns};
@@ -100,6 +101,14 @@ _ANYWHERE = (
         f" crm._customers_{new} TO crm.customers; DROP TABLE crm._customers_{old}"
         for new, old in (("gho", "del"), ("new", "old"))
     ),
+    """USE shop; CREATE TABLE {k} {columns}; INSERT INTO {k} (v) VALUES ({value}); TRUNCATE {k};
+    ALTER TABLE {k} {long}ADD c INT; INSERT INTO {k} (c) VALUES (1); RENAME TABLE {k} TO t{n}""",
+    """USE {m}; CREATE TABLE {k} {columns}; INSERT INTO {k} (v) VALUES ({secret});
+    ALTER TABLE {k} {long}ADD {m} INT; DROP TABLE {k}""",
+    # MIXED logs rows for what it cannot repeat.
+    """SET binlog_format = MIXED; INSERT INTO {own} (v) VALUES (UUID());
+    INSERT INTO {other} (v) VALUES (CONCAT('{m}', UUID())); CREATE TABLE shop.t{n} {columns};
+    SET binlog_format = ROW""",
     "FLUSH BINARY LOGS",
 )
 _SINCE_57 = (
@@ -114,6 +123,8 @@ _SINCE_80 = (
     REVOKE {m}{n} FROM {m}; DROP USER {m}; DROP ROLE {m}{n}""",
 )
 _MARIADB = (
+    """SET sql_mode = MSSQL; CREATE TABLE [shop].[t{n}] ([a]]'] INT);
+    CREATE TABLE [crm].[{m}{n}] (i INT); SET sql_mode = DEFAULT""",
     (
         "CREATE SEQUENCE shop.s{n} NOCACHE; CREATE SEQUENCE {m}.s{n};"
         "SELECT NEXTVAL({m}.s{n}), NEXTVAL(shop.s{n}); DROP SEQUENCE {m}.s{n}, shop.s{n}"
@@ -130,6 +141,7 @@ _REFUSED = (
         "SET binlog_format = ROW"
     ),
     "SET binlog_format = STATEMENT; DELETE FROM {own} WHERE v = '{m}'; SET binlog_format = ROW",
+    "SET binlog_format = MIXED; DELETE FROM {own} WHERE v = '{m}'; SET binlog_format = ROW",
     "CREATE TABLE IF NOT EXISTS shop.skipped LIKE {m}.orders",
     "CREATE TABLE {m}.t{n} {columns}; RENAME TABLE {m}.t{n} TO shop.skipped",
 )
@@ -140,6 +152,7 @@ class Workload:
 
     def __init__(self, seed: int, installation: Installation) -> None:
         self._random = random.Random(seed)
+        self._speller = Speller(seed)
         self._count = 0
         self._steps = list(_ANYWHERE)
         self._switches = ["binlog_rows_query_log_events"]
@@ -186,7 +199,9 @@ class Workload:
         own = choice(("shop.orders", "crm.customers"))
         other = choice((f"{MARKER}.orders", f"crm.{MARKER}", "crm.customers2"))
         value, secret = (f"REPEAT('{word}', {choice(sizes)})" for word in ("visible", MARKER))
-        return step.format(
+        statements = step.format(
+            k=self._speller.chance.choice(KEYWORDS),
+            long="".join(f"ADD filler_{number} INT, " for number in range(80)),
             m=MARKER,
             n=self._count,
             columns=_COLUMNS,
@@ -197,3 +212,4 @@ class Workload:
             mine=f"INSERT INTO {own} (v) VALUES ({value}), ('{self._count}')",
             theirs=f"INSERT INTO {other} (v) VALUES ({secret}), ('{MARKER}')",
         ).split(";")
+        return list(map(self._speller.spell, statements))

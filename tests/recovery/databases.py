@@ -34,11 +34,11 @@ class Database:
         if self.is_mariadb:
             self.run("STOP SLAVE", "RESET SLAVE ALL", "DROP DATABASE IF EXISTS shop")
             self.run("RESET MASTER", "SET GLOBAL gtid_slave_pos = ''")
-            self.run(f"SET GLOBAL binlog_format = {binlog_format}")
-            self.run(f"SET SESSION binlog_format = {binlog_format}")
         else:
             self.run("STOP REPLICA", "RESET REPLICA ALL", "DROP DATABASE IF EXISTS shop")
             self.run("RESET BINARY LOGS AND GTIDS")
+        self.run(f"SET GLOBAL binlog_format = {binlog_format}")
+        self.run(f"SET SESSION binlog_format = {binlog_format}")
 
     def run(self, *statements: str) -> None:
         for statement in statements:

@@ -6,7 +6,7 @@ Transactions go by their numbers, from 1, which are also those of their GTIDs.
 import random
 from dataclasses import dataclass, replace
 
-from tests.recovery.workloads import MISTAKES, REACHES, TABLES, Application, Transaction, clicks
+from tests.recovery.workloads import MISTAKES, REACHES, Application, Transaction, clicks
 from tests.support.log_forms import (
     AS_THEY_COME,
     LARGE_ENTRIES,
@@ -14,6 +14,7 @@ from tests.support.log_forms import (
     RUN_TRANSACTIONS,
     form_of,
 )
+from tests.support.spelling import Speller
 
 _FLAVORS = (("mysql", "ROW"), ("mariadb", "ROW"), ("mariadb", "ROW"), ("mariadb", "MIXED"))
 _BACKUPS = ("sound", "cut off", "of a replica", "without GTIDs")
@@ -30,6 +31,8 @@ class Incident:
     rotations: frozenset[int]
     """The source begins a new file after each of these."""
     mistake: int
+    kind: str
+    """The verb of the mistake."""
     reach: str
     backup: str
     backed_up: int
@@ -51,11 +54,15 @@ class Incident:
         """Whatever the seed says."""
         draw = random.Random(seed)
         flavor, binlog_format = draw.choice(_FLAVORS)
-        application, reach = Application(draw), draw.choice(REACHES)
+        speller = Speller(seed)
+        if flavor == "mysql" and speller.chance.random() < 0.3:
+            binlog_format = "MIXED"
+        application, reach = Application(draw, speller), draw.choice(REACHES)
         written = application.install() + application.work(draw.randrange(10))
         backed_up = len(written)
         written += application.work(draw.randrange(12))
-        written.append(application.err(draw.choice(MISTAKES), draw.choice(TABLES), reach))
+        kind = draw.choice(MISTAKES)
+        written.append(application.err(kind, draw.choice(application.tables), reach))
         mistake = len(written)
         written += application.work(draw.randrange(2, 20))
         leaves_out = draw.random() < 0.55
@@ -72,9 +79,10 @@ class Incident:
             seed=seed,
             flavor=flavor,
             binlog_format=binlog_format,
-            transactions=tuple(written),
+            transactions=tuple(map(application.spelled, written)),
             rotations=frozenset(draw.sample(range(1, len(written) + 1), draw.randrange(3))),
             mistake=mistake,
+            kind=kind,
             reach=reach,
             backup=backup,
             backed_up=backed_up,
@@ -129,10 +137,9 @@ class Incident:
         return any(each.rows & mistake.rows for each in later)
 
     def __str__(self) -> str:
-        kind = self.transactions[self.mistake - 1].statements[0].split()[0]
         gtids = " without GTIDs" * (self.backup == "of a replica" and not self.has_gtids)
         options = ["--without"] * self.leaves_out + [f"--{self.end}"] * bool(self.end)
         return (
-            f"{self.flavor} {self.binlog_format}, {kind} {self.table}, then {self.reach}, "
+            f"{self.flavor} {self.binlog_format}, {self.kind} {self.table}, then {self.reach}, "
             f"backup {self.backup}{gtids}, {' '.join(options)}, {self.form}"
         )

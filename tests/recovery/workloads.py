@@ -6,10 +6,11 @@ changes them: a statement that changes no row is in no log, so no recovery could
 
 import itertools
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-KEYED, KEYLESS = ("orders", "stock"), "visits"
-TABLES = (*KEYED, KEYLESS)
+from tests.support.spelling import KEYWORDS, Speller
+
+KEYLESS = "visits"
 MISTAKES = ("DROP", "TRUNCATE", "DELETE", "UPDATE", "ALTER")
 REACHES = ("other tables", "other rows", "its rows")
 """What the transactions after the mistake may touch."""
@@ -30,19 +31,21 @@ class Transaction:
 class Application:
     """Draws one transaction after the other, and knows which rows the source has by then."""
 
-    def __init__(self, draw: random.Random) -> None:
+    def __init__(self, draw: random.Random, speller: Speller) -> None:
+        self.tables = (*speller.chance.sample(("orders", *KEYWORDS), 2), KEYLESS)
+        self._speller = speller
         self._draw = draw
         self._numbers = itertools.count(1)
         self._keys: dict[str, list[int]] = {}
         self._columns: dict[str, list[str]] = {}
-        self._tables = list(TABLES)
+        self._tables = list(self.tables)
         self._spared: frozenset[tuple[str, int]] = frozenset()
         self._wanted: frozenset[tuple[str, int]] = frozenset()
 
     def install(self) -> list[Transaction]:
         """The schema, and some rows in each table."""
-        made = [Transaction(statements=("CREATE DATABASE shop",), is_ddl=True)]
-        for table in TABLES:
+        made = [Transaction(statements=("CREATE DATABASE shop", "USE shop"), is_ddl=True)]
+        for table in self.tables:
             made.append(self._create(table))
             made.append(_joined([self._insert(table) for _ in range(8)]))
         return made
@@ -59,10 +62,10 @@ class Application:
             limit = sorted(keys)[len(keys) // 2]
             hit, where = [key for key in keys if key <= limit], f" WHERE id <= {limit}"
         statement = {
-            "DROP": f"DROP TABLE shop.{table}",
-            "TRUNCATE": f"TRUNCATE TABLE shop.{table}",
-            "DELETE": f"DELETE FROM shop.{table}{where}",
-            "UPDATE": f"UPDATE shop.{table} SET state = 'mistaken'{where}",
+            "DROP": f"DROP TABLE {self._named(table)}",
+            "TRUNCATE": f"TRUNCATE TABLE {self._named(table)}",
+            "DELETE": f"DELETE FROM {self._named(table)}{where}",
+            "UPDATE": f"UPDATE {self._named(table)} SET state = 'mistaken'{where}",
         }.get(kind) or self._alter(table)
         if kind == "DROP":
             del self._keys[table]
@@ -82,14 +85,22 @@ class Application:
             is_ddl=kind not in {"DELETE", "UPDATE"},
         )
 
+    def _named(self, table: str) -> str:
+        return self._speller.chance.choice((table, table, f"shop.{table}", f"`{table}`"))
+
+    def spelled(self, transaction: Transaction) -> Transaction:
+        """Add comments to its statements."""
+        statements = tuple(map(self._speller.spell, transaction.statements))
+        return replace(transaction, statements=statements)
+
     def _alter(self, table: str) -> str:
         if self._draw.random() < 0.6:
             column = self._draw.choice(_COLUMNS)
             self._columns[table].remove(column)
-            return f"ALTER TABLE shop.{table} DROP COLUMN {column}"
+            return f"ALTER TABLE {self._named(table)} DROP COLUMN {column}"
         self._columns[table].append("extra")
         place = self._draw.choice(("", " AFTER amount"))
-        return f"ALTER TABLE shop.{table} ADD COLUMN extra VARCHAR(20){place}"
+        return f"ALTER TABLE {self._named(table)} ADD COLUMN extra VARCHAR(20){place}"
 
     def _transaction(self) -> Transaction:
         tables = self._draw.choices(self._tables, k=self._draw.choice((1, 1, 1, 2, 3)))
@@ -102,7 +113,7 @@ class Application:
         self._keys[table], self._columns[table] = [], list(_COLUMNS)
         key = "NOT NULL" if table == KEYLESS else "PRIMARY KEY"
         texts = ", ".join(f"{name} VARCHAR(20)" for name in _COLUMNS)
-        statement = f"CREATE TABLE shop.{table} (id INT {key}, amount INT, {texts})"
+        statement = f"CREATE TABLE {self._named(table)} (id INT {key}, amount INT, {texts})"
         return Transaction(statements=(statement,), tables=frozenset({table}), is_ddl=True)
 
     def _change(self, table: str) -> Transaction:
@@ -113,10 +124,10 @@ class Application:
         key, number = self._draw.choice(keys), next(self._numbers)
         if kind == "delete":
             self._keys[table].remove(key)
-            return _on_row(table, key, f"DELETE FROM shop.{table} WHERE id = {key}")
+            return _on_row(table, key, f"DELETE FROM {self._named(table)} WHERE id = {key}")
         column = self._draw.choice(self._columns[table])
         change = f"amount = amount + {number}" if kind == "add" else f"{column} = 'v{number}'"
-        return _on_row(table, key, f"UPDATE shop.{table} SET {change} WHERE id = {key}")
+        return _on_row(table, key, f"UPDATE {self._named(table)} SET {change} WHERE id = {key}")
 
     def _insert(self, table: str) -> Transaction:
         key = number = next(self._numbers)
@@ -130,7 +141,7 @@ class Application:
         return _on_row(
             table,
             key,
-            f"INSERT INTO shop.{table} (id, amount, {', '.join(columns)})"
+            f"INSERT INTO {self._named(table)} (id, amount, {', '.join(columns)})"
             f" VALUES ({key}, {number}, {values})",
         )
 

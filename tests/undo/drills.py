@@ -24,20 +24,23 @@ from tests.support.log_forms import (
     wait_stored,
 )
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
+from tests.support.spelling import KEYWORDS, Speller
 from tests.support.world import World
 from tests.undo.columns import Types
 from tests.undo.tables import DISPUTED, Table
 
 UNDONE, REFUSED = "undone", "refused"
-_MUST_REFUSE = ("changed", "ddl", "statement", "minimal", "altered")
-_MAY_REFUSE = ("twins", "noblob")
+_MUST_REFUSE = ("changed", "ddl", "statement", "minimal", "altered", "called")
+_MAY_REFUSE = ("twins", "noblob", "mixed", "mixed later")
 _KEYLESS = ("no key", "twins")
 CASES = (*["busy", "quiet"] * 7, *["no key", "changed"] * 2, *_MUST_REFUSE, *_MAY_REFUSE)
 _LOGGING = {
     "statement": "binlog_format = STATEMENT",
+    "mixed": "binlog_format = MIXED",
     "minimal": "binlog_row_image = MINIMAL",
     "noblob": "binlog_row_image = NOBLOB",
 }
+_ADVICE = {"changed": "--skip-changed", "called": "--values-only", "mixed later": "--values-only"}
 _SESSION = "SET sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO', time_zone = '+00:00'"
 _MODES = "DEFAULT", "'TRADITIONAL'", "'ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH'"
 _CONCURRENT_WRITES = 40
@@ -83,6 +86,8 @@ class Drill:
         self._schema = f"drill{seed}"
         self._gtids: list[str] = []
         self._said = ""
+        self._speller = Speller(seed)
+        names = [self._speller.chance.choice(("orders", *KEYWORDS)), "`order`", "`é ``%s.x`"]
         types = Types(chance, stage.charsets, is_mariadb=stage.is_mariadb)
         self._tables = [
             Table(
@@ -92,7 +97,7 @@ class Drill:
                 has_key=self.case not in _KEYLESS,
                 can_hide=stage.is_recent,
             )
-            for name in chance.sample(["orders", "`order`", "`é ``%s.x`"], chance.randint(1, 3))
+            for name in chance.sample(names, chance.randint(1, 3))
         ]
 
     def perform(self) -> str:
@@ -127,9 +132,9 @@ class Drill:
             stage.source.execute(self.script[-1])
 
     def _on_source(self, statements: Iterable[str]) -> None:
-        for each in statements:
-            self.script.append(each)
-            _run(self._source, each)
+        for statement in map(self._speller.spell, statements):
+            self.script.append(statement)
+            _run(self._source, statement)
 
     def _on_both(self, statements: Iterable[str]) -> None:
         for each in [_now(), *statements]:
@@ -168,6 +173,10 @@ class Drill:
             wrong = [f"TRUNCATE {table.name}"]
         elif self.case == "altered":
             wrong, later = [table.wrong_update()], [self._alteration(table)]
+        elif self.case == "called":
+            wrong, later = [table.wrong_update()], self._call(table)
+        elif self.case == "mixed later":
+            wrong, later = [table.wrong_update()], ["SET binlog_format = MIXED", *self._work(4)]
         self._commit_wrongly(wrong)
         self._on_source(["SET binlog_format = ROW, binlog_row_image = FULL"])
         wanted = len(self._gtids) + chance.choice([1, 1, 2, 4])
@@ -180,13 +189,24 @@ class Drill:
         for each in self._work(RUN_TRANSACTIONS if self._form == LONG_RUNS else 0):
             self._on_both([each])
             pace()
-        self._on_both(later)
+        self._on_both([*later, "SET binlog_format = ROW"])
         chance.shuffle(self._gtids)
 
     def _alteration(self, table: Table) -> str:
         """Only the first one shows in the column types of a row event."""
         changes = "ADD extra INT FIRST", "MODIFY price INT UNSIGNED NOT NULL AFTER visits"
-        return f"ALTER TABLE {table.name} {self._chance.choice(changes)}"
+        comment = "long " * self._speller.chance.choice((1, 300))
+        return f"ALTER TABLE {table.name} COMMENT '{comment}', {self._chance.choice(changes)}"
+
+    def _call(self, table: Table) -> list[str]:
+        """Change a row by a statement that does not name its table."""
+        function = f"{self._schema}.visit"
+        change = f"UPDATE {table.name} SET visits = visits + 1 WHERE id = {DISPUTED}"
+        return [
+            f"CREATE FUNCTION {function}() RETURNS INT DETERMINISTIC BEGIN {change}; RETURN 1; END",
+            "SET binlog_format = STATEMENT",
+            f"DO {function}()",
+        ]
 
     def _undo(self, *options: str) -> bool:
         words = "recover", "undo", *self._gtids, "--target", self._stage.target, *options
@@ -230,7 +250,7 @@ class Drill:
         else:
             assert self.case in _MUST_REFUSE + _MAY_REFUSE, f"refused without cause; {self._said}"
             self._expect(damaged, "refused, but changed")
-            advice = "--skip-changed" if self.case == "changed" else "recover run"
+            advice = _ADVICE.get(self.case, "recover run")
             assert advice in self._said, f"no word of {advice}; {self._said}"
         options = ["--apply"] if is_undone else ["--apply", "--skip-changed"]
         if self.case == "changed":
