@@ -67,7 +67,7 @@ class RelayFailover:
 
     def _turn(self) -> str | None:
         found = self._compare()
-        before, self._missing = self._missing, found["missing_gtid_set"]
+        before, self._missing = self._missing, found["missing_gtid_set"] or ""
         if _is_due(found, before=before):
             try:
                 # The relay may have taken it by itself, or the request is repeated.
