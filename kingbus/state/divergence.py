@@ -1,6 +1,6 @@
 """Sources whose history differs from what was stored from them, until an operator decides.
 
-Part of the relay state, so all nodes agree on it. `source/choice/history.py` finds the differences.
+Part of the relay state, so all nodes agree on it. `source.choice` finds the differences.
 """
 
 from collections.abc import Iterable

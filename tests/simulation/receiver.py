@@ -22,7 +22,8 @@ from kingbus.pb.command_pb2 import Command, ReceiverSession
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.servers.server_info import plan_session
 from kingbus.servers.wire.commands import by_gtid
-from kingbus.source.choice.history import differing, lost_by
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.history import differing
 from kingbus.state.command import encode
 from tests.simulation.source import Connection
 from tests.support.decisions import as_source
@@ -84,7 +85,7 @@ class Receiver:
         assert state.source_config is not None
         plan = plan_session(state, state.source_config, info, new_epoch=self._new_epoch)
         if not self._fits():
-            lost = lost_by(info, state.executed, state.source)
+            lost = sets_of(info).lost_by(state.executed, state.source)
             if lost and state.differing.against(info.server_uuid) is not None:
                 return
             if lost:

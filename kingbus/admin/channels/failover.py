@@ -40,7 +40,7 @@ from kingbus.servers.server_info import (
 )
 from kingbus.source.choice.candidates import Compared, seconds_to_wait
 from kingbus.source.choice.decision import UNCOMPARED, Context, Decision, Former, suspects_of
-from kingbus.source.choice.history import never_received
+from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.inquiry import Examined, Login
 from kingbus.source.choice.records import choice_after
 from kingbus.source.monitor.group_role import better_members, fixed_role
@@ -264,7 +264,9 @@ class SourceFailover:
         """What an operator has accepted to lose."""
         if former is None or former.info is None or (info.group is not None and info.group.role):
             return []
-        left = never_received(former.info, self._relay.state.executed.union(info.gtid_executed))
+        left = sets_of(former.info).never_received(
+            self._relay.state.executed.union(info.gtid_executed)
+        )
         return (
             [f"{former.address} has transactions that the relay never received: {left}"]
             if left

@@ -18,13 +18,8 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import POSITION, SourceInfo
 from kingbus.source.choice.candidates import ASK_SECONDS_MAX, SourceCheckError
 from kingbus.source.choice.decision import Context, can_give_up, missing_at
-from kingbus.source.choice.history import (
-    HistoryDiffersError,
-    gap_behind,
-    is_stray,
-    lost_in,
-    purged_gap,
-)
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.history import HistoryDiffersError, is_stray, lost_in
 from kingbus.source.choice.inquiry import Examined, Login
 from kingbus.source.choice.proof import fingerprints_of
 from kingbus.source.choice.records import SourceRecords
@@ -192,7 +187,7 @@ class SourceGaps:
             raise SourceRefusedError(str(error), hint=error.hint) from error
         if info.server_uuid.lower() != differs.source_uuid:
             raise ConflictError(f"{address} is another server now", hint="kingbus source start")
-        gap = gap_behind(info, self._relay.state.executed)
+        gap = sets_of(info).gap_behind(self._relay.state.executed)
         if not gap:
             raise ConflictError(
                 f"{address} has not written more than the relay has yet, so a replica with the "
@@ -257,7 +252,7 @@ class SourceGaps:
 
     def _gap_at(self, info: SourceInfo) -> GtidSet:
         state, needed = self._relay.state, self._receiver.inquiry.needed()
-        return purged_gap(info, state.executed, state.before_start, needed)
+        return sets_of(info).purged_gap(state.executed, state.before_start, needed)
 
     async def _purger(self, stored: SourceConfig, password: str, gtids: GtidSet) -> SourceInfo:
         """The server that has this gap; the source if none has.

@@ -3,7 +3,8 @@
 | module | contains |
 |---|---|
 | `decision` | whether a server is pulled from: the only module that decides it |
-| `history`, `content` | its inputs: GTID sets and transactions |
+| `flavors/`, `content` | its inputs: GTID sets and transactions |
+| `history` | the record of a history that differs, and its remedies |
 | `inquiry`, `proof`, `samples` | ask a server until there is a decision; compare transactions |
 | `candidates` | decides for a server that an operator names |
 | `records` | the chosen source and differing histories, in the log |

@@ -24,7 +24,7 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import ANSWER_SECONDS, SourceInfo, unanswered, warnings_of
 from kingbus.servers.wire.clear_login import SEND_PASSWORD, PasswordWithheldError
 from kingbus.source.choice.decision import UNCOMPARED, Context, missing_at, wrong_settings
-from kingbus.source.choice.history import never_received
+from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.inquiry import Examined, Inquiry, Login, until_ready
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.choice.samples import find_stored
@@ -129,7 +129,7 @@ def compared(examined: Examined) -> Compared:
         server_uuid=info.server_uuid,
         is_replica=report.is_attached,
         missing=missing_at(known, info),
-        extra=never_received(info, known.executed.union(known.before_start)),
+        extra=sets_of(info).never_received(known.executed.union(known.before_start)),
     )
     if decision.pulls:
         return replace(found, reason="; ".join(warnings_of(info)), seconds_behind=0)

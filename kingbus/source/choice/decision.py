@@ -13,7 +13,7 @@ from functools import cached_property
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, Position, is_key, split_key
+from kingbus.binlog.mariadb_gtid import MYSQL, Position
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import members_of, reason_to_leave
@@ -28,19 +28,14 @@ from kingbus.servers.server_info import (
     start_set,
     starts_now,
 )
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.flavors.server_sets import own_of
 from kingbus.source.choice.history import (
     EMPTIED,
     HISTORY_DIFFERS,
     differing,
-    has_written,
-    lacking,
-    lost_by,
-    never_received,
-    own_of,
-    purged_gap,
     record_of_loss,
     remedies,
-    skipped,
 )
 from kingbus.state.choice import (
     FAILOVER,
@@ -292,19 +287,12 @@ def is_on_purpose(known: Known) -> bool:
 
 
 def missing_at(known: Known, info: SourceInfo) -> GtidSet:
-    """What a server must have to be the source, and lacks.
-
-    MariaDB itself ignores a domain that it has never heard of. For a new source that means that
-    it has missed all of another server's writes, if each server has a domain of its own.
-    """
-    found = lacking(info, known.needed, known.source, known.position)
-    if info.flavor != MARIADB or is_present(info, known.source):
+    """What a server must have to be the source, and lacks."""
+    sets = sets_of(info)
+    found = sets.lacking(known.needed, known.source, known.position)
+    if is_present(info, known.source):
         return found
-    if not info.is_galera:
-        found.update(skipped(info, known.needed.subtract(known.purged)))
-    unknown = known.live_domains - {*Position.of(info.gtid_executed).last, *info.applied.last}
-    keys = {key for key in known.needed.uuids() if is_key(key) and split_key(key)[0] in unknown}
-    return found.union(known.needed.only(keys))
+    return found.union(sets.overlooked(known.needed, known.purged, known.live_domains))
 
 
 def suspects_of(known: Known, info: SourceInfo) -> GtidSet:
@@ -313,7 +301,11 @@ def suspects_of(known: Known, info: SourceInfo) -> GtidSet:
     """
     if known.is_empty or is_present(info, known.source) or info.is_galera:
         return GtidSet()
-    extra = never_received(info, known.executed.union(known.before_start)).subtract(known.accepted)
+    extra = (
+        sets_of(info)
+        .never_received(known.executed.union(known.before_start))
+        .subtract(known.accepted)
+    )
     found = extra.only(extra.uuids() - known.executed.uuids())
     for uuid in (info.server_uuid, *(each.server_uuid for each in known.choice.retired)):
         if known.source is None or uuid != known.source.source_uuid:
@@ -329,7 +321,7 @@ class _Case:
     ) -> None:
         self.known, self.report, self.info, self.context = known, report, info, context
         self.choice, self.address = known.choice, report.address
-        self.uuid = info.server_uuid.lower()
+        self.uuid, self.sets = info.server_uuid.lower(), sets_of(info)
         self.proof = report.proof or Proof()
         self.by_position = known.config.mode == POSITION
         self.has_sets = not (self.by_position or known.is_empty)
@@ -357,17 +349,14 @@ class _Case:
 
     @cached_property
     def is_past(self) -> bool:
-        """Whether a MariaDB server is at the relay's position, and lacks only earlier ones."""
-        known, info = self.known, self.info
-        if info.flavor != MARIADB or lacking(info, self.needed, known.source, known.position):
-            return False
-        return skipped(info, self.needed).contains(self.lacks)
+        """Whether it is at the relay's position, and lacks only earlier transactions."""
+        return self.sets.is_past(self.lacks, self.needed, self.known.source, self.known.position)
 
     @cached_property
     def lost(self) -> GtidSet:
         if not self.has_sets:
             return GtidSet()
-        return lost_by(self.info, self.needed, self.known.source, self.known.position)
+        return self.sets.lost_by(self.needed, self.known.source, self.known.position)
 
     @cached_property
     def written(self) -> GtidSet:
@@ -375,7 +364,7 @@ class _Case:
         if not self.has_sets:
             return GtidSet()
         had = self.known.executed.union(self.known.before_start)
-        return has_written(self.info, had).subtract(self.known.accepted)
+        return self.sets.has_written(had).subtract(self.known.accepted)
 
     @cached_property
     def is_promoted(self) -> bool:
@@ -474,11 +463,7 @@ class _Case:
     def left_at(self, other: SourceInfo) -> GtidSet:
         """What another server has, and neither the relay nor this one."""
         had = self.known.executed.union(self.known.before_start).union(self.info.gtid_executed)
-        return never_received(other, had).union(other.gtid_owned.subtract(had))
-
-    def named(self, gtids: GtidSet) -> str:
-        """For a message. MariaDB reports only the last number of each server, not the first."""
-        return f"up to {Position.of(gtids)}" if self.info.flavor == MARIADB else str(gtids)
+        return sets_of(other).never_received(had).union(other.gtid_owned.subtract(had))
 
     @property
     def failover(self) -> str:
@@ -547,12 +532,12 @@ def _second_writer(case: _Case) -> Ruling | None:
     if case.retired is not None:
         return Ruling(
             f"{case.address} is a second writer: it was replaced as the source, and has committed "
-            f"transactions that no replica gets: {case.named(case.stranded)}",
+            f"transactions that no replica gets: {case.sets.named(case.stranded)}",
             f"Stop its writes at once, at {case.address}: `{stop}`",
         )
     return Ruling(
         f"{case.address} is a second writer: it takes writes beside the source, and has committed "
-        f"transactions that no replica gets: {case.named(case.stranded)}",
+        f"transactions that no replica gets: {case.sets.named(case.stranded)}",
         f"If it is the primary now, make the source read-only (`{stop}`), and: `{case.failover}`. "
         f"Otherwise stop its writes with the same statement at {case.address}, or start the "
         "source's replication from it",
@@ -564,14 +549,14 @@ def _stranded(case: _Case) -> Ruling | None:
         return None
     return Ruling(
         f"{case.address}, a former source, has transactions that no replica has: "
-        f"{case.named(case.stranded)}",
+        f"{case.sets.named(case.stranded)}",
         "Read them from its binary log, repeat at the source what matters, and rebuild it. Or "
         f"stop watching it: `kingbus source forget {shell_word(case.address)}`",
     )
 
 
 def _filtered(case: _Case) -> Ruling | None:
-    key = replica_key("" if case.info.flavor == MARIADB else case.uuid, case.info.server_id)
+    key = replica_key(case.sets.replica_uuid, case.info.server_id)
     user = filtered_as(case.choice, key)
     # A client that gives the source's id as its own must not stop the receiver.
     if not user or is_present(case.info, case.known.source):
@@ -590,13 +575,13 @@ def _ahead(case: _Case) -> Ruling | None:
         return None
     if former.info is None or not former.info.read_only or case.is_twin:
         return None
-    extra = never_received(case.info, case.known.executed.union(case.known.before_start))
+    extra = case.sets.never_received(case.known.executed.union(case.known.before_start))
     extra = extra.subtract(own_of(case.info, extra)).subtract(former.info.gtid_executed)
     if not extra:
         return None
     return Ruling(
         f"{case.address} has transactions that the read-only source does not get: "
-        f"{case.named(extra)}",
+        f"{case.sets.named(extra)}",
         f"Fail over to the server that wrote them, or to this one: `{case.failover}`",
     )
 
@@ -641,19 +626,10 @@ def _gap(case: _Case) -> Ruling | None:
     before = case.known.before_start
     if case.known.is_empty and starts_now(case.known.config):
         before = info.gtid_executed
-    missing = GtidSet() if case.by_position else purged_gap(info, had, before, case.needed)
+    missing = GtidSet() if case.by_position else case.sets.purged_gap(had, before, case.needed)
     if not missing:
         return None
-    named: object = missing
-    if info.flavor == MARIADB:
-        named, position = (
-            Position.of(missing),
-            str(case.known.position or Position.of(had)) or "nothing",
-        )
-        text = f"up to {named}, which the relay lacks: it has up to {position}"
-    else:
-        why = f"; with {info.unlogged}=OFF it never logged what it applied" * bool(info.unlogged)
-        text = f"that the relay lacks: {missing}{why}"
+    text, named = case.sets.describe_gap(missing, had, case.known.position)
     return Ruling(
         f"the source has purged transactions {text}",
         "Pull from a source that still has them, or accept that they are lost to every replica "
@@ -678,7 +654,7 @@ def _stray(case: _Case) -> Ruling | None:
             "does not replicate, so it will not get them. Let it replicate them from the relay "
             f"(`kingbus replica sql`), and detach it again.{_unhindered(case)}"
         )
-    if case.info.flavor != MARIADB:
+    if case.sets.takes_empty_transactions:
         way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
     return Ruling(
         f"the relay has transactions that the source lacks: {case.lacks}",
@@ -709,15 +685,12 @@ def _obstacle(case: _Case) -> str:
             "from the archive, rebuild it from a replica, or choose another server "
             "(`kingbus source candidates`)."
         )
-    if case.info.flavor == MARIADB:
-        # A MariaDB source sends only what follows the relay's position in its own log.
-        had = case.known.executed.union(case.known.before_start).union(case.known.accepted)
-        more = Position.of(never_received(case.info, had))
-        if more.last.keys() & Position.of(case.lacks).last.keys():
-            return (
-                f"It has others in their place, up to {more}, which no replica would get if it "
-                "took them now. Choose another server (`kingbus source candidates`)."
-            )
+    had = case.known.executed.union(case.known.before_start).union(case.known.accepted)
+    if more := case.sets.in_place_of(case.lacks, had):
+        return (
+            f"It has others in their place, {case.sets.named(more)}, which no replica would get if "
+            "it took them now. Choose another server (`kingbus source candidates`)."
+        )
     return ""
 
 
@@ -778,10 +751,9 @@ def _errant(case: _Case) -> Ruling | None:
         errant = errant.union(written_by(case.uuid, suspects_of(case.known, case.info)))
     if not errant:
         return None
-    effect = "never get them" if case.info.flavor == MARIADB else "apply them too late"
     return Ruling(
         f"{case.address} has errant transactions, which did not come from the source: {errant}. "
-        f"Replicas would {effect}, and might differ from it",
+        f"Replicas would {case.sets.errant_effect}, and might differ from it",
         "Choose another server (`kingbus source candidates`), or rebuild this one. If its binary "
         f"log shows that they do no harm: `kingbus source failover --to "
         f"{shell_word(case.address)} --accept-errant {errant}`",

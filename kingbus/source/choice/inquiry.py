@@ -45,7 +45,8 @@ from kingbus.source.choice.decision import (
     ServerReport,
     decide,
 )
-from kingbus.source.choice.history import has_written, with_applied
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.flavors.mariadb import with_applied
 from kingbus.source.choice.mode_change import check_change
 from kingbus.source.choice.proof import Prover
 from kingbus.source.choice.records import SourceRecords
@@ -406,7 +407,7 @@ class Inquiry:
             return False
         if info.replication != "unseen" or info.read_only:
             return True
-        if has_written(info, self._relay.state.executed):
+        if sets_of(info).has_written(self._relay.state.executed):
             return False
         # It may just have been promoted, and the relay have all that it wrote since.
         if self._attached_now is not None:

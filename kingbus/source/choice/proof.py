@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 import trio
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import MARIADB, Position
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.binlog.mariadb_order import server_ends
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Fingerprint
@@ -29,16 +29,9 @@ from kingbus.source.choice.content import (
     is_another,
 )
 from kingbus.source.choice.decision import Known, Proof, suspects_of
-from kingbus.source.choice.history import (
-    ENDS_MAX,
-    ends_of,
-    has_in_files,
-    lost_by,
-    lost_in,
-    never_received,
-    own_ends,
-    own_of,
-)
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.flavors.server_sets import ENDS_MAX
+from kingbus.source.choice.history import ends_of, lost_in
 from kingbus.source.choice.samples import (
     Shown,
     Stored,
@@ -77,6 +70,7 @@ class Prover:
         self._relay = relay
         self._known = known
         self._info = info
+        self._sets = sets_of(info)
         self._reach = reach
         self._server_id = server_id
         self._left_out = left_out_at(known.choice, info.server_uuid)
@@ -86,7 +80,7 @@ class Prover:
     async def run(self) -> None:
         """Set `proof`. Raises as a connection does if the server could not be asked."""
         known, info = self._known, self._info
-        if lost := lost_by(info, known.needed, known.source, known.position):
+        if lost := self._sets.lost_by(known.needed, known.source, known.position):
             self.proof = Proof()
             with self._searching():
                 await self._find_replaced(lost)
@@ -99,7 +93,7 @@ class Prover:
         # A replica of a source that was put back may have the first of its new transactions, and
         # the later ones from the relay.
         rewritten = [gtid for each in known.differing.values() for gtid in ends_of(lost_in(each))]
-        for gtid in (*own_ends(info, known.needed), *rewritten[:ENDS_MAX]):
+        for gtid in (*self._sets.own_ends(known.needed), *rewritten[:ENDS_MAX]):
             if found.has_fault:
                 break
             stored = await find_stored(self._relay, *gtid)
@@ -117,24 +111,21 @@ class Prover:
     async def _has_applied(self) -> bool:
         for gtid in ends_of(self._left_out)[:2]:
             stored = await find_stored(self._relay, *gtid)
-            if stored and self._left_out.contains_gtid(*gtid) and has_in_files(gtid, self._info):
+            if stored and self._left_out.contains_gtid(*gtid) and self._sets.has_in_files(gtid):
                 theirs = (await self._shown(stored[0])).sample
                 return theirs is not None and not theirs.is_empty
         return False
 
     async def _errant_before_own(self) -> GtidSet:
-        """What a MariaDB server wrote before those of its transactions that the relay has.
-
-        These may have come through one of its replicas. Their higher numbers then hide the others.
-        """
-        known, info, found = self._known, self._info, GtidSet()
-        if info.flavor != MARIADB or info.is_galera:
+        """What the server wrote before those of its transactions that the relay has."""
+        known, found = self._known, GtidSet()
+        hiding = self._sets.hiding_earlier(known.executed)
+        if not hiding:
             return found
         had = known.executed.union(known.accepted)
         start = Position.of(before_files(self._relay.state))
-        firsts = {key: first for key, _, first, _ in own_of(info, known.executed).runs()}
-        for key, first in list(firsts.items())[:ENDS_MAX]:
-            stored = await find_stored(self._relay, key, "", first) if first > 1 else None
+        for key, tag, first in hiding:
+            stored = await find_stored(self._relay, key, tag, first)
             if stored is None or not self._counts(stored[0]):
                 continue
             shown = await self._shown(stored[0])
@@ -147,7 +138,7 @@ class Prover:
         """A lost transaction that the server has. The relay's files no longer show those."""
         for fingerprint in self._known.choice.abandoned:
             lost = TransactionSample(event=fingerprint.event)
-            if has_in_files(lost.gtid, self._info):
+            if self._sets.has_in_files(lost.gtid):
                 theirs = (await self._shown(lost)).sample
                 if theirs is not None and has_fingerprint(theirs, fingerprint):
                     return str(lost)
@@ -170,7 +161,7 @@ class Prover:
         )
         if not is_needed or self._known.accepted.contains_gtid(*gtid) or stored.is_empty:
             return False
-        return has_in_files(gtid, self._info)
+        return self._sets.has_in_files(gtid)
 
     async def _compare_last(self) -> Proof:
         """Compare the last transaction that both have, and look for errant ones before it."""
@@ -195,14 +186,7 @@ class Prover:
 
     def _errant(self, shown: Shown, suspects: GtidSet) -> GtidSet:
         """The suspects that the server has before the last transaction of the relay."""
-        if self._info.flavor != MARIADB:
-            return shown.before.intersect(suspects)
-        earlier = replace(self._info, gtid_executed=shown.before)
-        found = GtidSet()
-        for key, tag, first, last in never_received(earlier, self._known.executed).runs():
-            if suspects.contains_gtid(key, tag, last):
-                found.add(key, tag, first, last)
-        return found
+        return self._sets.errant_in(shown.before, suspects, self._known.executed)
 
     async def _judged(self, stored: Stored, shown: Shown) -> Proof:
         """The result for one transaction; if it differs, with those before it that differ too."""
@@ -264,7 +248,7 @@ class Prover:
             stored = await find_stored(self._relay, *gtid)
             if stored is None and not self._known.executed.contains_gtid(*gtid):
                 continue  # nothing came before it
-            if stored is None or not has_in_files(gtid, self._info):
+            if stored is None or not self._sets.has_in_files(gtid):
                 return False
             theirs = (await self._shown(stored[0])).sample
             if theirs is None or self._differs(stored, theirs):

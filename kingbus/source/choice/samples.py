@@ -39,7 +39,7 @@ from kingbus.source.choice.content import (
     SampleReader,
     TransactionSample,
 )
-from kingbus.source.choice.history import position_at
+from kingbus.source.choice.flavors.mariadb import position_at
 
 READ_BYTES: Final = 256 << 10
 ROWS_AT_ONCE: Final = 512

@@ -30,7 +30,8 @@ from kingbus.source.choice.decision import (
     is_on_purpose,
     takes_writes,
 )
-from kingbus.source.choice.history import never_received, own_of
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.flavors.server_sets import own_of
 from kingbus.source.choice.inquiry import Examined, Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.login_check import PRIVILEGE_SECONDS, LoginCheck
@@ -359,7 +360,7 @@ class Monitor:
         more = None
         if info is not None and self._link().is_quiet:
             known = seen.known
-            more = never_received(info, known.executed.union(known.before_start))
+            more = sets_of(info).never_received(known.executed.union(known.before_start))
             more = more.subtract(known.accepted)
             is_former = any(
                 each.server_uuid == info.server_uuid.lower() for each in known.choice.retired

@@ -32,7 +32,8 @@ from kingbus.servers.server_info import (
     SourceSettings,
     SourceUnreachableError,
 )
-from kingbus.source.choice.history import lost_by, with_applied
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.flavors.mariadb import with_applied
 from kingbus.source.monitor.group_role import OtherMemberError, role_choice
 from kingbus.source.monitor.login_check import DENIED_SECONDS
 from kingbus.state.by_position import passed_on
@@ -234,7 +235,7 @@ class SourceWatch:
         executed, purged, owned = await connection.gtid_sets()
         info = replace(self._info, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
         info = with_applied(info, state.executed, state.source)
-        if had and (not info.gtid_executed or lost_by(info, had, state.source, position)):
+        if had and (not info.gtid_executed or sets_of(info).lost_by(had, state.source, position)):
             raise LogResetError(f"{info.address}: its binary log was reset, or its end was lost")
 
     async def _check_end(self, connection: SourceConnection) -> None:

@@ -9,7 +9,7 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import Group
 from kingbus.source.choice.candidates import Compared, best_first, compared
 from kingbus.source.choice.decision import Context, Known, Proof, ServerReport, decide
-from kingbus.source.choice.history import lacking
+from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.inquiry import Examined
 from kingbus.state.relay_state import RelayState
 from tests.support.source.server_info import OTHER, UUID, source_info
@@ -97,8 +97,8 @@ def test_what_the_receiver_refuses_is_unfit() -> None:
 def test_of_mariadb_a_domain_counts_only_if_its_last_transaction_is_missing() -> None:
     """A replica that was seeded later knows nothing of the servers that wrote before."""
     told = candidate("0-1-5,0-2-7", version="10.11.18-MariaDB")
-    assert str(lacking(told, GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None)) == "0-1-8..9"
-    assert not lacking(told, GtidSet.parse("0-1-6,0-2-7"), None)
+    assert str(sets_of(told).lacking(GtidSet.parse("0-1-1..5:8..9,0-2-6..7"), None)) == "0-1-8..9"
+    assert not sets_of(told).lacking(GtidSet.parse("0-1-6,0-2-7"), None)
 
 
 def test_the_best_come_first() -> None:

@@ -29,7 +29,7 @@ from kingbus.source.choice.decision import (
     missing_at,
     suspects_of,
 )
-from kingbus.source.choice.history import with_applied
+from kingbus.source.choice.flavors.mariadb import with_applied
 from kingbus.source.choice.records import choice_after
 from tests.support.source.server_info import source_info
 

@@ -6,16 +6,8 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.source.choice.content import TransactionSample, is_another
-from kingbus.source.choice.history import (
-    HistoryDiffersError,
-    differing,
-    gap_behind,
-    has_in_files,
-    lacking,
-    lost_by,
-    own_ends,
-    purged_gap,
-)
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.history import HistoryDiffersError, differing
 from kingbus.source.choice.samples import ask_for
 from tests.support.decisions import as_source
 from tests.support.events import OLD
@@ -42,20 +34,22 @@ def test_a_server_cannot_lag_behind_what_it_wrote_itself(
 ) -> None:
     """Only that is lost; what others wrote may yet come."""
     now = source_info(gtid_owned=gtids(owned) if owned else GtidSet())
-    assert lost_by(now, gtids(executed), KNOWN) == (gtids(lost) if lost else GtidSet())
+    assert sets_of(now).lost_by(gtids(executed), KNOWN) == (gtids(lost) if lost else GtidSet())
 
 
 def test_a_reset_source_may_still_get_its_gtid_purged() -> None:
     """Between RESET BINARY LOGS AND GTIDS and SET GLOBAL gtid_purged."""
-    assert not lost_by(source_info(gtid_executed=GtidSet()), gtids(f"{SOURCE}:1-12"), KNOWN)
-    assert lost_by(source_info(gtid_executed=gtids(f"{SOURCE}:1")), gtids(f"{SOURCE}:1-12"), KNOWN)
+    assert not sets_of(source_info(gtid_executed=GtidSet())).lost_by(gtids(f"{SOURCE}:1-12"), KNOWN)
+    assert sets_of(source_info(gtid_executed=gtids(f"{SOURCE}:1"))).lost_by(
+        gtids(f"{SOURCE}:1-12"), KNOWN
+    )
 
 
 def test_another_server_may_yet_get_back_what_it_wrote() -> None:
     """One that was a source before, and is built anew as a replica."""
     present = ReceiverSession(source_uuid=OTHER)
-    assert not lost_by(source_info(), gtids(f"{SOURCE}:1-12"), present)
-    assert not lost_by(source_info(), gtids(f"{SOURCE}:1-12"), None)
+    assert not sets_of(source_info()).lost_by(gtids(f"{SOURCE}:1-12"), present)
+    assert not sets_of(source_info()).lost_by(gtids(f"{SOURCE}:1-12"), None)
 
 
 @pytest.mark.parametrize(
@@ -71,7 +65,7 @@ def test_mariadb_writers_are_identified_by_server_id(executed: str, lost: str) -
     """A domain that is gone altogether lost nothing."""
     now = mariadb_info(server_id=1)
     known = ReceiverSession(source_uuid="mariadb-server-1")
-    assert lost_by(now, gtids(executed), known) == (gtids(lost) if lost else GtidSet())
+    assert sets_of(now).lost_by(gtids(executed), known) == (gtids(lost) if lost else GtidSet())
 
 
 @pytest.mark.parametrize(
@@ -98,18 +92,20 @@ def test_a_mariadb_that_took_over_too_early_never_gets_the_rest(has: str, lost: 
 def test_the_last_of_a_server_s_own_is_known_for_each_tag_and_domain() -> None:
     """What others wrote behind it does not matter."""
     had = gtids(f"{SOURCE}:1-5:7-9:x:1-2,{OTHER}:1-50")
-    assert own_ends(source_info(), had) == [(OWN, "", 9), (OWN, "x", 2)]
+    assert sets_of(source_info()).own_ends(had) == [(OWN, "", 9), (OWN, "x", 2)]
     had = gtids("0-1-90,0-2-95,3-1-4,7-1-3")
     now = mariadb_info(server_id=1, gtid_executed=gtids("0-1-90,0-2-95,3-1-4"))
-    assert own_ends(now, had) == [(key_of(0, 1), "", 90), (key_of(3, 1), "", 4)]
+    assert sets_of(now).own_ends(had) == [(key_of(0, 1), "", 90), (key_of(3, 1), "", 4)]
 
 
 def test_nodes_of_a_galera_cluster_write_under_one_server_id() -> None:
     """So one that lags lost nothing, and what another wrote there cannot be told apart."""
     known = ReceiverSession(source_uuid="mariadb-server-1")
     had, now = gtids("0-1-95"), gtids("0-1-90")
-    assert lost_by(mariadb_info(server_id=1, gtid_executed=now), had, known)
-    assert not lost_by(mariadb_info(server_id=1, gtid_executed=now, is_galera=True), had, known)
+    assert sets_of(mariadb_info(server_id=1, gtid_executed=now)).lost_by(had, known)
+    assert not sets_of(mariadb_info(server_id=1, gtid_executed=now, is_galera=True)).lost_by(
+        had, known
+    )
 
 
 def test_a_sample_says_whose_transaction_it_is() -> None:
@@ -163,7 +159,7 @@ def test_one_transaction_shows_whether_the_history_is_another(
 def test_only_what_a_source_has_in_its_files_is_asked_for() -> None:
     """Not what it purged or lacks, but what it is committing."""
     now = source_info(gtid_owned=gtids(f"{SOURCE}:10"), has_semi_sync=True)
-    assert [number for number in range(1, 13) if has_in_files((OWN, "", number), now)] == [
+    assert [number for number in range(1, 13) if sets_of(now).has_in_files((OWN, "", number))] == [
         *range(3, 11)
     ]
 
@@ -207,7 +203,7 @@ def test_mariadb_is_told_the_position_before_it() -> None:
 )
 def test_old_and_new_rows_are_distinguished_by_gtids_never_served(executed: str, gap: str) -> None:
     """Which is there only once the source has passed all that the relay gave out."""
-    assert gap_behind(source_info(), gtids(executed)) == (gtids(gap) if gap else GtidSet())
+    assert sets_of(source_info()).gap_behind(gtids(executed)) == (gtids(gap) if gap else GtidSet())
 
 
 @pytest.mark.parametrize(
@@ -221,7 +217,7 @@ def test_old_and_new_rows_are_distinguished_by_gtids_never_served(executed: str,
 )
 def test_on_mariadb_only_gtids_beyond_a_domains_end_count(executed: str, gap: str) -> None:
     """Its replicas say how far they are, and not what they have."""
-    found = gap_behind(mariadb_info(), gtids(executed))
+    found = sets_of(mariadb_info()).gap_behind(gtids(executed))
     assert found == (gtids(gap) if gap else GtidSet())
 
 
@@ -237,11 +233,11 @@ def test_a_mariadb_relay_is_where_its_log_ends_and_not_at_its_highest_number() -
     """Its source, a replica, wrote 4 to 9 itself; then the primary's 4 and 5 came."""
     had, position = GtidSet.parse("0-1-5,0-2-4..9"), Position.parse("0-1-5")
     primary = mariadb_info(gtid_executed=GtidSet.parse("0-1-12"))
-    assert not lacking(primary, had, None, position)
-    assert not lost_by(primary, had, None, position)
+    assert not sets_of(primary).lacking(had, None, position)
+    assert not sets_of(primary).lost_by(had, None, position)
     other = mariadb_info(gtid_executed=GtidSet.parse("0-1-4,0-2-9"))
-    assert str(lacking(other, had, None, position)) == "0-1-5..5"
-    assert str(lost_by(other, had, None, position)) == "0-1-5..5"
+    assert str(sets_of(other).lacking(had, None, position)) == "0-1-5..5"
+    assert str(sets_of(other).lost_by(had, None, position)) == "0-1-5..5"
     for purged, before, gap in (
         ("0-1-7", "", "0-1-6..7"),
         ("0-2-9", "", ""),
@@ -249,4 +245,4 @@ def test_a_mariadb_relay_is_where_its_log_ends_and_not_at_its_highest_number() -
         ("0-3-20", "0-3-20", ""),
     ):
         told = mariadb_info(gtid_purged=GtidSet.parse(purged), position=Position.parse("0-1-8"))
-        assert str(purged_gap(told, had, GtidSet.parse(before))) == gap
+        assert str(sets_of(told).purged_gap(had, GtidSet.parse(before))) == gap

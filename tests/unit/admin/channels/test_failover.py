@@ -13,7 +13,8 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.wire.driver_errors import error_of
-from kingbus.source.choice.history import differing, never_received
+from kingbus.source.choice.flavors import sets_of
+from kingbus.source.choice.history import differing
 from kingbus.state.divergence import DifferingSources
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.api_client import SOURCE, Browser
@@ -545,7 +546,7 @@ def test_what_another_server_wrote_in_between_is_not_missing(
 ) -> None:
     """MariaDB tells the last number of each server; MySQL's sets are exact."""
     info = replace(pair.n1.receiver.info, version=version, gtid_executed=GtidSet.parse(source))
-    assert str(never_received(info, GtidSet.parse(relay))) == missing
+    assert str(sets_of(info).never_received(GtidSet.parse(relay))) == missing
 
 
 async def test_the_command_line_of_a_restarted_node_does_not_undo_a_failover(pair: Pair) -> None:

@@ -1,0 +1,19 @@
+"""Compares a server's GTID sets with the relay's. Arithmetic only; `decision` concludes. Pure.
+
+| module | contains |
+|---|---|
+| `server_sets` | the interface, and what both flavors share |
+| `mysql` | MySQL, which reports every transaction that it has |
+| `mariadb` | MariaDB, which reports only the last number of each domain and server |
+"""
+
+from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.servers.server_info import SourceInfo
+from kingbus.source.choice.flavors.mariadb import MariaDBSets
+from kingbus.source.choice.flavors.mysql import MySQLSets
+from kingbus.source.choice.flavors.server_sets import ServerSets
+
+
+def sets_of(info: SourceInfo) -> ServerSets:
+    """The server's GTID sets, with the arithmetic of its flavor."""
+    return MariaDBSets(info) if info.flavor == MARIADB else MySQLSets(info)

@@ -1,0 +1,232 @@
+"""The GTID sets of a MariaDB server, which reports only the last number of each domain and server.
+
+Numbers in between may belong to other servers, so plain set arithmetic would mislead.
+"""
+
+from dataclasses import replace
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position, is_key, key_of, split_key
+from kingbus.binlog.mariadb_order import server_ends
+from kingbus.pb.command_pb2 import ReceiverSession
+from kingbus.servers.server_info import SourceInfo, is_present
+from kingbus.source.choice.flavors.server_sets import ENDS_MAX, Gtid, ServerSets, own_of
+
+
+def with_applied(info: SourceInfo, executed: GtidSet, source: ReceiverSession | None) -> SourceInfo:
+    """Count what MariaDB has replicated without logging it as executed and purged, like MySQL.
+
+    That is so after a restore, and with log_slave_updates=OFF. Such a server serves a replica that
+    is exactly at its gtid_slave_pos. Only the relay's domains count, since others may be deleted.
+    """
+    is_source = is_present(info, source)
+    is_reset = is_source and not info.gtid_executed and bool(own_of(info, executed))
+    if info.is_galera or is_reset:
+        return info
+    domains, found = Position.of(executed).last, GtidSet()
+    for domain, (server, last) in info.applied.last.items():
+        gtid = key_of(domain, server), "", last
+        is_relayed = executed.contains_gtid(*gtid) if is_source else domain in domains
+        if is_relayed and not info.gtid_executed.contains_gtid(*gtid):
+            found.add(gtid[0], "", 1, last)
+    if not found:
+        return info
+    return replace(
+        info,
+        gtid_executed=info.gtid_executed.union(found),
+        gtid_purged=info.gtid_purged.union(found),
+    )
+
+
+def position_at(info: SourceInfo) -> Position:
+    """Where a MariaDB server's binary log ends in each domain."""
+    return info.position if info.position.last else Position.of(info.gtid_executed)
+
+
+def _keys_of(gtids: GtidSet) -> set[bytes]:
+    """The keys of domain and server in a set."""
+    return {key for key, *_ in gtids.runs() if is_key(key)}
+
+
+def _domain_of(key: bytes) -> int:
+    return split_key(key)[0]
+
+
+class MariaDBSets(ServerSets):
+    """Compares by position within each domain, as the server itself does."""
+
+    errant_effect = "never get them"
+    takes_empty_transactions = False
+
+    def lacking(
+        self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
+    ) -> GtidSet:
+        """A replica's position must be in the server's binary log, except for domains that it does
+        not know (deleted, or of another source), which it compares if they appear again. A server
+        that has none of the domains is not a source of this log.
+        """
+        has, had = self.info.gtid_executed, (position or Position.of(executed)).last
+        shared = Position.of(has).last.keys() & had.keys()
+        behind = {
+            domain
+            for domain, (server, sequence) in had.items()
+            if not has.contains_gtid(key_of(domain, server), "", sequence)
+            and (domain in shared or not shared)
+        }
+        left = executed.subtract(has)
+        return left.only({key for key in left.uuids() if split_key(key)[0] in behind})
+
+    def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
+        """The server ignores a domain that it has never heard of. For a new source that means that
+        it has missed all of another server's writes, if each server has a domain of its own.
+        """
+        info = self.info
+        found = GtidSet() if info.is_galera else self._skipped(executed.subtract(purged))
+        unknown = domains - {*Position.of(info.gtid_executed).last, *info.applied.last}
+        keys = {key for key in _keys_of(executed) if _domain_of(key) in unknown}
+        return found.union(executed.only(keys))
+
+    def _skipped(self, executed: GtidSet) -> GtidSet:
+        """What the server lacks although it may have all that came later, such as a write at a
+        replica from which the relay pulled.
+
+        A server that was restored does not list those that wrote before, so of an unlisted one only
+        numbers count that another server has used too: the two wrote side by side.
+        """
+        has, purged, found = self.info.gtid_executed, Position.of(self.info.gtid_purged), GtidSet()
+        listed, domains, keys = has.uuids(), Position.of(has).last, _keys_of(executed)
+        for key in keys:
+            left = executed.only({key}).subtract(has)
+            if _domain_of(key) not in domains or not left:
+                continue
+            if key not in listed:
+                siblings = {other for other in keys - {key} if _domain_of(other) == _domain_of(key)}
+                others = GtidSet()
+                for _, _, first, last in executed.only(siblings).runs():
+                    if last > purged.end_of(key):
+                        others.add(key, "", max(first, purged.end_of(key) + 1), last)
+                if not left.intersect(others):
+                    continue
+            found.update(left)
+        return found
+
+    def is_past(
+        self,
+        lacks: GtidSet,
+        executed: GtidSet,
+        source: ReceiverSession | None,
+        position: Position | None,
+    ) -> bool:
+        if self.lacking(executed, source, position):
+            return False
+        return self._skipped(executed).contains(lacks)
+
+    def in_place_of(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
+        """The server sends only what follows the relay's position in its own log."""
+        more = self.never_received(executed)
+        shared = Position.of(more).last.keys() & Position.of(lacks).last.keys()
+        return more if shared else GtidSet()
+
+    def _passed(self, executed: GtidSet, position: Position | None) -> GtidSet:
+        """The server became the source without having received everything of a domain, and has
+        written other transactions there since.
+        """
+        has, now, found = self.info.gtid_executed, position_at(self.info), GtidSet()
+        if self.info.replication == "running":
+            return found
+        for domain, (server, last) in (position or Position.of(executed)).last.items():
+            key = key_of(domain, server)
+            if now.end_of(key) < last or has.contains_gtid(key, "", last):
+                continue
+            writers = {writer for writer in _keys_of(executed) if _domain_of(writer) == domain}
+            had = executed.only(writers)
+            common = Position.of(had.intersect(has)).end_of(key)
+            for writer, _, first, end in had.subtract(has).runs():
+                # A server that was restored from a backup does not list those that wrote before.
+                begin = first if writer in has.uuids() else max(first, common + 1)
+                if begin <= end:
+                    found.add(writer, "", begin, end)
+            found.add(key, "", last, last)
+        return found
+
+    def never_received(self, executed: GtidSet) -> GtidSet:
+        """Only numbers after the last one received from the same server are missing."""
+        ends: dict[bytes, int] = {}
+        for key, _, _, last in executed.runs():
+            ends[key] = max(last, ends.get(key, 0))
+        found = GtidSet()
+        for key, tag, first, last in self.info.gtid_executed.subtract(executed).runs():
+            if last > ends.get(key, 0):
+                found.add(key, tag, first, last)
+        return found
+
+    def purged_gap(
+        self, executed: GtidSet, before_start: GtidSet | None = None, needed: GtidSet | None = None
+    ) -> GtidSet:
+        """The server only tells the last purged GTID of each domain. The relay is past it if it has
+        it, or if it came `before_start`. Otherwise it is missing if its number is above that of
+        `needed`, or if it is next for a server that still writes there; the source itself refuses a
+        dump in any other case.
+        """
+        highest = Position.of(executed if needed is None else needed)
+        ends, missing = server_ends(executed), GtidSet()
+        for key, tag, _, last in self.info.gtid_purged.runs():
+            is_past = before_start is not None and before_start.contains_gtid(key, tag, last)
+            domain, server = split_key(key)
+            is_writer = self.info.position.last.get(domain, (None, 0))[0] == server
+            is_next = is_writer and 0 < ends.get(key, 0) < last
+            if not is_past and (last > highest.end_of(key) or is_next):
+                missing.add(key, tag, 1, last)
+        return missing.subtract(executed)
+
+    def gap_behind(self, executed: GtidSet) -> GtidSet:
+        had, now = Position.of(executed), Position.of(self.info.gtid_executed)
+        found = GtidSet()
+        if now.covers(had):
+            for domain, (server, last) in now.beyond(had).last.items():
+                key = key_of(domain, server)
+                found.add(key, "", had.end_of(key) + 1, last)
+        return found
+
+    def errant_in(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
+        earlier, found = MariaDBSets(replace(self.info, gtid_executed=before)), GtidSet()
+        for key, tag, first, last in earlier.never_received(executed).runs():
+            if suspects.contains_gtid(key, tag, last):
+                found.add(key, tag, first, last)
+        return found
+
+    def has_in_files(self, gtid: Gtid) -> bool:
+        info, (key, _, number) = self.info, gtid
+        purged_end = Position.of(info.gtid_purged).end_of(key)
+        # Where numbers have fallen, those of the server that wrote last came after the others.
+        domain, server = split_key(key)
+        last_server, last = position_at(info).last.get(domain, (None, 0))
+        is_kept = number > purged_end or (server == last_server and last < purged_end)
+        is_there = is_kept and info.gtid_executed.contains_gtid(*gtid)
+        return is_there and not info.gtid_purged.contains_gtid(*gtid)
+
+    def hiding_earlier(self, executed: GtidSet) -> list[Gtid]:
+        """They may have come through one of the server's replicas, which lacked the others."""
+        if self.info.is_galera:
+            return []
+        firsts = {key: first for key, _, first, _ in own_of(self.info, executed).runs()}
+        return [(key, "", first) for key, first in list(firsts.items())[:ENDS_MAX] if first > 1]
+
+    def _written(self, executed: GtidSet) -> GtidSet:
+        # A domain that the source does not know was deleted there, which loses nothing.
+        domains, server_id = Position.of(self.info.gtid_executed).last, self.info.server_id
+        keys = {key for key in _keys_of(executed) if split_key(key)[1] == server_id}
+        return executed.only({key for key in keys if _domain_of(key) in domains})
+
+    @property
+    def replica_uuid(self) -> str:
+        return ""
+
+    def named(self, gtids: GtidSet) -> str:
+        return f"up to {Position.of(gtids)}"
+
+    def describe_gap(
+        self, missing: GtidSet, executed: GtidSet, position: Position | None
+    ) -> tuple[str, str]:
+        end, own_end = Position.of(missing), str(position or Position.of(executed)) or "nothing"
+        return f"up to {end}, which the relay lacks: it has up to {own_end}", str(end)

@@ -1,0 +1,94 @@
+"""The GTID sets of a MySQL server. They are exact, so plain set arithmetic answers most."""
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.pb.command_pb2 import ReceiverSession
+from kingbus.servers.server_info import is_present
+from kingbus.source.choice.flavors.server_sets import Gtid, ServerSets, own_of
+from kingbus.state.choice import written_by
+
+
+class MySQLSets(ServerSets):
+    """A set lists every transaction, so nothing is overlooked, passed or hidden."""
+
+    errant_effect = "apply them too late"
+    takes_empty_transactions = True
+
+    def lacking(
+        self, executed: GtidSet, source: ReceiverSession | None, position: Position | None = None
+    ) -> GtidSet:
+        return executed.subtract(self.info.gtid_executed).subtract(self._committing(source))
+
+    def _committing(self, source: ReceiverSession | None) -> GtidSet:
+        """What the server is committing and will not roll back.
+
+        With AFTER_SYNC a source does not count a transaction as executed before a replica has
+        acknowledged it. Only for the relay's source and for a member of a group, which has agreed
+        on it, is it certain all the same. So is what another semi-sync primary has written itself:
+        the relay can only have that from its binary log, through one of its replicas.
+        """
+        info = self.info
+        is_member = info.group is not None and bool(info.group.role)
+        may_wait = info.has_semi_sync and not info.read_only
+        own = own_of(info, info.gtid_owned) if may_wait else GtidSet()
+        return info.gtid_owned if is_present(info, source) or is_member else own
+
+    def overlooked(self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]) -> GtidSet:
+        return GtidSet()
+
+    def is_past(
+        self,
+        lacks: GtidSet,
+        executed: GtidSet,
+        source: ReceiverSession | None,
+        position: Position | None,
+    ) -> bool:
+        return False
+
+    def in_place_of(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
+        return GtidSet()
+
+    def _passed(self, executed: GtidSet, position: Position | None) -> GtidSet:
+        return GtidSet()
+
+    def never_received(self, executed: GtidSet) -> GtidSet:
+        return self.info.gtid_executed.subtract(executed)
+
+    def purged_gap(
+        self, executed: GtidSet, before_start: GtidSet | None = None, needed: GtidSet | None = None
+    ) -> GtidSet:
+        return self.info.gtid_purged.subtract(executed)
+
+    def gap_behind(self, executed: GtidSet) -> GtidSet:
+        is_past = self.info.gtid_executed.contains(executed)
+        return self.never_received(executed) if is_past else GtidSet()
+
+    def errant_in(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
+        return before.intersect(suspects)
+
+    def has_in_files(self, gtid: Gtid) -> bool:
+        info = self.info
+        # What it is committing is in the binary log for certain only while it waits for semi-sync.
+        waits = info.has_semi_sync and info.semi_sync and info.gtid_owned.contains_gtid(*gtid)
+        is_there = waits or info.gtid_executed.contains_gtid(*gtid)
+        return is_there and not info.gtid_purged.contains_gtid(*gtid)
+
+    def hiding_earlier(self, executed: GtidSet) -> list[Gtid]:
+        return []
+
+    def _written(self, executed: GtidSet) -> GtidSet:
+        return written_by(self.info.server_uuid, executed)
+
+    @property
+    def replica_uuid(self) -> str:
+        return self.info.server_uuid.lower()
+
+    def named(self, gtids: GtidSet) -> str:
+        return str(gtids)
+
+    def describe_gap(
+        self, missing: GtidSet, executed: GtidSet, position: Position | None
+    ) -> tuple[str, str]:
+        unlogged = self.info.unlogged
+        why = f"; with {unlogged}=OFF it never logged what it applied" if unlogged else ""
+        return f"that the relay lacks: {missing}{why}", str(missing)
