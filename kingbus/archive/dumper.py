@@ -141,7 +141,7 @@ class ArchiveDumper:
 
     def _error_to_send(self, error: DumpRefusedError) -> DumpRefusedError:
         """The error to send: 1236 stops replicas for good, but they can retry what is archived."""
-        if errors.NEXT_LOG_MISSING not in error.message:
+        if error.stop is not errors.DumpStop.PURGED_MEANWHILE:
             return error
         if self._catalogue.file(self._log.state.files[0].ordinal - 1) is None:
             return error
@@ -198,7 +198,7 @@ class ArchiveDumper:
             )
         except DumpRefusedError as error:
             # The log alone may not know of this gap, and would not name it.
-            return errors.GAP_REACHED in error.message
+            return error.stop is errors.DumpStop.GAP_REACHED
         held = self._log.state.files
         return isinstance(found, Begin) and found.file.ordinal < held[0].ordinal
 

@@ -8,6 +8,7 @@ from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, TokenFile
 from kingbus.cli.common.output import show_json, show_table
+from kingbus.problems import CHANGE_STARTED
 
 _COLUMNS = {
     "time": "TIME",
@@ -41,4 +42,4 @@ def _result(refusal: str) -> str:
     """A reason alone, such as "n3 was removed from the cluster", could be read as a success."""
     if not refusal:
         return "done"
-    return refusal if refusal.startswith("started;") else f"failed: {refusal}"
+    return refusal if refusal == CHANGE_STARTED else f"failed: {refusal}"

@@ -27,6 +27,11 @@ class Quorum:
 
     def __str__(self) -> str:
         """Who is up, and what the cluster lacks or can still tolerate."""
+        return f"{self.headline}; {NO_SPARE}" if self.has_no_spare else self.headline
+
+    @property
+    def headline(self) -> str:
+        """The text without NO_SPARE, which a verdict says once for all of its findings."""
         counted = f"{self._count - len(self.lost)} of {self._count} members up"
         if self.lost:
             counted += f" ({', '.join(self.lost)} down)"
@@ -34,9 +39,7 @@ class Quorum:
             return f"{counted}; {self.needed} voters are needed"
         if not self.has_leader:
             return f"{counted}, and there is no leader"
-        if self._spare < 0:
+        if self._spare <= 0:
             return counted
-        if self.has_no_spare:
-            return f"{counted}; {NO_SPARE}"
         failures = "failure is" if self._spare == 1 else "failures are"
         return f"{counted}; {self._spare} more {failures} tolerated"

@@ -43,11 +43,17 @@ _REFUSALS: Final = {
     r"^no such operation": "no-such-operation",
 }
 _SEARCH: Final = {r"is in an accepted gap": "accepted-gap"}
+_DIFFERENCES: Final = {
+    r"has written transactions without GTIDs": "without-gtids",
+    r"has written other transactions in place of some": "passed",
+    r"has empty transactions in place of some": "emptied",
+    r"has other transactions than the relay received": "replaced",
+}
 _BYTES: Final = re.compile(r"\((\d+)\)")
 
 
 def _code(patterns: dict[str, str], text: str, otherwise: str) -> str:
-    return next((code for each, code in patterns.items() if re.search(each, text)), otherwise)
+    return next((code for pattern, code in patterns.items() if re.search(pattern, text)), otherwise)
 
 
 def code_of_warning(text: str) -> str:
@@ -67,11 +73,21 @@ def codes_of_search(last: Mapping[str, Any]) -> set[str]:
     return {code for pattern, code in _SEARCH.items() if re.search(pattern, last["warning"] or "")}
 
 
+def code_of_journal_warning(subject: str, text: str) -> str:
+    """The code of a warning in the journal, whose text begins with the member's name."""
+    return code_of_warning(text.removeprefix(f"{subject}: "))
+
+
+def kind_of_difference(reason: str) -> str:
+    """The `kind` of a HistoryDiffers record that was stored without one."""
+    return _code(_DIFFERENCES, reason, "lost")
+
+
 def problems_of(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemData]:
     """What a member has raised, whether it sent codes or only `warnings`."""
     coded = member.get("problems", [])
     yield from coded
-    texts = {each["text"] for each in coded}
+    texts = {problem["text"] for problem in coded}
     for text in member.get("warnings", ()):
         if text not in texts:
             code = code_of_warning(text)

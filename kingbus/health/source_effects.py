@@ -6,7 +6,7 @@ from typing import Final
 from kingbus.api_types import SyncerStatusData
 from kingbus.health.summary import duration
 from kingbus.mysql.versions import version_of
-from kingbus.problems import NEXT_LOGIN_FAILS
+from kingbus.problems import LOGIN_REFUSALS
 
 COMMITS_WAIT: Final = "commits at the source wait for the relay"
 _NEW_NAMES: Final = (8, 0, 26)
@@ -40,7 +40,7 @@ def release(source: SyncerStatusData) -> str:
 
 def refused_login(source: SyncerStatusData) -> tuple[str, str] | None:
     """Why a receiver that is pulling could not connect again, and what to do about it."""
-    for each in source.get("problems") or ():
-        if each["text"].startswith(NEXT_LOGIN_FAILS):
-            return each["text"], each["action"]
+    for problem in source.get("problems") or ():
+        if problem["code"] in LOGIN_REFUSALS:
+            return problem["text"], problem["action"]
     return None

@@ -32,14 +32,16 @@ class Verdict:
 def verdict_of(members: Sequence[ClusterMemberData], findings: Sequence[Finding]) -> Verdict:
     """The worst severity among the findings, with all that are more than warnings."""
     quorum = Quorum(members)
-    faults = [each for each in findings if each.severity != "warning"]
+    faults = [found for found in findings if found.severity != "warning"]
     if not faults:
         return Verdict(status=OK, reason=str(quorum))
-    worst = [each for each in faults if each.severity == "down"]
+    worst = [found for found in faults if found.severity == "down"]
     # Without a leader, the rest is a consequence or out of date.
     named = faults if quorum.has_leader else worst
-    reasons = dict.fromkeys(each.headline or each.text for each in together(named))
+    merged = together(named)
+    reasons = list(dict.fromkeys(found.headline or found.text for found in merged))
     # Several problems may have this consequence; it is said once, after the last of them.
-    before, consequence, after = "; ".join(reasons).rpartition(f"; {NO_SPARE}")
-    reason = before.replace(f"; {NO_SPARE}", "") + consequence + after
-    return Verdict(status=DOWN if worst else DEGRADED, reason=reason)
+    causes = [reasons.index(found.headline) for found in merged if found.leaves_no_spare]
+    if causes:
+        reasons.insert(max(causes) + 1, NO_SPARE)
+    return Verdict(status=DOWN if worst else DEGRADED, reason="; ".join(reasons))

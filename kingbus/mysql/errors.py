@@ -4,6 +4,7 @@ The texts are those of MySQL 9.7, word for word, because replicas and tools matc
 No text ever contains a password.
 """
 
+from enum import Enum, auto
 from typing import Final
 
 from kingbus.errors import KingbusError
@@ -12,16 +13,34 @@ _SET_LENGTH_MAX: Final = 256
 """For a GTID set in the middle of a message, of which clients keep 511 bytes."""
 
 
+class DumpStop(Enum):
+    """Why error 1236 stops a dump. Clients see only its text."""
+
+    PURGED = auto()
+    PURGED_MEANWHILE = auto()
+    GAP_REACHED = auto()
+    REPLICA_AHEAD = auto()
+
+
 class MySQLError(KingbusError):
     """An error for a MySQL client: number, SQLSTATE with five characters, text."""
 
-    def __init__(self, code: int, sqlstate: str, message: str, *, hint: str = "") -> None:
+    def __init__(
+        self,
+        code: int,
+        sqlstate: str,
+        message: str,
+        *,
+        hint: str = "",
+        stop: DumpStop | None = None,
+    ) -> None:
         assert len(sqlstate) == 5, sqlstate
         assert 0 < code <= 0xFFFF, code
         super().__init__(message, hint=hint)
         self.code = code
         self.sqlstate = sqlstate
         self.message = message
+        self.stop = stop
 
     def __str__(self) -> str:
         return f"{self.code} ({self.sqlstate}): {self.message}"
@@ -43,6 +62,7 @@ class MalformedPacketError(ProtocolError):
 
     def __init__(self, detail: str) -> None:
         super().__init__(1835, "HY000", f"Malformed communication packet: {detail}")
+        self.detail = detail
 
 
 class PacketTooLargeError(ProtocolError):
@@ -460,20 +480,19 @@ def malformed_gtid_encoding() -> MySQLError:
     return MySQLError(1773, "HY000", "Malformed GTID set encoding.")
 
 
-def fatal_dump_error(text: str) -> MySQLError:
+def fatal_dump_error(text: str, stop: DumpStop | None = None) -> MySQLError:
     """1236 with any text: the only error that stops a replica for good."""
-    return MySQLError(1236, "HY000", text)
-
-
-GAP_REACHED: Final = "The relay never received"
+    return MySQLError(1236, "HY000", text, stop=stop)
 
 
 def gap_reached(missing: str, following: str, *, by_position: bool) -> MySQLError:
     """1236: the replica has been sent everything before an accepted gap."""
     then = f"attach it at {following}, position 4" if by_position else "start it again"
     return fatal_dump_error(
-        f"{GAP_REACHED} the transactions '{missing}', which come next (an accepted gap). Provision "
-        f"a new replica from backup, or give this one the transactions from elsewhere and {then}"
+        f"The relay never received the transactions '{missing}', which come next (an accepted "
+        "gap). Provision a new replica from backup, or give this one the transactions from "
+        f"elsewhere and {then}",
+        DumpStop.GAP_REACHED,
     )
 
 
@@ -512,7 +531,7 @@ def purged_required(replica_set: str, missing: str) -> MySQLError:
             "message. For more information, please see the source's error log or the manual for "
             "GTID_SUBTRACT"
         )
-    return fatal_dump_error(text + sets)
+    return fatal_dump_error(text + sets, DumpStop.PURGED)
 
 
 def replica_has_more(extra: str) -> MySQLError:
@@ -529,7 +548,8 @@ def replica_has_more(extra: str) -> MySQLError:
         "failure when sync_binlog != 1. The source may have rolled back transactions that were "
         "already replicated to the replica. Replicate any transactions that source has rolled "
         "back from replica to source, and/or commit empty transactions on source to account for "
-        "transactions that have been committed on source but are not included in GTID_EXECUTED."
+        "transactions that have been committed on source but are not included in GTID_EXECUTED.",
+        DumpStop.REPLICA_AHEAD,
     )
 
 
@@ -562,7 +582,8 @@ def replaced_meanwhile(what: str) -> MySQLError:
     shown = what if len(what) <= _SET_LENGTH_MAX else f"{what[:_SET_LENGTH_MAX]}..."
     return fatal_dump_error(
         f"The replica has transactions that the source has lost: while it waited for {shown}, the "
-        "relay received others under that name. Rebuild the replica: if started, it would diverge"
+        "relay received others under that name. Rebuild the replica: if started, it would diverge",
+        DumpStop.REPLICA_AHEAD,
     )
 
 
@@ -604,7 +625,8 @@ def mariadb_state_purged() -> MySQLError:
     """MariaDB's 1236: the replica lacks transactions that were purged."""
     return fatal_dump_error(
         "Could not find GTID state requested by slave in any binlog files. Probably the slave "
-        "state is too old and required binlog files have been purged."
+        "state is too old and required binlog files have been purged.",
+        DumpStop.PURGED,
     )
 
 
@@ -612,7 +634,8 @@ def mariadb_not_in_log(gtid: str) -> MySQLError:
     """MariaDB's 1236: the replica is ahead."""
     return fatal_dump_error(
         f"Error: connecting slave requested to start from GTID {gtid}, which is not in the "
-        "master's binlog"
+        "master's binlog",
+        DumpStop.REPLICA_AHEAD,
     )
 
 
@@ -630,11 +653,9 @@ def mariadb_diverged(gtid: str) -> MySQLError:
         f"Error: connecting slave requested to start from GTID {gtid}, which is not in the "
         "master's binlog. Since the master's binlog contains GTIDs with higher sequence numbers, "
         "it probably means that the slave has diverged due to executing extra erroneous "
-        "transactions"
+        "transactions",
+        DumpStop.REPLICA_AHEAD,
     )
-
-
-NEXT_LOG_MISSING = "could not find next log"
 
 
 def next_log_not_found(
@@ -642,9 +663,10 @@ def next_log_not_found(
 ) -> MySQLError:
     """1236: the log was purged during the dump; names the dump's position."""
     return fatal_dump_error(
-        f"{NEXT_LOG_MISSING}; the first event '{first_file}' at {first_position}, the last "
+        f"could not find next log; the first event '{first_file}' at {first_position}, the last "
         f"event read from './{last_file}' at {last_position}, the last byte read from "
-        f"'./{last_file}' at {last_position}."
+        f"'./{last_file}' at {last_position}.",
+        DumpStop.PURGED_MEANWHILE,
     )
 
 

@@ -182,7 +182,7 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
         user = text_of(reader.nul_bytes("user name"))
         auth_response = _auth_response(reader, capabilities)
     except MalformedPacketError as error:
-        raise BadHandshakeError(error.message.partition(": ")[2]) from None
+        raise BadHandshakeError(error.detail) from None
     database = plugin = ""
     if capabilities & Capability.CONNECT_WITH_DB:
         database = text_of(reader.nul_bytes_or_rest())

@@ -1384,6 +1384,7 @@ class HistoryDiffers(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
     SETTLED_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     source_uuid: _builtins.str
     """in lower case"""
@@ -1394,6 +1395,10 @@ class HistoryDiffers(_message.Message):
     """encoded set: transactions that are stored here, and missing or different at the source"""
     settled: _builtins.bool
     """the source has all of them again"""
+    kind: _builtins.str
+    """How it differs; empty in records of log version 11 and before. Members of those versions keep it as
+    an unknown field, at the end. So it must stay the last one, or their state would have other bytes.
+    """
     def __init__(
         self,
         *,
@@ -1403,10 +1408,11 @@ class HistoryDiffers(_message.Message):
         reason: _builtins.str = ...,
         lost: _builtins.bytes = ...,
         settled: _builtins.bool = ...,
+        kind: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "lost", b"lost", "reason", b"reason", "settled", b"settled", "source_address", b"source_address", "source_uuid", b"source_uuid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "kind", b"kind", "lost", b"lost", "reason", b"reason", "settled", b"settled", "source_address", b"source_address", "source_uuid", b"source_uuid"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.mysql.errors import GAP_REACHED, NEXT_LOG_MISSING, MySQLError
+from kingbus.mysql.errors import DumpStop, MySQLError
 
 PURGED: Final = "purged"
 AHEAD: Final = "ahead"
@@ -12,16 +12,13 @@ REFUSALS: Final = ("", PURGED, AHEAD, OTHER)
 """Members exchange the positions in this list, so it may only grow at its end."""
 
 _FATAL: Final = 1236
-_TEXTS: Final = {
-    "the source purged required binary logs": PURGED,
-    "required binlog files have been purged": PURGED,
-    NEXT_LOG_MISSING: PURGED,
-    GAP_REACHED: PURGED,
-    "has more GTIDs than the source has": AHEAD,
-    "which is not in the master's binlog": AHEAD,
-    "has transactions that the source has lost": AHEAD,
+_REFUSAL_OF: Final = {
+    DumpStop.PURGED: PURGED,
+    DumpStop.PURGED_MEANWHILE: PURGED,
+    DumpStop.GAP_REACHED: PURGED,
+    DumpStop.REPLICA_AHEAD: AHEAD,
+    None: OTHER,
 }
-"""The texts of MySQL and MariaDB do not change."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +39,4 @@ class Departure:
 
 def refusal_of(error: MySQLError) -> str:
     """Why this error stops a replica for good; empty if it does not."""
-    if error.code != _FATAL:
-        return ""
-    return next((kind for text, kind in _TEXTS.items() if text in error.message), OTHER)
+    return _REFUSAL_OF[error.stop] if error.code == _FATAL else ""

@@ -301,10 +301,10 @@ class Trust:
 
     @classmethod
     def of(cls, secret: ClusterSecret, announced: ClusterKey | None) -> Self:
-        """The trust that follows from the log. A member that lacks a new key uses the former one.
+        """The certificate authorities to trust, according to the log.
 
-        Until this member has read an announcement in the log, a former key that it was given may
-        still be the valid one.
+        A member that lacks a new key uses the former one. Until it has read an announcement in the
+        log, a former key that it was given may still be the valid one.
         """
         if announced is not None:
             present = secret.chosen(announced.former_id or announced.key_id)

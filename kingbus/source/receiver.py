@@ -55,6 +55,7 @@ from kingbus.servers.server_info import (
     SourceUnreachableError,
 )
 from kingbus.source.choice.candidates import Candidates
+from kingbus.source.choice.codes import Code
 from kingbus.source.choice.history import HistoryDiffersError, problem_of
 from kingbus.source.choice.inquiry import Connect, Identity, Inquiry
 from kingbus.source.choice.records import SourceRecords
@@ -274,7 +275,7 @@ class Receiver:
         if self._stop is not None:
             return self._stop.code
         return self._fault or (
-            "source-unreachable" if self._code == "unreachable" else "source-error"
+            "source-unreachable" if self._code == Code.UNREACHABLE else "source-error"
         )
 
     def _warnings(self) -> str:
@@ -284,7 +285,7 @@ class Receiver:
 
     def _trouble(self) -> str:
         """Why nothing arrives. A silent source has a minute until its connection is given up."""
-        if self._status != "connecting" and self._code not in {"unreachable", "cut-off"}:
+        if self._status != "connecting" and self._code not in {Code.UNREACHABLE, Code.CUT_OFF}:
             return self._error
         silent = self._silent_seconds()
         text = self._error
@@ -538,7 +539,7 @@ class Receiver:
                 await trio.sleep(fatal_backoff.next())
                 continue
             # A server that lacks transactions needs an operator only if it does not get them.
-            is_behind = decision is not None and decision.code in {"lagging", "stray"}
+            is_behind = decision is not None and decision.code in {Code.LAGGING, Code.STRAY}
             stops = isinstance(error, SourceRefusedError | SourceUnfitError) or (
                 decision is not None and decision.action == "stop"
             )
@@ -577,7 +578,7 @@ class Receiver:
         if (
             isinstance(error, NotPulledError)
             and error.decision.is_divergence
-            and self._code != "gap"
+            and self._code != Code.GAP
         ):
             return divergence(self.records.choice(config).address, error.decision)
         return None
@@ -587,10 +588,10 @@ class Receiver:
         self._code = error.decision.code if isinstance(error, NotPulledError) else ""
         self._hint = error.hint if isinstance(error, NotPulledError) else ""
         if isinstance(error, NotPulledError):
-            self._fault = "source-purged" if self._code == "gap" else error.decision.problem
+            self._fault = "source-purged" if self._code == Code.GAP else error.decision.problem
         else:
             self._fault = error.problem if isinstance(error, SourceRefusedError) else ""
-        is_unanswered = self._code == "unreachable" or isinstance(error, SourceUnreachableError)
+        is_unanswered = self._code == Code.UNREACHABLE or isinstance(error, SourceUnreachableError)
         is_of_source = isinstance(
             error, NotPulledError | SourceError | SourceRefusedError | SourceUnfitError
         )

@@ -59,7 +59,7 @@ from kingbus.servers.wire.commands import (
     reachable,
 )
 from kingbus.source.choice.decision import Context, Decision, Health, decide
-from kingbus.source.choice.history import WITHOUT_GTIDS, HistoryDiffersError, differing
+from kingbus.source.choice.history import Difference, HistoryDiffersError, differing
 from kingbus.source.choice.inquiry import Examined, Identity, Inquiry, Login
 from kingbus.source.choice.mode_change import kept_settings
 from kingbus.source.choice.records import SourceRecords
@@ -435,7 +435,9 @@ class Sessions:
             if self._relay.state.is_empty or config.mode == POSITION:
                 raise
             # Once the source has purged them, nothing else would show that they are missing.
-            raise HistoryDiffersError(differing(info, WITHOUT_GTIDS, GtidSet())) from error
+            raise HistoryDiffersError(
+                differing(info, Difference.WITHOUT_GTIDS, GtidSet())
+            ) from error
         except SourceError as error:
             if point.gtid_mode:
                 raise

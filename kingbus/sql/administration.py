@@ -93,8 +93,13 @@ class Administration(Protocol):
         """Wait until this node has the present users, because it may lag behind the others."""
         ...
 
-    async def note(self, change: str, *, by: "Administrator", refusal: str) -> None:
-        """Add a change to the audit log; `refusal` is the reason if it was refused."""
+    async def note(
+        self, change: str, *, by: "Administrator", refusal: str, names_channel: bool = False
+    ) -> None:
+        """Add a change to the audit log; `refusal` is the reason if it was refused.
+
+        Unless the change `names_channel`, the line names the channel of the listener.
+        """
         ...
 
     def users(self) -> Sequence[ServerUser]:

@@ -31,6 +31,11 @@ _TEXT_CHARACTERS_MAX: Final = 100
 _ADDRESS: Final = ("SOURCE_HOST", "SOURCE_PORT")
 
 
+def names_channel(statement: Statement) -> bool:
+    """Whether the description of the change names a channel."""
+    return isinstance(statement, ControlReplica | ChangeSource) and bool(statement.channel)
+
+
 def change_of(statement: Statement) -> str:
     """The description of the change; empty for a statement that changes nothing in the cluster."""
     match statement:

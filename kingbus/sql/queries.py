@@ -13,7 +13,7 @@ from kingbus.inputs.units import parse_time
 from kingbus.mysql.errors import MySQLError, incorrect_datetime, not_supported, wrong_value
 from kingbus.mysql.resultset import ResultSet, Value
 from kingbus.sql.administration import Note, administer, changes_own_password
-from kingbus.sql.audit_text import change_of
+from kingbus.sql.audit_text import change_of, names_channel
 from kingbus.sql.budget import Budget
 from kingbus.sql.evaluation import Scope, evaluate, evaluate_all
 from kingbus.sql.failover_tools import switched_off
@@ -84,7 +84,9 @@ async def answer(sql: str, *, session: Session, connections: Connections) -> Res
 async def _noted(change: str, statement: Statement, scope: Scope) -> ResultSet | None:
     """Add a change to the audit log before the answer is sent, even if it is refused."""
     administration = scope.session.properties.administration
-    note = partial(administration.note, change, by=scope.session)
+    note = partial(
+        administration.note, change, by=scope.session, names_channel=names_channel(statement)
+    )
     try:
         await administration.catch_up()
         scope.session.check_login()

@@ -52,7 +52,7 @@ def _apply_cut(state: RelayContents, changes: Changes, purge: Purge) -> str:
         return "a transaction is open"
     if purge.mark and row.first_index > row.last_index:
         return "nothing is held of the open file"
-    # If nothing is held of the file, only its beginning moves, so that the log can begin later.
+    # If the file has no data left, only advance its start, so that the log can be compacted.
     cut = _cut_here(state, purge.description)
     if purge.mark:
         state.mark = cut

@@ -280,7 +280,7 @@ class TlsStream(trio.abc.Stream):
         return count
 
     def send_now(self, buffers: Sequence[Buffer]) -> int:
-        """Like `send_some`, without waiting."""
+        """Send as much as the socket takes now, without waiting."""
         rest, count = buffers, 0
         try:
             while rest and count < TURN_BYTES:
@@ -298,7 +298,7 @@ class TlsStream(trio.abc.Stream):
         return count
 
     def send_small(self, data: bytes) -> int:
-        """Like `send_now` for a few records, while nothing else is being sent: all or none."""
+        """Send a few records without waiting, all or none, while nothing else is being sent."""
         try:
             size = self._tls.write(data)
         except ssl.SSLError as error:
@@ -342,7 +342,7 @@ class TlsStream(trio.abc.Stream):
 
 
 def explained(error: ssl.SSLError) -> str:
-    """The error, for the log of the side that noticed it."""
+    """Describe a TLS error for this node's log."""
     if isinstance(error, ssl.SSLCertVerificationError):
         doubt = _DOUBTS.get(error.verify_code, error.verify_message)
         return f"the certificate of the other side is refused: {doubt}"

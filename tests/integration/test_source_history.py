@@ -146,9 +146,7 @@ def test_what_the_source_has_now_is_kept_for_replicas_built_anew(world: World, f
     error = story.wait_told("kingbus source accept-gap")
     lost = error.rpartition("accept-gap ")[2].rstrip(")")
     early = story.node.command("source", "accept-gap", lost)
-    assert (
-        early.returncode == 1 and "has not written more than the relay has yet" in early.stderr
-    ), early.stderr
+    assert early.returncode == 1 and "is not ahead of the relay yet" in early.stderr, early.stderr
     story.write(12)
     done = story.node.command("source", "accept-gap", lost)
     assert done.returncode == 0, done.stderr

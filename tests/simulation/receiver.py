@@ -23,7 +23,7 @@ from kingbus.raft.errors import ProposalDroppedError
 from kingbus.servers.server_info import plan_session
 from kingbus.servers.wire.commands import by_gtid
 from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.history import differing
+from kingbus.source.choice.history import Difference, differing
 from kingbus.state.command import encode
 from tests.simulation.source import Connection
 from tests.support.decisions import as_source
@@ -89,7 +89,7 @@ class Receiver:
             if lost and state.differing.against(info.server_uuid) is not None:
                 return
             if lost:
-                told = Command(history_differs=differing(info, f"lost {lost}", lost))
+                told = Command(history_differs=differing(info, Difference.LOST, lost))
                 with contextlib.suppress(ProposalDroppedError):
                     host.propose(encode(told))
                 return

@@ -39,13 +39,14 @@ from kingbus.servers.server_info import (
     replica_word,
 )
 from kingbus.source.choice.candidates import Compared, seconds_to_wait
-from kingbus.source.choice.decision import UNCOMPARED, Context, Decision, Former, suspects_of
+from kingbus.source.choice.codes import Code
+from kingbus.source.choice.decision import Context, Decision, Former, suspects_of
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.inquiry import Examined, Login
 from kingbus.source.choice.records import choice_after
 from kingbus.source.monitor.group_role import better_members, fixed_role
 from kingbus.source.receiver import Receiver
-from kingbus.state.choice import FAILOVER, decoded, encoded
+from kingbus.state.choice import decoded, encoded
 from kingbus.state.contents import copy_of
 from kingbus.texts import shell_word
 
@@ -69,7 +70,7 @@ GONE_SECONDS: Final = 0.5
 QUIET_SECONDS: Final = 1.0
 """An old source that is writable must not have committed for this long."""
 _POLL_SECONDS: Final = 0.05
-_MAY_PASS: Final = frozenset({"undrained", "lagging", UNCOMPARED})
+_MAY_PASS: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
 
 
 class SourceFailover:
@@ -244,7 +245,7 @@ class SourceFailover:
             context = await self._asked_again(login, context)
         while former is not None and (former.info or former.doubt or context.others):
             decision = (await self._examine(login, context)).decision
-            if decision.code != "undrained":
+            if decision.code != Code.UNDRAINED:
                 _refuse_unless(decision, _MAY_PASS)
                 return
             if not login.config.started:
@@ -317,14 +318,14 @@ class SourceFailover:
             if decision.pulls:
                 return examined
             if (
-                decision.code == UNCOMPARED
+                decision.code == Code.UNCOMPARED
                 and info is not None
                 and not suspects_of(examined.known, info)
             ):
                 return examined  # it is slow to search; the receiver compares before it pulls
             # Only a server that replicates from the old source can get more of it now.
             is_late = trio.current_time() >= give_up_at or (
-                decision.code == "undrained" and examined.report.is_attached
+                decision.code == Code.UNDRAINED and examined.report.is_attached
             )
             _refuse_unless(decision, () if is_late else _MAY_PASS)
             await trio.sleep(_POLL_SECONDS)
@@ -364,14 +365,14 @@ def _context(request: schema.Accepting) -> Context:
     return Context(is_failover=True, is_operator=True, accepts_unproven=request.accept_unproven)
 
 
-def _refuse_unless(decision: Decision, codes: Iterable[str]) -> None:
+def _refuse_unless(decision: Decision, codes: Iterable[Code]) -> None:
     if not decision.pulls and decision.code not in codes:
         raise SourceRefusedError(decision.text, hint=decision.hint)
 
 
 def _choice(examined: Examined, request: schema.Accepting) -> SourceChoice:
     """The choice of a server that an operator has named, also if it was the source before."""
-    named = Decision(action="change", code=FAILOVER)
+    named = Decision(action="change", code=Code.FAILOVER)
     choice = choice_after(examined.known, examined.report, named)
     choice.accepted = encoded(examined.known.accepted)
     choice.unproven_at = examined.known.executed.count() * request.accept_unproven

@@ -190,8 +190,8 @@ class SourceGaps:
         gap = sets_of(info).gap_behind(self._relay.state.executed)
         if not gap:
             raise ConflictError(
-                f"{address} has not written more than the relay has yet, so a replica with the "
-                "lost transactions could not be distinguished from a rebuilt one",
+                f"{address} is not ahead of the relay yet, so a replica with the lost transactions "
+                "could not be distinguished from a rebuilt one",
                 hint="repeat this once the source has written more",
             )
         accepted = AcceptGap(gtids=gap.encode())

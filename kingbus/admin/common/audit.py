@@ -29,15 +29,14 @@ from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command
+from kingbus.problems import CHANGE_STARTED
 from kingbus.relay.relays import Relays
 from kingbus.state.audit import BYTES_MAX, LINES_MAX
 from kingbus.texts import plain
 
 NOTE: Final = "/internal/audit"
-STARTED: Final = "started; this node cannot record the result after it has left"
-"""In place of a refusal, for a request to remove the node that was asked."""
 DIALING: Final = "started; it connects to a server"
-"""Like STARTED, for a change that dials out. Only for the node's log, before the result."""
+"""In place of a refusal in the node's log, before the result of a change that dials out."""
 WAITING_MAX: Final = 1000
 AT_ONCE: Final = 50
 STORE_SECONDS_MAX: Final = 2.0
@@ -134,7 +133,7 @@ class Audit:
         action, refusal = (
             without_passwords(each, _REASON_CHARACTERS_MAX) for each in (action, refusal)
         )
-        text = {"": "change", STARTED: "change started", DIALING: "change started"}.get(
+        text = {"": "change", CHANGE_STARTED: "change started", DIALING: "change started"}.get(
             refusal, "change refused"
         )
         _log.info(text, who=who, address=address, action=action, body=details, reason=refusal)

@@ -149,7 +149,7 @@ def syncer_status(
     *,
     with_sets: bool,
 ) -> replies.SyncerStatusData:
-    """The receiver; only the leader's reply has its activity."""
+    """The receiver's status. Only the leader fills in its progress."""
     config = state.source_config
     addresses = list(config.addresses) if config is not None else []
     source, choice = state.source, receiver.choice or SourceChoice()

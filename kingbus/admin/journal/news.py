@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus.health.released_texts import code_of_warning
+from kingbus.health.released_texts import code_of_journal_warning
 from kingbus.pb.command_pb2 import JournalLine
 from kingbus.problems import OTHER
 from kingbus.texts import plain
@@ -85,7 +85,7 @@ class News:
         for line in lines:
             code = line.code
             if line.kind == WARNING and not code:
-                code = code_of_warning(line.text.removeprefix(f"{line.subject}: "))
+                code = code_of_journal_warning(line.subject, line.text)
             observation = Observation(
                 kind=line.kind, subject=line.subject, state=line.state, text=line.text, code=code
             )

@@ -73,7 +73,7 @@ class KeyDistribution:
 
     @property
     def expected(self) -> ClusterSecret | None:
-        """Like `secret`, but also a configured key before the log announces one."""
+        """The cluster key; the configured one until the log names a key."""
         return self._secret if self._configured is not None else self.secret
 
     @property

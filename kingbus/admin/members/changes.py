@@ -9,7 +9,7 @@ from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, packed, unpacked
 from kingbus.admin.common import views
-from kingbus.admin.common.audit import STARTED, Audit, without_secrets
+from kingbus.admin.common.audit import Audit, without_secrets
 from kingbus.admin.common.operation import (
     CHANGE,
     Applied,
@@ -27,7 +27,7 @@ from kingbus.membership.errors import NotALearnerError
 from kingbus.membership.member import Member, normalize_url
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.problems import NEXT_LOGIN_FAILS, Problem
+from kingbus.problems import CHANGE_STARTED, LOGIN_REFUSALS, Problem
 from kingbus.relay.relays import Relays
 from kingbus.security.secrets import WrongKeyError
 from kingbus.state.authentication import carry_over
@@ -118,7 +118,7 @@ class MemberOperations:
     def _check_handover(self) -> None:
         """Raise ConflictError if the next leader could not pull what this one is pulling."""
         for each in self._source_problems():
-            if each.text.startswith(NEXT_LOGIN_FAILS):
+            if each.code in LOGIN_REFUSALS:
                 raise ConflictError(
                     f"{self._name} must keep leading, because {each.text}", hint=each.advice
                 )
@@ -217,7 +217,7 @@ class MemberOperations:
                 address=call.host or "",
                 action=call.action,
                 details=without_secrets(call.body),
-                refusal=STARTED,
+                refusal=CHANGE_STARTED,
             )
         return request
 

@@ -199,9 +199,11 @@ class SqlAdministration:
             raise internal_error(error.explain()) from error
         self._users_applied()
 
-    async def note(self, change: str, *, by: Administrator, refusal: str) -> None:
+    async def note(
+        self, change: str, *, by: Administrator, refusal: str, names_channel: bool = False
+    ) -> None:
         """Add a change to the audit log."""
-        if self._channel and "FOR CHANNEL" not in change:
+        if self._channel and not names_channel:
             change = f"{change} (channel {self._channel})"
         await self._operations().audit.note(
             who=by.user, address=by.host, action=change, refusal=refusal

@@ -33,7 +33,10 @@ class ClusterIdentity:
 
 
 def identity_at(api: "AdminClient", *, seconds: float = ASK_SECONDS_MAX) -> ClusterIdentity:
-    """What a node says in public. Raises AdminApiError only if it does not answer."""
+    """Fetch the node's identity, without credentials.
+
+    Raises AdminApiError only if the node does not answer.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     try:

@@ -37,7 +37,7 @@ class Finding:
     problem: str
     """What is wrong, to be read after the subject."""
     text: str
-    """The same as a sentence that stands alone."""
+    """Subject and problem as a sentence that stands alone."""
     cause: str
     action: str
     """A complete command, or one short sentence."""
@@ -45,6 +45,8 @@ class Finding:
     """`doctor`'s "to do"."""
     headline: str = ""
     """What the verdict says, if not `text`."""
+    leaves_no_spare: bool = False
+    """Whether the verdict adds that one more failure stops the cluster."""
     plural: str = ""
     """For replicas: what several with this problem do or are."""
 
@@ -75,7 +77,7 @@ class Finding:
         def complete(command: str) -> str:
             words = shlex.split(command)
             named = {f"--{name.replace('_', '-')}": value for name, value in options.items()}
-            more = "".join(f" {key} {each}" for key, each in named.items() if key not in words)
+            more = "".join(f" {key} {value}" for key, value in named.items() if key not in words)
             if words[1] in _OFFLINE:
                 return command
             return command.replace(" -- ", f"{more} -- ", 1) if "--" in words else command + more
@@ -133,25 +135,28 @@ def raised(problem: ProblemData, subject: str, *, is_mild: bool = False, **texts
 def together(findings: Iterable[Finding]) -> list[Finding]:
     """For people: one entry for all subjects that have the same problem."""
     alike: dict[tuple[str, ...], list[Finding]] = {}
-    for each in findings:
-        own = each.problem, each.cause, each.action, each.advice
-        what = (each.plural,) if each.plural else own
-        alike.setdefault((each.code, each.severity, *what), []).append(each)
+    for found in findings:
+        own = found.problem, found.cause, found.action, found.advice
+        what = (found.plural,) if found.plural else own
+        alike.setdefault((found.code, found.severity, *what), []).append(found)
     return [some[0] if len(some) == 1 else _merged(some) for some in alike.values()]
 
 
 def _merged(some: Sequence[Finding]) -> Finding:
     first = some[0]
     if not first.plural:
-        subject = ", ".join(dict.fromkeys(each.subject for each in some))
-        headline = "; ".join(dict.fromkeys(each.headline for each in some if each.headline))
+        subject = ", ".join(dict.fromkeys(found.subject for found in some))
+        headline = "; ".join(dict.fromkeys(found.headline for found in some if found.headline))
         text = f"{subject}: {first.problem}"
-        return replace(first, subject=subject, text=text, headline=headline)
-    names = ", ".join(each.subject.removeprefix("replica ") for each in some[:NAMED_MAX])
+        no_spare = any(found.leaves_no_spare for found in some)
+        return replace(
+            first, subject=subject, text=text, headline=headline, leaves_no_spare=no_spare
+        )
+    names = ", ".join(found.subject.removeprefix("replica ") for found in some[:NAMED_MAX])
     if len(some) > NAMED_MAX:
         names += f" and {len(some) - NAMED_MAX} more"
-    is_one_cause = all(each.cause == first.cause for each in some)
-    is_one_advice = all(each.advice == first.advice for each in some)
+    is_one_cause = all(found.cause == first.cause for found in some)
+    is_one_advice = all(found.advice == first.advice for found in some)
     return replace(
         first,
         subject=f"{len(some)} replicas ({names})",
@@ -174,9 +179,9 @@ def measures_of(report: Report) -> Iterator[tuple[str, MeasuresData]]:
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
     """Sorted by severity, otherwise in the same order."""
-    return sorted(findings, key=lambda each: -EXIT_CODES[each.level])
+    return sorted(findings, key=lambda found: -EXIT_CODES[found.level])
 
 
 def worst_of(findings: Iterable[Finding]) -> str:
     """What `doctor` calls the worst finding; OK if there is none."""
-    return max((each.level for each in findings), key=EXIT_CODES.__getitem__, default=OK)
+    return max((found.level for found in findings), key=EXIT_CODES.__getitem__, default=OK)

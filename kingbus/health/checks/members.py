@@ -1,11 +1,12 @@
 """Findings about the members: which ones are down, who leads, and which versions run. Pure."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from kingbus.health.checks.finding import Finding, finding
 from kingbus.health.checks.warnings import of_members
-from kingbus.health.quorum import NO_SPARE, Quorum
+from kingbus.health.quorum import Quorum
 from kingbus.health.report import Report
 from kingbus.health.status_rows import member_rows
 from kingbus.health.summary import duration, lacks_listener
@@ -86,8 +87,6 @@ def absent(report: Report) -> Iterator[Finding]:
     silent = [each["name"] for each in rows if each["state"] == "no answer"]
     quorum = Quorum(report["cluster"], silent)
     no_answer = f"no answer from {', '.join(silent)}"
-    if quorum.has_no_spare:
-        no_answer += f"; {NO_SPARE}"
     for member in rows:
         if member["state"] == "up":
             continue
@@ -96,7 +95,7 @@ def absent(report: Report) -> Iterator[Finding]:
         texts = {
             "cause": reason,
             "text": f"{name}: does not answer: {reason}" if reason else "",
-            "headline": str(quorum) if member["state"] == "down" else no_answer,
+            "headline": quorum.headline if member["state"] == "down" else no_answer,
         }
         if member["state"] != "down":
             problem, code = "it is connected but does not answer", "member-silent"
@@ -109,7 +108,8 @@ def absent(report: Report) -> Iterator[Finding]:
             since = f" since {member['since']}" if member.get("since") else ""
             problem, code = f"it is down{since}", "member-down"
             texts |= _for_member_down(member, is_stopped=port == "closed", quorum=quorum)
-        yield finding(code, name, problem, is_mild=False, **texts)
+        found = finding(code, name, problem, is_mild=False, **texts)
+        yield replace(found, leaves_no_spare=quorum.has_no_spare)
 
 
 def _for_member_down(
@@ -149,16 +149,17 @@ def redundancy(report: Report) -> Iterator[Finding]:
         return
     had_more = status is not None and bool(status.get("removed_members"))
     problem = "only two voters are left" if had_more else "it has only two voters"
-    yield finding(
+    found = finding(
         "no-redundancy",
         CLUSTER,
         problem,
         is_mild=not had_more,
-        headline=f"{problem}; {NO_SPARE}",
+        headline=problem,
         cause="both are needed for a majority, so the failure of either stops the cluster",
         action=action,
         advice=advice,
     )
+    yield replace(found, leaves_no_spare=True)
 
 
 def _next_voter(report: Report, quorum: Quorum) -> str:

@@ -34,12 +34,12 @@ _FAILURES: Final = {
 def servers(report: Report) -> Iterator[Finding]:
     """What the leader has found at the sources, the candidates and the former sources."""
     for channel, source in sources_of(report).items():
-        for each in source.get("problems") or ():
-            what = "source" if each["subject"] == source.get("current_addr") else "server"
-            subject = f"{what} {each['subject']}" + (f" of channel {channel}" if channel else "")
-            text = each["text"]
-            found = raised(each, subject, is_mild=False, text=text, headline=text)
-            is_cause = what == "source" and each["code"] == error_code_of(source)
+        for problem in source.get("problems") or ():
+            what = "source" if problem["subject"] == source.get("current_addr") else "server"
+            subject = f"{what} {problem['subject']}" + (f" of channel {channel}" if channel else "")
+            text = problem["text"]
+            found = raised(problem, subject, is_mild=False, text=text, headline=text)
+            is_cause = what == "source" and problem["code"] == error_code_of(source)
             if is_cause and source["status"] != "running":
                 found = _with_outage(found, source)
             yield found.of_channel(channel)
@@ -48,7 +48,7 @@ def servers(report: Report) -> Iterator[Finding]:
 def pulling(report: Report) -> Iterator[Finding]:
     """Sources that deliver nothing."""
     lacks_room = any(
-        each["code"] in {"disk-full", "reserve-full"} for _, each in of_members(report)
+        problem["code"] in {"disk-full", "reserve-full"} for _, problem in of_members(report)
     )
     for channel, source in sources_of(report).items():
         if source["status"] == "running":
@@ -56,11 +56,11 @@ def pulling(report: Report) -> Iterator[Finding]:
         if lacks_room and error_code_of(source) == "reserve-full":
             continue  # another finding has the cause
         of_source = (
-            each
-            for each in source.get("problems") or ()
-            if each["subject"] == source.get("current_addr")
+            problem
+            for problem in source.get("problems") or ()
+            if problem["subject"] == source.get("current_addr")
         )
-        if any(each["code"] == error_code_of(source) for each in of_source):
+        if any(problem["code"] == error_code_of(source) for problem in of_source):
             continue  # `servers` has it
         yield _not_pulled(source, _name(source, channel)).of_channel(channel)
 
@@ -123,8 +123,8 @@ def following(report: Report) -> Iterator[Finding]:
     """Sources that deliver late, or less than configured."""
     for channel, source in sources_of(report).items():
         if source["status"] == "running":
-            for each in _while_running(source, _name(source, channel)):
-                yield each.of_channel(channel)
+            for late in _while_running(source, _name(source, channel)):
+                yield late.of_channel(channel)
 
 
 def _while_running(source: SyncerStatusData, name: str) -> Iterator[Finding]:
@@ -137,7 +137,7 @@ def _while_running(source: SyncerStatusData, name: str) -> Iterator[Finding]:
             yield finding("source-setting", name, problem, cause=error)
     if (behind := source.get("seconds_behind_source") or 0) > LAG_SECONDS:
         yield finding("source-lag", name, f"the relay is {duration(behind)} behind it")
-    codes = {each["code"] for each in source.get("problems") or ()}
+    codes = {problem["code"] for problem in source.get("problems") or ()}
     is_reported = codes & {"semi-sync-off", "semi-sync-timed-out", "semi-sync-shared"}
     if source.get("semi_sync") and not source.get("semi_sync_active") and not is_reported:
         yield finding(

@@ -125,7 +125,7 @@ class DumpRefusedError(MySQLError):
 
 def refused(error: MySQLError) -> DumpRefusedError:
     """The error as a DumpRefusedError."""
-    return DumpRefusedError(error.code, error.sqlstate, error.message)
+    return DumpRefusedError(error.code, error.sqlstate, error.message, stop=error.stop)
 
 
 def decode_gtid_set(encoded: BytesLike) -> GtidSet:

@@ -2,7 +2,7 @@
 
 | module | contains |
 |---|---|
-| `decision` | whether a server is pulled from: the only module that decides it |
+| `decision`, `codes` | whether a server is pulled from: the only module that decides it |
 | `flavors/`, `content` | its inputs: GTID sets and transactions |
 | `history` | the record of a history that differs, and its remedies |
 | `inquiry`, `proof`, `samples` | ask a server until there is a decision; compare transactions |

@@ -23,7 +23,8 @@ from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import ANSWER_SECONDS, SourceInfo, unanswered, warnings_of
 from kingbus.servers.wire.clear_login import SEND_PASSWORD, PasswordWithheldError
-from kingbus.source.choice.decision import UNCOMPARED, Context, missing_at, wrong_settings
+from kingbus.source.choice.codes import Code
+from kingbus.source.choice.decision import Context, missing_at, wrong_settings
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.inquiry import Examined, Inquiry, Login, until_ready
 from kingbus.source.choice.records import SourceRecords
@@ -53,14 +54,14 @@ WITHHELD: Final = "password-withheld"
 """The codes of unchecked candidates: only a replica gave the address; it asks for too much."""
 VERDICTS: Final[Sequence[Verdict]] = get_args(Verdict)
 
-_VERDICT_OF: Final[dict[str, Verdict]] = {
-    "source": "source",
-    "unreachable": "unreachable",
-    "cut-off": "unreachable",
-    "lagging": "behind",
-    "stray": "behind",
-    "undrained": "behind",
-    UNCOMPARED: "ready",
+_VERDICT_OF: Final[dict[Code, Verdict]] = {
+    Code.SOURCE: "source",
+    Code.UNREACHABLE: "unreachable",
+    Code.CUT_OFF: "unreachable",
+    Code.LAGGING: "behind",
+    Code.STRAY: "behind",
+    Code.UNDRAINED: "behind",
+    Code.UNCOMPARED: "ready",
 }
 
 
@@ -116,7 +117,7 @@ def compared(examined: Examined) -> Compared:
     found = Compared(
         address=report.address,
         verdict=_VERDICT_OF.get(decision.code, "ready" if decision.pulls else "unfit"),
-        code=decision.code,
+        code=decision.code.value,
         reason=decision.text,
         hint=decision.hint,
     )
@@ -133,7 +134,7 @@ def compared(examined: Examined) -> Compared:
     )
     if decision.pulls:
         return replace(found, reason="; ".join(warnings_of(info)), seconds_behind=0)
-    if decision.code not in {"lagging", "stray"}:
+    if decision.code not in {Code.LAGGING, Code.STRAY}:
         return found
     if report.is_attached:
         return replace(found, reason="it replicates from the relay")
@@ -214,7 +215,9 @@ class Candidates:
                 login = Login(config=config, address=address, password=Secret(password))
                 examined = await until_ready(partial(self.examine, login, context))
                 decision, info = examined.decision, examined.report.info
-                if info is not None and (decision.pulls or decision.code in {UNCOMPARED, "loop"}):
+                if info is not None and (
+                    decision.pulls or decision.code in {Code.UNCOMPARED, Code.LOOP}
+                ):
                     if decision.pulls:
                         await self._records.settle(info.server_uuid)
                     self._inquiry.binlog_size = info.max_binlog_size
@@ -283,7 +286,7 @@ class Candidates:
             late = Compared(
                 address=address,
                 verdict="unreachable",
-                code="unreachable",
+                code=Code.UNREACHABLE.value,
                 reason=f"{address}: no answer within {seconds:.0f} s",
                 hint=slow_login_hint(seconds),
             )

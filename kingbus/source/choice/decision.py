@@ -3,8 +3,7 @@
 `decide` takes what is stored (`Known`), what a server reports (`ServerReport`) and why it is asked
 (`Context`). The first rule of `RULES` that applies is the answer. The receiver, the monitor, and
 the commands `source check`, `start`, `candidates` and `failover` all ask here, and `status` and
-`doctor` show the answers. docs/reference/source-decision.md has the same table, and a test holds
-the two together.
+`doctor` show the answers. The table in docs/reference/source-decision.md is generated from `ROWS`.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -28,11 +27,12 @@ from kingbus.servers.server_info import (
     start_set,
     starts_now,
 )
+from kingbus.source.choice.codes import Code
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.flavors.server_sets import own_of
 from kingbus.source.choice.history import (
-    EMPTIED,
     HISTORY_DIFFERS,
+    Difference,
     differing,
     record_of_loss,
     remedies,
@@ -57,16 +57,13 @@ Health: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
 `demoted`: it replicates although it used to take writes; `lost`: it has not answered for long.
 One that has only become read-only is `doubtful`."""
 
-UNCOMPARED: Final = "uncompared"
-"""The code that asks the caller for a `Proof`."""
-
 DIVERGENCES: Final = {
-    code: code
+    code: code.value
     for code in (
-        *("second-writer", "stranded", "ahead", "gap"),
-        *("errant", "stray", "abandoned", "unproven"),
+        *(Code.SECOND_WRITER, Code.STRANDED, Code.AHEAD, Code.GAP),
+        *(Code.ERRANT, Code.STRAY, Code.ABANDONED, Code.UNPROVEN),
     )
-} | dict.fromkeys(("lost", "differs", "on-record"), HISTORY_DIFFERS)
+} | dict.fromkeys((Code.LOST, Code.DIFFERS, Code.ON_RECORD), HISTORY_DIFFERS)
 """The codes of `health.table` by rule. What is `lost` or `differs` is `on-record` a moment later.
 `elsewhere` only refuses a command."""
 
@@ -183,9 +180,11 @@ class Decision:
     """`text` gives the reason, and `advice` the remedy, with its commands in backticks."""
 
     action: Action
-    code: str
+    code: Code
     text: str = ""
     advice: str = ""
+    cause: str = ""
+    """For `cut-off`, the text without the server's address."""
     differs: HistoryDiffers | None = None
     """The difference to record in the log."""
     problem: str = ""
@@ -195,6 +194,10 @@ class Decision:
     def hint(self) -> str:
         """`advice` for an error message."""
         return unmarked(self.advice)
+
+    def text_about(self, address: str) -> str:
+        """The text, led by the server's address unless it has that already."""
+        return self.text if address in self.text else f"{address}: {self.text}"
 
     @property
     def is_divergence(self) -> bool:
@@ -212,21 +215,37 @@ class Ruling(NamedTuple):
     text: str = ""
     advice: str = ""
     differs: HistoryDiffers | None = None
+    cause: str = ""
+
+
+class Row(NamedTuple):
+    """A possible decision. `meaning` completes "The server ..." in the manual."""
+
+    code: Code
+    action: Action
+    meaning: str
 
 
 class Rule(NamedTuple):
-    code: str
+    """A row, and the function that returns a ruling if the row applies."""
+
+    code: Code
     action: Action
-    finding: "Callable[[_Case], Ruling | None]"
+    check: "Callable[[_Case], Ruling | None]"
+    meaning: str
+
+
+_UNREACHABLE: Final = Row(Code.UNREACHABLE, "wait", "does not answer")
+_REFUSED: Final = Row(
+    Code.REFUSED, "stop", "refuses the login or the privilege, or the configuration cannot work"
+)
 
 
 def decide(known: Known, report: ServerReport, context: Context) -> Decision:
     """What to do about the server of a report. The code of a change is the reason of the choice."""
     failure = report.failure
     if failure is not None:
-        is_passing = isinstance(failure, SourceUnreachableError)
-        action: Action = "wait" if is_passing else "stop"
-        code = "unreachable" if is_passing else "refused"
+        code, action, _ = _UNREACHABLE if isinstance(failure, SourceUnreachableError) else _REFUSED
         problem = failure.problem if isinstance(failure, SourceRefusedError) else ""
         return Decision(
             action=action, code=code, text=str(failure), advice=failure.hint, problem=problem
@@ -234,7 +253,7 @@ def decide(known: Known, report: ServerReport, context: Context) -> Decision:
     assert report.info is not None
     case = _Case(known, report, report.info, context)
     for rule in RULES:
-        found = rule.finding(case)
+        found = rule.check(case)
         if found is not None:
             problem = DIVERGENCES.get(rule.code, "")
             return Decision(action=rule.action, code=rule.code, problem=problem, **found._asdict())
@@ -307,7 +326,7 @@ def suspects_of(known: Known, info: SourceInfo) -> GtidSet:
         .subtract(known.accepted)
     )
     found = extra.only(extra.uuids() - known.executed.uuids())
-    for uuid in (info.server_uuid, *(each.server_uuid for each in known.choice.retired)):
+    for uuid in (info.server_uuid, *(old.server_uuid for old in known.choice.retired)):
         if known.source is None or uuid != known.source.source_uuid:
             found.update(written_by(uuid, extra))
     return found
@@ -333,7 +352,7 @@ class _Case:
         self.needs_claim = not (self.is_chosen or context.is_failover)
         """It would become the source although no operator has named it."""
         self.retired = next(
-            (each for each in self.choice.retired if each.server_uuid == self.uuid), None
+            (old for old in self.choice.retired if old.server_uuid == self.uuid), None
         )
 
     @cached_property
@@ -489,9 +508,8 @@ def _cut_off(case: _Case) -> Ruling | None:
     if not reason:
         return None
     hint = f"Let it join again: START GROUP_REPLICATION. If it replaces the group: {case.failover}"
-    return Ruling(
-        f"{case.address}: {reason}", hint if group is not None and not group.members else ""
-    )
+    has_left = group is not None and not group.members
+    return Ruling(f"{case.address}: {reason}", hint if has_left else "", cause=reason)
 
 
 def _other_server(case: _Case) -> Ruling | None:
@@ -728,10 +746,8 @@ def _replaced(case: _Case) -> Ruling | None:
     gtids = case.proof.replaced
     if not gtids:
         return None
-    reason = f"has other transactions than the relay received under the GTIDs {gtids}"
-    return _differs(
-        differing(case.info, f"{EMPTIED}: {gtids}" if case.proof.is_emptied else reason, gtids)
-    )
+    kind = Difference.EMPTIED if case.proof.is_emptied else Difference.REPLACED
+    return _differs(differing(case.info, kind, gtids))
 
 
 def _abandoned(case: _Case) -> Ruling | None:
@@ -823,33 +839,105 @@ def _because(reason: str) -> Callable[[_Case], Ruling | None]:
     return lambda case: Ruling() if case.needs_claim and case.claim == reason else None
 
 
+def _named(case: _Case) -> Ruling | None:
+    return None if case.is_chosen else Ruling()
+
+
+def _present(_case: _Case) -> Ruling:
+    return Ruling()
+
+
 RULES: Final = (
-    Rule("unfit", "stop", _unfit),
-    Rule("cut-off", "wait", _cut_off),
-    Rule("other-server", "stop", _other_server),
-    Rule("loop", "wait", _loop),
-    Rule("second-writer", "stop", _second_writer),
-    Rule("stranded", "stop", _stranded),
-    Rule("filtered", "stop", _filtered),
-    Rule("ahead", "stop", _ahead),
-    Rule("retired", "wait", _retired),
-    Rule("standby", "wait", _standby),
-    Rule("on-record", "stop", _on_record),
-    Rule("gap", "stop", _gap),
-    Rule("errant", "stop", _errant),
-    Rule("elsewhere", "stop", _elsewhere),
-    Rule("undrained", "wait", _undrained),
-    Rule("stray", "stop", _stray),
-    Rule("lagging", "wait", _lagging),
-    Rule(UNCOMPARED, "wait", _uncompared),
-    Rule("lost", "stop", _lost),
-    Rule("differs", "stop", _replaced),
-    Rule("abandoned", "stop", _abandoned),
-    Rule("unproven", "stop", _unproven),
-    Rule(PEER, "change", _because(PEER)),
-    Rule(MOVED, "change", _because(MOVED)),
-    Rule(PROMOTED, "change", _because(PROMOTED)),
-    Rule(FAILOVER, "change", lambda case: None if case.is_chosen else Ruling()),
-    Rule("source", "continue", lambda _case: Ruling()),
+    Rule(
+        Code.UNFIT,
+        "stop",
+        _unfit,
+        "has the wrong flavor, no binary log, no GTIDs, or the relay's own id",
+    ),
+    Rule(
+        Code.CUT_OFF, "wait", _cut_off, "is not part of its replication group or Galera cluster now"
+    ),
+    Rule(
+        Code.OTHER_SERVER,
+        "stop",
+        _other_server,
+        "is not the last source, and the relay goes by position",
+    ),
+    Rule(Code.LOOP, "wait", _loop, "is the source, and has become a replica of the relay"),
+    Rule(
+        Code.SECOND_WRITER,
+        "stop",
+        _second_writer,
+        "is not the source, is writable, and has commits that the relay will not get",
+    ),
+    Rule(Code.STRANDED, "stop", _stranded, "is retired and read-only, and has such transactions"),
+    Rule(
+        Code.FILTERED,
+        "stop",
+        _filtered,
+        "has replicated as a user with `--tables`, and has not been declared reseeded",
+    ),
+    Rule(Code.AHEAD, "stop", _ahead, "receives transactions that the read-only source does not"),
+    Rule(Code.RETIRED, "wait", _retired, "was replaced, and has no claim"),
+    Rule(Code.STANDBY, "wait", _standby, "has no claim"),
+    Rule(Code.ON_RECORD, "stop", _on_record, "was found to have another history before"),
+    Rule(Code.GAP, "stop", _gap, "has purged what the relay lacks"),
+    Rule(Code.ERRANT, "stop", _errant, "is new, and has errant transactions"),
+    Rule(
+        Code.ELSEWHERE,
+        "stop",
+        _elsewhere,
+        "lacks transactions of a lost source that another stored candidate has",
+    ),
+    Rule(
+        Code.UNDRAINED,
+        "wait",
+        _undrained,
+        "would replace a source that answers, and has more or is still written to",
+    ),
+    Rule(
+        Code.STRAY,
+        "stop",
+        _stray,
+        "lacks transactions of the relay, and is promoted or already past them",
+    ),
+    Rule(Code.LAGGING, "wait", _lagging, "lacks transactions of the relay, and may yet get them"),
+    Rule(
+        Code.UNCOMPARED,
+        "wait",
+        _uncompared,
+        "has yet to show its last transactions; the relay asks for them",
+    ),
+    Rule(
+        Code.LOST,
+        "stop",
+        _lost,
+        "lacks transactions that it wrote itself, or has used their numbers",
+    ),
+    Rule(
+        Code.DIFFERS,
+        "stop",
+        _replaced,
+        "has other transactions, or empty ones, under GTIDs of the relay",
+    ),
+    Rule(
+        Code.ABANDONED,
+        "stop",
+        _abandoned,
+        "has a transaction whose loss was accepted, where the replicas have another",
+    ),
+    Rule(Code.UNPROVEN, "stop", _unproven, "refuses to show a transaction that it has"),
+    Rule(Code.PEER, "change", _because(PEER), "has the claim of a peer"),
+    Rule(Code.MOVED, "change", _because(MOVED), "has the claim of the address"),
+    Rule(Code.PROMOTED, "change", _because(PROMOTED), "has the claim of a promotion"),
+    Rule(Code.FAILOVER, "change", _named, "is named by an operator"),
+    Rule(Code.SOURCE, "continue", _present, "is the source"),
 )
-"""In their order, after `unreachable` and `refused`, which need no `SourceInfo`."""
+"""The rules for a server that has answered, in their order."""
+
+ROWS: Final = (
+    _UNREACHABLE,
+    _REFUSED,
+    *(Row(rule.code, rule.action, rule.meaning) for rule in RULES),
+)
+"""Every possible decision, in the order in which it is tried."""

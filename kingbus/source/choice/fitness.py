@@ -18,7 +18,9 @@ from kingbus.servers.group import OUTSIDE
 from kingbus.servers.semi_sync import breach, loopholes
 from kingbus.servers.server_info import GTID, SourceInfo, warnings_of
 from kingbus.servers.survey import Survey
+from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import Context, Known, ServerReport, decide, wrong_settings
+from kingbus.texts import unmarked
 
 RETENTION_SECONDS_MIN: Final = 86400.0
 """An interruption of a night must not become a gap."""
@@ -66,11 +68,13 @@ def checks_of(
     known = Known(config=config, choice=SourceChoice(address=info.address), own_id=own_id)
     refused = dict(wrong_settings(known, info))
     decision = decide(known, ServerReport(address=info.address, info=info), Context())
-    if decision.code == "cut-off":
-        refused["replication_group"] = decision.text.removeprefix(f"{info.address}: ")
+    if decision.code == Code.CUT_OFF:
+        refused["replication_group"] = decision.cause
     return [
-        replace(each, verdict=ERROR, problem=refused[each.name]) if each.name in refused else each
-        for each in _checks(info, survey, clock=clock, own_id=own_id)
+        replace(check, verdict=ERROR, problem=refused[check.name])
+        if check.name in refused
+        else check
+        for check in _checks(info, survey, clock=clock, own_id=own_id)
     ]
 
 
@@ -313,18 +317,21 @@ def _semi_sync(info: SourceInfo, survey: Survey, own_id: int) -> Check:
     def warning(value: str, problem: str, hint: str) -> Check:
         return Check(name=name, value=value, verdict=WARNING, problem=problem, hint=hint)
 
-    has_relay = any(each == own_id or each in _RELAY_IDS for each in survey.replicas or {})
+    has_relay = any(
+        server_id == own_id or server_id in _RELAY_IDS for server_id in survey.replicas or {}
+    )
     broken = breach(
         info.address, semi_sync, others=semi_sync.clients - has_relay, version=info.version
     )
     if broken is not None:
-        return warning("ON", broken.text, broken.advice.replace("`", ""))
+        return warning("ON", broken.text, unmarked(broken.advice))
     if found := list(loopholes(semi_sync, is_in_group=bool(info.group_name))):
         return warning(
-            ", ".join(["ON", *(each.shown for each in found)]),
-            "; ".join(each.effect for each in found),
+            ", ".join(["ON", *(loophole.shown for loophole in found)]),
+            "; ".join(loophole.effect for loophole in found),
             "; ".join(
-                _set(info, survey, semi_sync.variable(each.setting), each.remedy) for each in found
+                _set(info, survey, semi_sync.variable(loophole.setting), loophole.remedy)
+                for loophole in found
             ),
         )
     return Check(name=name, value="ON")

@@ -1,22 +1,40 @@
 """The record of a server whose history differs from the relay's, and its remedies. Pure."""
 
+from enum import StrEnum
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.health.released_texts import kind_of_difference
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.problems import Problem
 from kingbus.servers.server_info import SourceInfo, SourceMissesError, is_present
 from kingbus.source.choice.flavors.server_sets import ENDS_MAX, Gtid
 from kingbus.state.choice import written_by
+from kingbus.state.divergence import REASON_CHARS_MAX
 from kingbus.texts import unmarked
 
 HISTORY_DIFFERS: Final = "history-differs"
 """The code in `health.table`."""
 
-WITHOUT_GTIDS: Final = "has written transactions without GTIDs, which replicas cannot get"
-PASSED: Final = "has written other transactions in place of some that the relay has"
-EMPTIED: Final = "has empty transactions in place of some that the relay has"
-"""Stored records are told apart by these words."""
+
+class Difference(StrEnum):
+    """How a server's history differs. The values are stored, as `HistoryDiffers.kind`."""
+
+    LOST = "lost"
+    PASSED = "passed"
+    REPLACED = "replaced"
+    EMPTIED = "emptied"
+    WITHOUT_GTIDS = "without-gtids"
+
+
+_REASONS: Final = {
+    Difference.LOST: "no longer has transactions that the relay received from it: {}",
+    Difference.PASSED: "has written other transactions in place of some that the relay has: {}",
+    Difference.REPLACED: "has other transactions than the relay received under the GTIDs {}",
+    Difference.EMPTIED: "has empty transactions in place of some that the relay has: {}",
+    Difference.WITHOUT_GTIDS: "has written transactions without GTIDs, which replicas cannot get",
+}
+"""A leader of log version 11 or before tells the kinds apart by these words."""
 
 
 class HistoryDiffersError(SourceMissesError):
@@ -27,9 +45,14 @@ class HistoryDiffersError(SourceMissesError):
         self.differs = differs
 
 
+def kind_of(differs: HistoryDiffers) -> str:
+    """The record's `Difference`, or a later version's kind. Released versions stored none."""
+    return differs.kind or kind_of_difference(differs.reason)
+
+
 def remedies(differs: HistoryDiffers) -> str:
     """What an operator can choose from, with the commands in backticks."""
-    if WITHOUT_GTIDS in differs.reason:
+    if kind_of(differs) == Difference.WITHOUT_GTIDS:
         return (
             "Its gtid_mode was not ON. Nothing is pulled from it until you decide. To go on, set "
             "gtid_mode=ON there, purge its binary logs from before, rebuild every replica from it, "
@@ -68,7 +91,7 @@ def problem_of(differs: HistoryDiffers) -> Problem:
 
 def is_stray(differs: HistoryDiffers) -> bool:
     """Whether the server merely lacks these transactions, and has no others under their GTIDs."""
-    lacks = PASSED in differs.reason or EMPTIED in differs.reason
+    lacks = kind_of(differs) in {Difference.PASSED, Difference.EMPTIED}
     return lacks and not written_by(differs.source_uuid, lost_in(differs))
 
 
@@ -77,12 +100,13 @@ def lost_in(differs: HistoryDiffers) -> GtidSet:
     return GtidSet.decode(differs.lost) if differs.lost else GtidSet()
 
 
-def differing(info: SourceInfo, reason: str, lost: GtidSet) -> HistoryDiffers:
+def differing(info: SourceInfo, kind: Difference, lost: GtidSet) -> HistoryDiffers:
     """The record of the difference for the log."""
     return HistoryDiffers(
         source_uuid=info.server_uuid.lower(),
         source_address=info.address,
-        reason=f"{info.address} {reason}"[:1000],
+        kind=kind.value,
+        reason=f"{info.address} {_REASONS[kind].format(lost)}"[:REASON_CHARS_MAX],
         lost=lost.encode() if lost else b"",
     )
 
@@ -91,11 +115,7 @@ def record_of_loss(
     info: SourceInfo, lost: GtidSet, known: ReceiverSession | None
 ) -> HistoryDiffers:
     """The record of lost transactions."""
-    if is_present(info, known):
-        return differing(
-            info, f"no longer has transactions that the relay received from it: {lost}", lost
-        )
-    return differing(info, f"{PASSED}: {lost}", lost)
+    return differing(info, Difference.LOST if is_present(info, known) else Difference.PASSED, lost)
 
 
 def ends_of(lost: GtidSet) -> list[Gtid]:

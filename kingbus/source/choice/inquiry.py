@@ -36,8 +36,8 @@ from kingbus.servers.server_info import (
     unfit_config,
     unfit_flavor,
 )
+from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
-    UNCOMPARED,
     Context,
     Decision,
     Known,
@@ -59,7 +59,7 @@ REACH_TRIES: Final = 24
 """Connections that may be needed to reach the same server again through a balancer."""
 MEMBERS_SECONDS_MAX: Final = 1.0
 """For all members to say which replicas they have; without their answers the older list holds."""
-_MAY_CATCH_UP: Final = frozenset({"lagging", "stray", "lost"})
+_MAY_CATCH_UP: Final = frozenset({Code.LAGGING, Code.STRAY, Code.LOST})
 
 
 class Identity(Protocol):
@@ -124,7 +124,7 @@ async def until_ready(examine: Callable[[], Awaitable[Examined]]) -> Examined:
     while True:
         examined = await examine()
         info, decision = examined.report.info, examined.decision
-        is_open = decision.action == "wait" and decision.code != UNCOMPARED
+        is_open = decision.action == "wait" and decision.code != Code.UNCOMPARED
         if not is_open or info is None or info.instance in seen or len(seen) == REACH_TRIES:
             return examined
         seen.add(info.instance)
@@ -273,8 +273,9 @@ class Inquiry:
         return with_applied(info, self._relay.state.executed, self._relay.state.source)
 
     async def reach(self, login: Login, info: SourceInfo) -> tuple[SourceConnection, SourceInfo]:
-        """As `open`, but with the server that `info` describes. Raises SourceUnreachableError
-        otherwise.
+        """Connect to the very server that `info` describes, and return its present info too.
+
+        Raises SourceUnreachableError if the address only leads to others.
         """
         for _ in range(REACH_TRIES):
             connection, now = await self.open(login)
@@ -284,7 +285,7 @@ class Inquiry:
         raise SourceUnreachableError(f"{login.address} became another server")
 
     async def info(self, login: Login) -> SourceInfo:
-        """Like `open`, but closes the connection."""
+        """Ask a server about itself, and disconnect."""
         connection, info = await self.open(login)
         connection.close()
         return info
@@ -359,9 +360,9 @@ class Inquiry:
                 info = replace(info, gtid_executed=executed, gtid_purged=purged, gtid_owned=owned)
                 info = self._with_applied(info)
                 found = decided(await self._report(info))
-            if found.decision.pulls or found.decision.code == UNCOMPARED:
+            if found.decision.pulls or found.decision.code == Code.UNCOMPARED:
                 await self._check_login(login, info, connection, registers=registers)
-            if found.decision.code == UNCOMPARED:
+            if found.decision.code == Code.UNCOMPARED:
                 unused, connection = connection, None
                 self.comparing += keeps
                 try:
@@ -383,7 +384,7 @@ class Inquiry:
 
     def _may_catch_up(self, found: Examined, context: Context) -> bool:
         """Whether the server lacks transactions, even if the decision has another reason."""
-        if found.decision.code == UNCOMPARED:
+        if found.decision.code == Code.UNCOMPARED:
             supposed = replace(found.report, proof=Proof())
             return decide(found.known, supposed, context).code in _MAY_CATCH_UP
         return found.decision.code in _MAY_CATCH_UP

@@ -57,7 +57,7 @@ Reach: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
 async def fingerprints_of(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]:
     """These identify a server with the lost transactions after the relay has dropped them."""
     found = [await find_stored(relay, *gtid) for gtid in ends_of(lost) if lost.contains_gtid(*gtid)]
-    return [fingerprint_of(each[0]) for each in found if each is not None]
+    return [fingerprint_of(stored[0]) for stored in found if stored is not None]
 
 
 class Prover:
@@ -92,7 +92,9 @@ class Prover:
         found = await self._compare_last()
         # A replica of a source that was put back may have the first of its new transactions, and
         # the later ones from the relay.
-        rewritten = [gtid for each in known.differing.values() for gtid in ends_of(lost_in(each))]
+        rewritten = [
+            gtid for differs in known.differing.values() for gtid in ends_of(lost_in(differs))
+        ]
         for gtid in (*self._sets.own_ends(known.needed), *rewritten[:ENDS_MAX]):
             if found.has_fault:
                 break
@@ -169,7 +171,7 @@ class Prover:
         suspects = suspects_of(self._known, self._info)
         while len(passed) <= EMPTY_ONES_MAX:
             stored = await last_stored(
-                self._relay, lambda each: self._counts(each) and each.gtid not in passed
+                self._relay, lambda sample: self._counts(sample) and sample.gtid not in passed
             )
             if stored is None:
                 break

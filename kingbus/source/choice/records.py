@@ -11,6 +11,7 @@ from kingbus.pb.command_pb2 import Command, HistoryDiffers, SourceChoice, Source
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
 from kingbus.servers.server_info import is_present
+from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Decision,
     Known,
@@ -45,12 +46,16 @@ def choice_after(known: Known, report: ServerReport, decision: Decision) -> Sour
     is_replica = not takes_writes(info, is_attached=report.is_attached)
     if decision.action == "change":
         found = replaced(
-            choice, known.executed, address=report.address, server_uuid=uuid, reason=decision.code
+            choice,
+            known.executed,
+            address=report.address,
+            server_uuid=uuid,
+            reason=decision.code.value,
         )
         is_member = info.is_galera or (info.group is not None and bool(info.group.members))
-        keeps_role = decision.code == PEER and is_member and bool(choice.server_uuid)
+        keeps_role = decision.code == Code.PEER and is_member and bool(choice.server_uuid)
         found.is_replica = choice.is_replica if keeps_role else is_replica
-        if decision.code == PEER and uuid == choice.server_uuid:
+        if decision.code == Code.PEER and uuid == choice.server_uuid:
             # Only its address changes. A primary that has been demoted is no replica on purpose.
             found.is_replica = choice.is_replica and is_replica
             found.reason = FAILOVER if awaits_promotion(choice) else PEER
@@ -62,7 +67,7 @@ def choice_after(known: Known, report: ServerReport, decision: Decision) -> Sour
     if report.is_attached and choice.is_new:
         found.reason = FAILOVER  # it can only be meant to be promoted
     del found.retired[:]
-    found.retired.extend(each for each in choice.retired if each.server_uuid != uuid)
+    found.retired.extend(old for old in choice.retired if old.server_uuid != uuid)
     return _for_new_source(found, known, report)
 
 
@@ -147,7 +152,7 @@ class SourceRecords:
     def differing(self) -> dict[str, HistoryDiffers]:
         """The known differences, by server uuid."""
         logged = self._relay.state.differing.records()
-        return self._differing | {each.source_uuid: each for each in logged}
+        return self._differing | {record.source_uuid: record for record in logged}
 
     async def remember(self, differs: HistoryDiffers) -> None:
         """Put a difference on record: the server may later purge the files that prove it."""

@@ -82,7 +82,7 @@ def better_members(group: Group | None, role: str, config: SourceConfig) -> list
     if group is None or group.role in {"", role} or config.mode == POSITION:
         return []
     found = {PRIMARY: group.primaries, SECONDARY: group.secondaries}.get(role, ())
-    return [each for each in dict.fromkeys([*config.addresses, *found]) if each in found]
+    return [address for address in dict.fromkeys([*config.addresses, *found]) if address in found]
 
 
 def _none_of(role: str, reason: str) -> str:
@@ -147,7 +147,7 @@ class Following:
             return f"{address}: no answer within {CHECK_SECONDS_MAX:.0f} s"
         info, decision = examined.report.info, examined.decision
         if info is None or not decision.pulls:
-            return decision.text if address in decision.text else f"{address}: {decision.text}"
+            return decision.text_about(address)
         if info.group is None or info.group.role != role:
             return f"{address} does not say that it is one"
         await self._records.follow(examined.known, examined.report, decision)

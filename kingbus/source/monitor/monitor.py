@@ -21,6 +21,7 @@ from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import candidates_of, members_of
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, replica_word
+from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Context,
     Decision,
@@ -174,7 +175,7 @@ class Monitor:
         info = seen.report.info if seen is not None else None
         is_member = bool(members_of(config, self._relay.state.source))
         has_led = not choice.is_replica and not is_member
-        is_loop = seen is not None and seen.decision.code == "loop"
+        is_loop = seen is not None and seen.decision.code == Code.LOOP
         if is_loop or (has_led and info is not None and info.replication == "running"):
             return "demoted"
         is_failing = not link.is_running and seen is not None and not seen.decision.pulls
@@ -203,7 +204,7 @@ class Monitor:
         info = seen.report.info if seen is not None else None
         is_attached = seen is not None and seen.report.is_attached
         is_fed = info is not None and info.replication == "running" and not is_attached
-        is_loop = seen is not None and seen.decision.code == "loop"
+        is_loop = seen is not None and seen.decision.code == Code.LOOP
         promote = f"kingbus source failover --to {shell_word(choice.address)} --promote USER"
         if awaits_promotion(choice) and link.read_only and not is_fed:
             yield Problem(
@@ -252,8 +253,7 @@ class Monitor:
         """Why the other servers that answer are not taken."""
         for seen in self._seen.values():
             if not seen.decision.pulls and seen.report.info is not None:
-                address, text = seen.report.address, seen.decision.text
-                yield text if address in text else f"{address}: {text}"
+                yield seen.decision.text_about(seen.report.address)
 
     # -- polling ------------------------------------------------------------------------------
 
@@ -288,7 +288,7 @@ class Monitor:
             choice = self._records.choice(config)
             if self._is_due(config, choice, address):
                 with contextlib.suppress(KingbusError):  # leadership is lost, or the choice is old
-                    is_refused = (await self._poll(config, choice, address)).code == "refused"
+                    is_refused = (await self._poll(config, choice, address)).code == Code.REFUSED
                     if is_refused and address != choice.address:
                         await trio.sleep(pace.refused)
             if self.health(config) != "working" or address in self._ahead_since:
@@ -345,7 +345,7 @@ class Monitor:
         if decision.pulls:
             await self._records.follow(seen.known, seen.report, decision)
         if decision.action == "change":
-            _log.warning("changing the source", source=address, because=decision.code)
+            _log.warning("changing the source", source=address, because=decision.code.value)
             self._changed()
         return decision
 
@@ -353,7 +353,7 @@ class Monitor:
         address, info, decision = seen.report.address, seen.report.info, seen.decision
         before = self._seen.get(address)
         if decision.action == "stop" and (before is None or before.decision.code != decision.code):
-            _log.warning(decision.text, code=decision.code)
+            _log.warning(decision.text, code=decision.code.value)
         self._seen[address] = seen
         if info is not None:
             self._note_commits(address, info)
@@ -363,7 +363,7 @@ class Monitor:
             more = sets_of(info).never_received(known.executed.union(known.before_start))
             more = more.subtract(known.accepted)
             is_former = any(
-                each.server_uuid == info.server_uuid.lower() for each in known.choice.retired
+                old.server_uuid == info.server_uuid.lower() for old in known.choice.retired
             )
             if not (is_former or takes_writes(info, is_attached=seen.report.is_attached)):
                 more = more.subtract(own_of(info, more))  # errant ones are no reason to go there
@@ -413,5 +413,5 @@ def _note_login(check: LoginCheck, seen: Examined, *, with_privilege: bool) -> N
 
 def divergence(address: str, decision: Decision) -> Problem:
     """The remedies may lose data, so the action has all of them."""
-    text = decision.text if address in decision.text else f"{address}: {decision.text}"
+    text = decision.text_about(address)
     return Problem(code=decision.problem, subject=address, text=text, action=decision.advice)

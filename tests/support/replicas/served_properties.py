@@ -68,7 +68,9 @@ class MemoryAdministration:
     async def catch_up(self) -> None:
         pass
 
-    async def note(self, change: str, *, by: object, refusal: str) -> None:
+    async def note(
+        self, change: str, *, by: object, refusal: str, names_channel: bool = False
+    ) -> None:
         self.noted.append((change, refusal))
 
     def users(self) -> Sequence[ServerUser]:

@@ -1,9 +1,7 @@
 """The decision on a server: each row of the manual's table, and what no sequence of events may
 do."""
 
-import re
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any
 from uuid import UUID
 
@@ -16,8 +14,9 @@ from kingbus.binlog.mariadb_gtid import Position, key_of
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.group import Group
 from kingbus.servers.server_info import SourceInfo, SourceRefusedError, SourceUnreachableError
+from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
-    RULES,
+    ROWS,
     Context,
     Decision,
     Former,
@@ -33,10 +32,6 @@ from kingbus.source.choice.flavors.mariadb import with_applied
 from kingbus.source.choice.records import choice_after
 from tests.support.source.server_info import source_info
 
-PAGE = Path(__file__).parents[3] / "docs/reference/source-decision.md"
-TABLE = re.findall(
-    r"^\| `([a-z-]+)` \| (continue|change|wait|stop) \|", PAGE.read_text(), re.MULTILINE
-)
 A, B, C = (str(UUID(int=number)) for number in (0xA, 0xB, 0xC))
 SAME = Proof()
 
@@ -140,12 +135,12 @@ def test_a_filtered_client_with_the_uuid_of_the_source_does_not_stop_it() -> Non
     assert asked(server(A), choice=FILTERED).pulls
 
 
-def test_the_manual_has_the_rules_in_their_order() -> None:
-    assert TABLE[2:] == [(rule.code, rule.action) for rule in RULES]
+def test_each_code_has_one_row() -> None:
+    assert [row.code for row in ROWS] == list(Code)
 
 
-@pytest.mark.parametrize(("code", "action"), TABLE)
-def test_each_row_of_the_manual_has_a_case(code: str, action: str) -> None:
+@pytest.mark.parametrize(("code", "action"), [(row.code.value, row.action) for row in ROWS])
+def test_each_row_has_a_case(code: str, action: str) -> None:
     decision = EXAMPLES[code]()
     assert (decision.code, decision.action) == (code, action)
     assert bool(decision.text) != decision.pulls
@@ -522,6 +517,6 @@ def test_a_source_keeps_its_role_at_another_address(reason: str, *, was_replica:
     choice = SourceChoice(address="vip:1", server_uuid=A, reason=reason, is_replica=was_replica)
     known = Known(config=SourceConfig(), choice=choice)
     report = ServerReport(address="a:1", info=server(A, read_only=True, replication="running"))
-    moved = choice_after(known, report, Decision(action="change", code="peer"))
+    moved = choice_after(known, report, Decision(action="change", code=Code.PEER))
     assert (moved.address, moved.is_replica) == ("a:1", was_replica)
     assert not is_on_purpose(replace(known, choice=moved))

@@ -1,14 +1,22 @@
 """The proofs that a source's history is another one, and what is none."""
 
 import pytest
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position, key_of, split_key
-from kingbus.pb.command_pb2 import ReceiverSession
+from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.source.choice.content import TransactionSample, is_another
 from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.history import HistoryDiffersError, differing
+from kingbus.source.choice.history import (
+    Difference,
+    HistoryDiffersError,
+    differing,
+    kind_of,
+    remedies,
+)
 from kingbus.source.choice.samples import ask_for
+from kingbus.state.contents import copy_of
 from tests.support.decisions import as_source
 from tests.support.events import OLD
 from tests.support.mariadb_events import some_of_everything
@@ -223,8 +231,10 @@ def test_on_mariadb_only_gtids_beyond_a_domains_end_count(executed: str, gap: st
 
 def test_the_message_names_the_loss_and_each_remedy() -> None:
     """In one line, whoever shows it."""
-    text = HistoryDiffersError(differing(source_info(), "lost it", gtids(f"{SOURCE}:4"))).explain()
-    assert text.startswith("db:3306 lost it (")
+    text = HistoryDiffersError(
+        differing(source_info(), Difference.LOST, gtids(f"{SOURCE}:4"))
+    ).explain()
+    assert text.startswith("db:3306 no longer has transactions that the relay received from it: ")
     for way in ("source failover --to", "source start", f"source accept-gap {SOURCE}:4"):
         assert way in text
 
@@ -246,3 +256,29 @@ def test_a_mariadb_relay_is_where_its_log_ends_and_not_at_its_highest_number() -
     ):
         told = mariadb_info(gtid_purged=GtidSet.parse(purged), position=Position.parse("0-1-8"))
         assert str(sets_of(told).purged_gap(had, GtidSet.parse(before))) == gap
+
+
+@pytest.mark.parametrize("kind", Difference)
+def test_a_record_of_a_released_version_has_the_same_remedies(kind: Difference) -> None:
+    record = differing(source_info(), kind, gtids(f"{OTHER}:4"))
+    released, reworded = copy_of(record), copy_of(record)
+    released.ClearField("kind")
+    reworded.reason = "in other words"
+    assert kind_of(released) == kind
+    assert remedies(released) == remedies(reworded) == remedies(record)
+
+
+def test_a_member_that_does_not_know_the_kind_stores_the_same_bytes() -> None:
+    """Otherwise the members of a cluster that is being upgraded would have different digests."""
+    file = descriptor_pb2.FileDescriptorProto(name="released.proto", syntax="proto3")
+    message = file.message_type.add()
+    HistoryDiffers.DESCRIPTOR.CopyToProto(message)
+    assert message.field.pop().name == "kind"
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    released = message_factory.GetMessageClass(pool.FindMessageTypeByName(message.name))
+    record = differing(source_info(), Difference.EMPTIED, gtids(f"{OTHER}:4"))
+    record.channel, record.settled = 1, True
+    data, kept = record.SerializeToString(deterministic=True), released()
+    kept.CopyFrom(released.FromString(data))
+    assert kept.SerializeToString(deterministic=True) == data

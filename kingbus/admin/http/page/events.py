@@ -8,8 +8,8 @@ from typing import Final, TypedDict
 
 from kingbus.accounts.roles import ADMIN_TOKEN, ANYONE, READ_TOKEN, STRANGER
 from kingbus.admin.api import replies
-from kingbus.admin.common.audit import STARTED
 from kingbus.admin.common.operation import Operation, Route
+from kingbus.problems import CHANGE_STARTED
 
 EVENTS_MAX: Final = 50
 _PAST: Final = {
@@ -68,7 +68,7 @@ def lately(
     events = [
         Event(
             time=each.time,
-            kind="change" if each.done or each.refusal == STARTED else "refusal",
+            kind="change" if each.done or each.refusal == CHANGE_STARTED else "refusal",
             text=_sentence(each, summaries),
         )
         for each in audit
@@ -92,7 +92,7 @@ def _sentence(line: replies.AuditData, summaries: Mapping[str, str]) -> str:
     about = _about(line.body)
     if line.done:
         return f"{who} {deed}{about}"
-    if line.refusal == STARTED:
+    if line.refusal == CHANGE_STARTED:
         return f"{who} began to {wish}{about}"
     return f"{who} tried to {wish}{about}, which was refused: {line.refusal}"
 

@@ -14,7 +14,7 @@ from kingbus.node.errors import ProposalLostError
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.servers.wire.driver_errors import error_of
 from kingbus.source.choice.flavors import sets_of
-from kingbus.source.choice.history import differing
+from kingbus.source.choice.history import Difference, differing
 from kingbus.state.divergence import DifferingSources
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.api_client import SOURCE, Browser
@@ -456,7 +456,7 @@ async def test_transactions_that_a_new_source_lacks_can_be_given_up(pair: Pair) 
     state, info = pair.shared.state, pair.n1.receiver.info
     state.source = ReceiverSession(source_uuid=A)
     lost = GtidSet.parse(f"{A}:4-5")
-    told = differing(replace(info, address=SECOND), "has other ones", lost)
+    told = differing(replace(info, address=SECOND), Difference.REPLACED, lost)
     state.differing = DifferingSources([told])
     now = f"{A}:1-5,{info.server_uuid}:1-3"
     pair.n1.receiver.info = replace(info, gtid_executed=GtidSet.parse(now))

@@ -28,7 +28,7 @@ async def test_what_a_source_lost_is_given_up_once_it_has_passed_it() -> None:
 
     pair.n1.receiver.info = replace(info, gtid_executed=GtidSet.parse(f"{A}:1-7"))
     status, message = await browser.refused("PUT", ACCEPT_GAP, {"gtid_set": f"{A}:6-9"})
-    assert (status, "has not written more than the relay has yet" in message) == (409, True)
+    assert (status, "is not ahead of the relay yet" in message) == (409, True)
 
     pair.n1.receiver.info = replace(info, gtid_executed=GtidSet.parse(f"{A}:1-12"))
     status, message = await browser.refused("PUT", ACCEPT_GAP, {"gtid_set": f"{A}:6-8"})

@@ -7,10 +7,10 @@ import trio
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.replies import AuditData, JournalData
-from kingbus.admin.common.audit import STARTED
 from kingbus.admin.http.page import events, live
 from kingbus.admin.http.page.live import Live
 from kingbus.admin.status import examiner
+from kingbus.problems import CHANGE_STARTED
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.health.replicas import attached
@@ -86,7 +86,7 @@ def summaries():
             "ana tried to remove a member (n3), which was refused: no",
         ),
         (
-            {"action": "DELETE /members", "done": False, "refusal": STARTED},
+            {"action": "DELETE /members", "done": False, "refusal": CHANGE_STARTED},
             "ana began to remove a member",
         ),
         (
