@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from scripts.reference import alerts, commands, findings, keys, metrics, routes
+from scripts.reference import alerts, commands, decisions, findings, keys, metrics, routes
 
 ROOT = Path(__file__).resolve().parents[2]
 DIRECTORY = ROOT / "docs" / "reference"
@@ -23,6 +23,8 @@ def stale() -> dict[Path, str]:
     }
     problems = DIRECTORY / "findings.md"
     texts[problems] = findings.with_tables(problems.read_text(encoding="utf-8"))
+    rules = DIRECTORY / "source-decision.md"
+    texts[rules] = decisions.with_table(rules.read_text(encoding="utf-8"))
     texts[ROOT / "conf" / "alerts.yaml"] = alerts.text()
     return {
         path: text

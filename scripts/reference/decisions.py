@@ -1,0 +1,22 @@
+"""The table of decisions in source-decision.md; the rest of that page is written by hand."""
+
+from kingbus.source.choice.codes import Code
+from kingbus.source.choice.decision import ROWS
+from scripts.reference.markdown import line, table, with_generated
+
+_CHAPTERS = {
+    Code.ON_RECORD: "../operating/source-failover.md#a-source-that-was-put-back",
+    Code.GAP: "../operating/gaps.md",
+    Code.ERRANT: "../operating/source-failover.md#errant-transactions",
+    Code.STRAY: "../operating/gaps.md",
+}
+
+
+def with_table(page: str) -> str:
+    """The page with the present table after its marker."""
+    rows = [(_linked(row.code), row.action, line(row.meaning)) for row in ROWS]
+    return with_generated(page, {"Decisions": table(("code", "action", "the server"), rows)})
+
+
+def _linked(code: Code) -> str:
+    return f"[`{code}`]({_CHAPTERS[code]})" if code in _CHAPTERS else f"`{code}`"
