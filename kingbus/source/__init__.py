@@ -2,7 +2,8 @@
 
 | module | contains |
 |---|---|
-| `receiver` | when to connect, retries, the status |
+| `receiver` | when to connect, and retries |
+| `status` | what operators see of it |
 | `sessions` | the steps of a session |
 | `choice/` | which server is pulled from |
 | `stream/` | the dump's way from the socket into the log |

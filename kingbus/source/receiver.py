@@ -1,7 +1,7 @@
 """The receiver: pulls from the source while this node leads.
 
-It connects to the chosen source, retries, and has the status that operators see. The steps of a
-session are in `sessions`; beside it `monitor` watches the other servers. A session also ends when
+It connects to the chosen source and retries. The steps of a session are in `sessions`; beside it
+`monitor` watches the servers, and `status` derives what operators see. A session also ends when
 this node stops leading, when the configuration or the choice changes, and when an operator stops
 the receiver.
 
@@ -26,7 +26,6 @@ the next leader pulls as configured.
 """
 
 import contextlib
-import math
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from dataclasses import dataclass, field, replace
@@ -41,13 +40,12 @@ from kingbus.beat import next_beat
 from kingbus.binlog.errors import ChecksumMismatchError, ReplacedAtSourceError, SourceError
 from kingbus.binlog.ingest import BATCH_BYTES
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
+from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.problems import RESERVE_FULL, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node
 from kingbus.security.secrets import ClusterSecret
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
-from kingbus.servers.semi_sync import SemiSync, breach, weakness
 from kingbus.servers.server_info import (
     SourceInfo,
     SourceRefusedError,
@@ -60,10 +58,18 @@ from kingbus.source.choice.history import HistoryDiffersError, problem_of
 from kingbus.source.choice.inquiry import Connect, Identity, Inquiry
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.group_role import OtherMemberError
-from kingbus.source.monitor.lapses import Lapse, Lapses
+from kingbus.source.monitor.lapses import Lapses
 from kingbus.source.monitor.monitor import Monitor, Pace, SessionState, divergence
 from kingbus.source.monitor.watch import SemiSyncInstalledError
 from kingbus.source.sessions import NotPulledError, Retry, Sessions
+from kingbus.source.status import (
+    Outcome,
+    ReceiverStatus,
+    Surroundings,
+    quiet_at,
+    seconds_behind,
+    status_of,
+)
 from kingbus.source.stream.pump import ReserveFullError
 from kingbus.state.command import COMMAND_VERSION
 from kingbus.texts import for_channel
@@ -90,41 +96,6 @@ class Timings:
     silent: float = 3.0
     """A source that has not answered the login, or sent a heartbeat, for so long is silent."""
     pace: Pace = field(default_factory=Pace)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReceiverStatus:
-    """As in `/binlog/syncer/status`; `address` is that of the chosen source, and `code` and `hint`
-    are those of the last decision on it. `commits_are_safe` is None without semi-sync, and while it
-    is unknown.
-
-    `semi_sync_active`: the source waits for acknowledgements. `acknowledged` is the last
-    acknowledged file and position of this session, empty if there is none. While it is `running`,
-    `error` names settings that keep transactions away from the relay. Everything that the source
-    committed up to `received_until`, by its own clock, is in the relay; None if unknown. That clock
-    was `clock_difference` seconds ahead when the session began. The source keeps closed files for
-    `source_keeps_seconds`; 0 if that has no end, or is unknown.
-    """
-
-    status: str
-    error: str = ""
-    error_code: str = ""
-    """The code of `error` in `health.table`."""
-    address: str = ""
-    seconds_behind_source: int | None = None
-    semi_sync_active: bool = False
-    acknowledged: tuple[str, int] = ("", 0)
-    received_until: float | None = None
-    clock_difference: float | None = None
-    source_keeps_seconds: int = 0
-    is_encrypted: bool | None = None
-    code: str = ""
-    hint: str = ""
-    choice: SourceChoice | None = None
-    problems: tuple[Problem, ...] = ()
-    commits_are_safe: bool | None = None
-    lapse: Lapse | None = None
-    """The last commits that this leader has seen the source confirm without an acknowledgement."""
 
 
 class Receiver:
@@ -193,7 +164,7 @@ class Receiver:
             identity=identity,
             inquiry=self.inquiry,
             records=self.records,
-            noticed=self._monitor.wake,
+            monitor=self._monitor,
             is_full=is_full,
             lowest_version=lowest_version,
             going_on=self._goes_on,
@@ -203,13 +174,11 @@ class Receiver:
             counts=self._metrics,
             named=self._named,
         )
-        self._status = "stopped"
-        self._error = ""
-        self._code = self._hint = self._fault = ""
-        self._stop: Problem | None = None
-        """How the source has diverged from the relay, if that is the error."""
-        self._failures = self._unanswered = 0
-        """See `SessionState`."""
+        self._outcome = Outcome()
+        self._failures = 0
+        """Consecutive attempts that did not lead to a session."""
+        self._unanswered = 0
+        """How many of the most recent ones got no answer."""
         self._has_run = False
         """Whether events have arrived in this attempt."""
         self._pulling = trio.CancelScope()
@@ -225,131 +194,34 @@ class Receiver:
 
     def status(self) -> ReceiverStatus:
         """The current status; `stopped` on a node that does not lead."""
-        pump = self._sessions.pump
-        acknowledger = pump.acknowledger if pump is not None else None
-        quiet_at, config = self.quiet_at, self._relay.state.source_config
-        choice = self.records.choice(config) if config is not None and config.addresses else None
-        if (
-            self._status == "running"
-            and choice is not None
-            and choice.address != self._sessions.address
-        ):
-            return ReceiverStatus(status="connecting", address=choice.address, choice=choice)
-        is_safe, broken = self._semi_sync_guarantee(config)
-        own = filter(None, [self._stop, broken, self._weakness(config)])
-        error = self._trouble() or self._warnings()
-        return ReceiverStatus(
-            status=self._status,
-            error=error,
-            error_code=self._error_code() if error else "",
-            address="" if choice is None else choice.address,
-            code=self._code,
-            hint=for_channel(self._hint, self._channel_name) if self._status == "error" else "",
-            choice=choice,
-            problems=tuple(
-                replace(
-                    each,
-                    action=for_channel(each.action, self._channel_name),
-                    advice=for_channel(each.advice, self._channel_name),
-                )
-                for each in (*self._monitor.problems(), *own)
-            ),
-            commits_are_safe=is_safe,
-            lapse=self._sessions.lapses.last,
-            seconds_behind_source=self.seconds_behind(),
-            semi_sync_active=acknowledger is not None and acknowledger.is_used,
-            acknowledged=("", 0)
-            if acknowledger is None
-            else (acknowledger.file_name, acknowledger.position),
-            received_until=None if quiet_at is None else quiet_at + self._sessions.clock_difference,
-            clock_difference=self._sessions.clock_difference if self._status == "running" else None,
-            is_encrypted=self._sessions.is_encrypted if self._status == "running" else None,
-            source_keeps_seconds=self._sessions.source_keeps_seconds,
+        config, source = self._relay.state.source_config, self._relay.state.source
+        around = Surroundings(
+            now=self._clock(),
+            silent_seconds_max=self._timings.silent,
+            channel=self._channel_name,
+            choice=self.records.choice(config) if config is not None and config.addresses else None,
+            wants_semi_sync=config is not None and config.semi_sync,
+            source_version="" if source is None else source.source_version,
+            problems=tuple(self._monitor.problems()),
+            reasons=tuple(self._monitor.reasons()),
         )
-
-    def _error_code(self) -> str:
-        if self._status == "running":
-            return "source-role" if self._sessions.following.problem else "source-setting"
-        if self._status == "connecting":
-            return "source-unreachable"
-        if self._stop is not None:
-            return self._stop.code
-        return self._fault or (
-            "source-unreachable" if self._code == Code.UNREACHABLE else "source-error"
-        )
-
-    def _warnings(self) -> str:
-        """What an operator should know although events arrive."""
-        found = (*self._sessions.warnings, self._sessions.following.problem)
-        return "; ".join(filter(None, found)) if self._status == "running" else ""
-
-    def _trouble(self) -> str:
-        """Why nothing arrives. A silent source has a minute until its connection is given up."""
-        if self._status != "connecting" and self._code not in {Code.UNREACHABLE, Code.CUT_OFF}:
-            return self._error
-        silent = self._silent_seconds()
-        text = self._error
-        if not text and silent >= self._timings.silent:
-            text = f"{self._sessions.address}: no answer for {silent:.0f} s"
-        return "; ".join([text, *self._monitor.reasons()]) if text else ""
-
-    def _silent_seconds(self) -> float:
-        """For how long the source has not answered a login, or sent anything in a dump."""
-        pump, since = self._sessions.pump, self._sessions.asked_at
-        if pump is not None:
-            since = pump.waiting_since
-        return 0.0 if since is None else trio.current_time() - since
+        return status_of(self._outcome, self._sessions.facts(), around)
 
     def link(self) -> SessionState:
         """How the receiver is getting on with the chosen source."""
-        pump, is_running = self._sessions.pump, self._status == "running"
-        quiet_at = pump.quiet_at if pump is not None and is_running else None
+        session, is_running = self._sessions.facts(), self._outcome.is_running
+        dump = session.dump
+        quiet = dump.quiet_seconds if dump is not None and is_running else None
         # A source that has answered and now searches its files is slow, not gone.
-        is_searching = not self._has_run and (pump is not None or self.inquiry.comparing > 0)
+        is_searching = not self._has_run and (dump is not None or self.inquiry.comparing > 0)
         return SessionState(
             is_running=is_running,
-            is_quiet=quiet_at is not None
-            and trio.current_time() - quiet_at < 2 * HEARTBEAT_SECONDS,
-            silent_seconds=0.0 if is_searching else self._silent_seconds(),
+            is_quiet=quiet is not None and quiet < 2 * HEARTBEAT_SECONDS,
+            silent_seconds=0.0 if is_searching else session.silent_seconds,
             failures=self._failures,
             unanswered=self._unanswered,
-            read_only=self._sessions.read_only,
+            read_only=session.read_only,
         )
-
-    def _semi_sync_guarantee(
-        self, config: SourceConfig | None
-    ) -> tuple[bool | None, Problem | None]:
-        """Whether a commit that the source confirms now is in the relay, and if not, why."""
-        if config is None or not config.semi_sync:
-            return None, None
-        pump, pulses, address = self._sessions.pump, self._sessions.pulses, self._sessions.address
-        if self._status != "running" or pump is None or pump.acknowledger is None:
-            return False, None
-        if self._sessions.read_only:
-            return None, None  # whichever server confirms commits now, it is not this one
-        source = self._relay.state.source
-        version = source.source_version if source is not None else ""
-        if not pulses:
-            if pump.acknowledger.is_used:
-                return None, None
-            word = self._sessions.semi_sync_word
-            switched_off = SemiSync(word=word, settings={}) if word else None
-            return False, breach(address, switched_off, others=0, version=version)
-        # The dump of the last leader counts as a replica for a moment.
-        clients = min(each.semi_sync.clients if each.semi_sync else 0 for each in pulses)
-        others = clients - 1 if len(pulses) > 1 else 0
-        broken = breach(address, pulses[-1].semi_sync, others=others, version=version)
-        if broken is None and len(pulses) == 1 and clients > 1:
-            return None, None
-        return broken is None and pump.acknowledger.is_used, broken
-
-    def _weakness(self, config: SourceConfig | None) -> Problem | None:
-        """The source's settings under which the semi-sync guarantee would end."""
-        sessions = self._sessions
-        if config is None or not config.semi_sync or not sessions.pulses or sessions.read_only:
-            return None
-        semi_sync = sessions.pulses[-1].semi_sync
-        return weakness(sessions.address, semi_sync, is_in_group=sessions.is_in_group)
 
     @property
     def source_binlog_size(self) -> int:
@@ -359,29 +231,16 @@ class Receiver:
     @property
     def quiet_at(self) -> float | None:
         """When the source last said that it had nothing more than the relay; None if unknown."""
-        pump = self._sessions.pump
-        if self._status != "running" or pump is None or pump.quiet_at is None:
-            return None
-        return self._clock() - (trio.current_time() - pump.quiet_at)
+        return quiet_at(self._outcome, self._sessions.facts(), self._clock())
 
     @property
     def skipped(self) -> tuple[str, int, int] | None:
         """File, start and end of what the source has skipped after all that it has sent."""
-        pump = self._sessions.pump
-        return None if pump is None else pump.stream.skipped
+        return self._sessions.skipped
 
     def seconds_behind(self) -> int | None:
         """The age of the oldest transaction that the relay lacks; None unless it is pulling."""
-        pump = self._sessions.pump
-        if self._status != "running" or pump is None:
-            return None
-        last = pump.stream.last_event_time
-        if not pump.is_behind or not last:
-            return 0
-        age = self._clock() + self._sessions.clock_difference - last
-        if pump.quiet_at is not None:  # what it lacks was committed after the source's quiet time
-            age = min(age, trio.current_time() - pump.quiet_at)
-        return max(0, math.floor(age))
+        return seconds_behind(self._outcome, self._sessions.facts(), self._clock())
 
     def _is_chosen(self, server_uuid: str) -> bool:
         config = self._relay.state.source_config
@@ -396,14 +255,17 @@ class Receiver:
                 status = "error" if status == "connecting" else status
                 error, stop = HistoryDiffersError(differs).explain(), problem_of(differs)
         error = for_channel(error, self._channel_name)
-        if (status, error) != (self._status, self._error):
+        if (status, error) != (self._outcome.status, self._outcome.error):
             if error:
                 _log.warning(status, reason=error, source=self._sessions.address, **self._named)
             elif self._sessions.address:  # before, the first session says what it connects to
                 _log.info(status, source=self._sessions.address, **self._named)
-        self._status, self._error, self._stop = status, error, stop
-        for each in metrics.RECEIVER_STATES:
-            self._metrics.status(each).set(each == status)
+        self._outcome = replace(self._outcome, status=status, error=error, stop=stop)
+        for state in metrics.RECEIVER_STATES:
+            self._metrics.status(state).set(state == status)
+
+    def _note_code(self, code: Code | None) -> None:
+        self._outcome = replace(self._outcome, code=code)
 
     # -- failover to another source ---------------------------------------------------------
 
@@ -427,7 +289,7 @@ class Receiver:
 
         It ends no session; the next one uses it.
         """
-        if self._status == "running":
+        if self._outcome.is_running:
             self._expected = config
 
     # -- running ----------------------------------------------------------------------------
@@ -465,7 +327,7 @@ class Receiver:
                     await self._wait_for_change(config)
                     nursery.cancel_scope.cancel()
             finally:
-                self._code = ""
+                self._note_code(None)
                 self._halted.set()
 
     async def _wait_for_change(self, config: SourceConfig | None) -> None:
@@ -484,10 +346,10 @@ class Receiver:
     async def _notice_silence(self) -> None:
         """A source that has stopped sending heartbeats is not `running`, and not 0 s behind."""
         while True:
-            left = self._timings.silent - self._silent_seconds()
+            left = self._timings.silent - self._sessions.silent_seconds
             await trio.sleep(max(left, POLL_SECONDS / 5))
-            if self._status == "running" and self._silent_seconds() >= self._timings.silent:
-                self._code = "unreachable"
+            if self._outcome.is_running and self._sessions.silent_seconds >= self._timings.silent:
+                self._note_code(Code.UNREACHABLE)
                 self._show("connecting")
                 self._monitor.wake()
 
@@ -507,7 +369,7 @@ class Receiver:
         fatal_backoff = Backoff(timings.operator_retry, timings.fatal_retry_max)
         self._sessions.retry = Retry()
         self._failures = self._unanswered = 0
-        self._code = ""
+        self._note_code(None)
         self._show("connecting")
         while True:
             started, proposed = trio.current_time(), self._sessions.proposed
@@ -522,7 +384,7 @@ class Receiver:
                 self._monitor.forget()
                 continue
             if isinstance(error, ReserveFullError):
-                self._fault = "reserve-full"
+                self._outcome = replace(self._outcome, fault="reserve-full")
                 self._show("error", RESERVE_FULL)
                 await trio.sleep(timings.full_retry)
                 continue
@@ -557,10 +419,10 @@ class Receiver:
         self._has_run = False
         if self._is_full():
             return ReserveFullError(RESERVE_FULL)
-        if self._status == "running":  # the last session was
+        if self._outcome.is_running:  # the last session was
             self._show("connecting")
         try:
-            await self._sessions.run(config, lambda: self._monitor.health(config))
+            await self._sessions.run(config)
         except KingbusError as error:
             differs = error.differs if isinstance(error, HistoryDiffersError) else None
             if isinstance(error, NotPulledError):
@@ -572,26 +434,27 @@ class Receiver:
         raise AssertionError("a session ends with an error")
 
     def _divergence(self, config: SourceConfig, error: KingbusError) -> Problem | None:
-        """A gap at the source itself is `source-purged`."""
+        """The divergence to report, if any. Gaps are reported as `source-purged` instead."""
         if isinstance(error, HistoryDiffersError):
             return problem_of(error.differs)
         if (
             isinstance(error, NotPulledError)
             and error.decision.is_divergence
-            and self._code != Code.GAP
+            and error.decision.code != Code.GAP
         ):
             return divergence(self.records.choice(config).address, error.decision)
         return None
 
     def _count(self, error: KingbusError) -> None:
         """Note a failure for the status and the monitor. A dump that ends is none yet."""
-        self._code = error.decision.code if isinstance(error, NotPulledError) else ""
-        self._hint = error.hint if isinstance(error, NotPulledError) else ""
+        code, hint, fault = None, "", ""
         if isinstance(error, NotPulledError):
-            self._fault = "source-purged" if self._code == Code.GAP else error.decision.problem
-        else:
-            self._fault = error.problem if isinstance(error, SourceRefusedError) else ""
-        is_unanswered = self._code == Code.UNREACHABLE or isinstance(error, SourceUnreachableError)
+            code, hint = error.decision.code, error.hint
+            fault = "source-purged" if code == Code.GAP else error.decision.problem
+        elif isinstance(error, SourceRefusedError):
+            fault = error.problem
+        self._outcome = replace(self._outcome, code=code, hint=hint, fault=fault)
+        is_unanswered = code == Code.UNREACHABLE or isinstance(error, SourceUnreachableError)
         is_of_source = isinstance(
             error, NotPulledError | SourceError | SourceRefusedError | SourceUnfitError
         )
@@ -614,8 +477,9 @@ class Receiver:
 
     def _goes_on(self) -> None:
         """Events are arriving."""
-        if self._status != "running":
-            self._has_run, self._code = True, "source"
+        if not self._outcome.is_running:
+            self._has_run = True
+            self._note_code(Code.SOURCE)
             self._failures = self._unanswered = 0
             self._sessions.retry.events_came()
             self._monitor.logged_in()

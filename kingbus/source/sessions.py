@@ -58,14 +58,17 @@ from kingbus.servers.wire.commands import (
     mariadb_position,
     reachable,
 )
-from kingbus.source.choice.decision import Context, Decision, Health, decide
+from kingbus.source.choice.decision import Context, Decision, decide
 from kingbus.source.choice.history import Difference, HistoryDiffersError, differing
 from kingbus.source.choice.inquiry import Examined, Identity, Inquiry, Login
 from kingbus.source.choice.mode_change import kept_settings
 from kingbus.source.choice.records import SourceRecords
+from kingbus.source.monitor.address import AddressMonitor
 from kingbus.source.monitor.group_role import Following, role_choice
 from kingbus.source.monitor.lapses import Lapses
+from kingbus.source.monitor.monitor import Monitor
 from kingbus.source.monitor.watch import SourceWatch, beside
+from kingbus.source.status import Acknowledged, DumpFacts, SessionFacts
 from kingbus.source.stream.dated_stream import DatedStream
 from kingbus.source.stream.pipeline import SessionOverError
 from kingbus.source.stream.pump import Pump
@@ -130,7 +133,7 @@ class Retry:
 
 
 class Sessions:
-    """Runs the sessions. The public fields are for the receiver and its status."""
+    """Runs the sessions. `facts` describes the present one."""
 
     def __init__(
         self,
@@ -140,7 +143,7 @@ class Sessions:
         identity: Identity,
         inquiry: Inquiry,
         records: SourceRecords,
-        noticed: Callable[[], None],
+        monitor: Monitor,
         is_full: Callable[[], bool],
         lowest_version: Callable[[], int],
         going_on: Callable[[], None],
@@ -150,17 +153,16 @@ class Sessions:
         counts: metrics.ReceiverMetrics,
         named: Mapping[str, str],
     ) -> None:
-        """`going_on` is called when events arrive and `noticed` when the source or its role has
-        changed. `full_wait_seconds` is how long a session waits
-        while the reserve is full, and `named` are fields added to log lines. The others are as in
-        `Receiver`.
+        """`going_on` is called when events arrive, `full_wait_seconds` is how long a session waits
+        while the reserve is full, and `named` are fields added to log lines. `Receiver` describes
+        the others.
         """
         self._node = node
         self._relay = relay
         self._identity = identity
         self._inquiry = inquiry
         self._records = records
-        self._noticed = noticed
+        self._monitor = monitor
         self._is_full = is_full
         self._lowest_version = lowest_version
         self._going_on = going_on
@@ -172,61 +174,83 @@ class Sessions:
         self.retry = Retry()
         self.following = Following(relay=relay, inquiry=inquiry, records=records)
         self.handoff = Handoff()
-        self.address = ""
-        """The address in use or tried last."""
-        self.asked_at: float | None = None
-        """Since when its answers to the login and the first questions are waited for."""
-        self.pump: Pump | None = None
-        """Set during a dump."""
-        self.semi_sync_word = ""
-        """What the source calls its semi-sync plugin; "" without one."""
-        self.pulses: tuple[Pulse, ...] = ()
-        """The last two during a dump, the newest last."""
         self.lapses = Lapses()
-        self.is_in_group = False
-        """Whether the latest session's source is a member of a replication group."""
-        self.read_only = False
-        """Whether the source is, as far as is known during a dump."""
-        self.warnings: tuple[str, ...] = ()
-        self.is_encrypted = False
-        """Whether the latest session's connection is."""
-        self.clock_difference = 0.0
-        """How many seconds the source's clock is ahead."""
-        self.source_keeps_seconds = 0
-        """See `SourceSettings.keeps_seconds`; also 0 before the first session."""
         self.proposed = 0
         """Proposals of all finished sessions."""
+        self._facts = SessionFacts()
+        """Without what changes by itself, which `facts` adds."""
+        self._server: AddressMonitor | None = None
+        """The monitor of the latest session's address."""
+        self._asked_at: float | None = None
+        """Since when the answers to the login and the first questions are waited for."""
+        self._pump: Pump | None = None
+        """Set during a dump."""
 
-    async def run(self, config: SourceConfig, health: Callable[[], Health]) -> None:
+    @property
+    def address(self) -> str:
+        """The address in use or tried last."""
+        return self._facts.address
+
+    @property
+    def silent_seconds(self) -> float:
+        """For how long the source has not answered a login, or sent anything in a dump."""
+        since = self._asked_at if self._pump is None else self._pump.waiting_since
+        return 0.0 if since is None else trio.current_time() - since
+
+    @property
+    def skipped(self) -> tuple[str, int, int] | None:
+        """File, start and end of what the source has skipped after all that it has sent."""
+        return None if self._pump is None else self._pump.stream.skipped
+
+    def facts(self) -> SessionFacts:
+        """Describe the session as it is now."""
+        server = self._server
+        return replace(
+            self._facts,
+            role_problem=self.following.problem,
+            lapse=self.lapses.last,
+            pulses=() if server is None else server.pulses,
+            read_only=server is not None and server.read_only,
+            silent_seconds=self.silent_seconds,
+            dump=None if self._pump is None else _facts_of(self._pump),
+        )
+
+    async def run(self, config: SourceConfig) -> None:
         """Runs one session with the chosen source; always raises what ended it."""
         address = self._records.choice(config).address
         if self.address != address:
-            self.address = address
+            self._facts = replace(self._facts, address=address)
             _log.info("connecting", source=address)
 
         def context() -> Context:
             # If the address leads to another server, the chosen one cannot be reached.
-            now = health()
+            now = self._monitor.health(config)
             return Context(health="doubtful" if now == "working" else now, resumes=self._resumes())
 
         login = Login(config=config, address=address)
-        self.asked_at = trio.current_time()
+        self._asked_at = trio.current_time()
         try:
             examined, connection = await self._inquiry.for_dump(login, context)
         finally:
-            self.asked_at = None
+            self._asked_at = None
         if connection is None:
             raise NotPulledError(examined.decision)
         info = examined.report.info
         assert info is not None
+        self._server = server = self._monitor.at(address)
         try:
             await self._take(config, connection, examined)
-            self.is_encrypted = connection.is_encrypted
-            self.clock_difference = info.clock - self._clock()
-            self.is_in_group = bool(info.group_name)
+            server.session_began(info)
+            self._facts = replace(
+                self._facts,
+                is_encrypted=connection.is_encrypted,
+                clock_difference=info.clock - self._clock(),
+                is_in_group=bool(info.group_name),
+            )
             self._note(info)
-            self.semi_sync_word = await connection.request_semi_sync() if config.semi_sync else ""
-            if config.semi_sync and not self.semi_sync_word:
+            word = await connection.request_semi_sync() if config.semi_sync else ""
+            self._facts = replace(self._facts, semi_sync_word=word)
+            if config.semi_sync and not word:
                 _log.warning(
                     "the source does not support semi-sync; continuing without it", source=address
                 )
@@ -239,15 +263,15 @@ class Sessions:
             await self._dump(config, connection, info, session, first_file)
         finally:
             self._close(connection)
-            if self.pump is not None:
-                self.proposed += self.pump.proposed
-                self.pump = None
-            self.pulses, self.read_only = (), False
+            if self._pump is not None:
+                self.proposed += self._pump.proposed
+                self._pump = None
+            server.session_ended()
             self._metrics.open_transaction_bytes.set(0)
             self._metrics.semi_sync_active.set(0)
 
     def _close(self, connection: SourceConnection) -> None:
-        acknowledger = self.pump.acknowledger if self.pump is not None else None
+        acknowledger = self._pump.acknowledger if self._pump is not None else None
         has_semi_sync = acknowledger is not None and acknowledger.is_active
         # MariaDB starts the next dump only after this one has ended.
         is_mysql = self._relay.state.flavor != MARIADB
@@ -275,7 +299,6 @@ class Sessions:
         await connection.register(server_id=server_id, host=host, port=port)
         await self._records.follow(examined.known, examined.report, examined.decision)
         self._inquiry.binlog_size = info.max_binlog_size
-        self.read_only = info.read_only
         if examined.decision.action == "change":
             _log.warning("the address leads to another server", source=info.address)
 
@@ -351,6 +374,7 @@ class Sessions:
     ) -> None:
         point = self._relay.state.resume_point()
         assert point.session == session
+        assert self._server is not None
         if self.retry.by_gtid:
             point = by_gtid(point)
         point = reachable(point, info.version, info.flavor)
@@ -361,7 +385,7 @@ class Sessions:
             point,
             clock=self._clock,
             is_understood=lambda: self._lowest_version() >= RECEIVED_VERSION,
-            clock_difference=self.clock_difference,
+            clock_difference=self._facts.clock_difference,
             first_rotate_has_crc=info.checksum != "NONE",
             batch_bytes=self._batch_bytes,
             is_numbered=not config.compression,
@@ -389,7 +413,7 @@ class Sessions:
             file=point.file_name or first_file,
             position=point.dump_position,
         )
-        self.pump = Pump(
+        self._pump = Pump(
             connection,
             stream,
             node=self._node,
@@ -404,6 +428,7 @@ class Sessions:
         self._note_semi_sync(is_on=info.semi_sync)
         watch = SourceWatch(
             partial(self._reach, config, info),
+            monitor=self._server,
             node=self._node,
             relay=self._relay,
             session=session,
@@ -417,7 +442,7 @@ class Sessions:
             reported=lambda: self._identity.reported(info.address),
         )
         try:
-            await beside(self.pump.run, watch.run)
+            await beside(self._pump.run, watch.run)
         except SourceLostTailError as error:
             if not point.gtid_mode or not point.by_position:
                 raise
@@ -447,16 +472,8 @@ class Sessions:
         """Another connection to the session's server."""
         return (await self._inquiry.reach(Login(config=config, address=info.address), info))[0]
 
-    async def _note_pulse(
-        self, config: SourceConfig, info: SourceInfo, pulse: Pulse | None
-    ) -> None:
-        """Remember it; the settings of semi-sync go into the log, for the source's successor."""
-        self.pulses = (*self.pulses[-1:], pulse) if pulse is not None else ()
-        if pulse is None:
-            return
-        if pulse.read_only != self.read_only:
-            self.read_only = pulse.read_only
-            self._noticed()
+    async def _note_pulse(self, config: SourceConfig, info: SourceInfo, pulse: Pulse) -> None:
+        """Count lapses, and put the settings of semi-sync into the log for the next source."""
         if pulse.semi_sync is not None:
             self._note_semi_sync(is_on=pulse.semi_sync.is_enabled)
             if config.semi_sync and not pulse.read_only:
@@ -478,16 +495,33 @@ class Sessions:
             _log.warning(self.following.problem, source=self.address, **self._named)
 
     def _note_semi_sync(self, *, is_on: bool) -> None:
-        if self.pump is not None and self.pump.acknowledger is not None:
-            self.pump.acknowledger.is_on = is_on
+        if self._pump is not None and self._pump.acknowledger is not None:
+            self._pump.acknowledger.is_on = is_on
 
     def _note(self, reported: SourceInfo | SourceSettings) -> None:
         """Remember the source's current settings and log new warnings."""
         self._inquiry.note_size(reported.variables)
-        self.source_keeps_seconds = reported.keeps_seconds
         self._note_semi_sync(is_on=reported.semi_sync)
         warnings = warnings_of(reported)
-        if warnings != self.warnings:
+        if warnings != self._facts.warnings:
             for warning in warnings:
                 _log.warning(warning, source=self.address, **self._named)
-            self.warnings = warnings
+        self._facts = replace(
+            self._facts, warnings=warnings, source_keeps_seconds=reported.keeps_seconds
+        )
+
+
+def _facts_of(pump: Pump) -> DumpFacts:
+    acknowledger, acknowledged = pump.acknowledger, None
+    if acknowledger is not None:
+        acknowledged = Acknowledged(
+            is_used=acknowledger.is_used,
+            file=acknowledger.file_name,
+            position=acknowledger.position,
+        )
+    return DumpFacts(
+        quiet_seconds=None if pump.quiet_at is None else trio.current_time() - pump.quiet_at,
+        is_behind=pump.is_behind,
+        last_event_time=pump.stream.last_event_time,
+        acknowledged=acknowledged,
+    )

@@ -24,7 +24,7 @@ from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.replicas.server.served_properties import ServedProperties
 from kingbus.replicas.wire.streams import SendingSink
-from kingbus.source.receiver import ReceiverStatus
+from kingbus.source.status import ReceiverStatus
 from kingbus.state.command import encode
 from tests.support.events import frame
 from tests.support.relay_node import RelayNode

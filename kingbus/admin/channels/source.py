@@ -44,7 +44,8 @@ from kingbus.servers.server_info import (
 )
 from kingbus.source.choice.candidates import VERDICTS, unnamed, with_advice
 from kingbus.source.monitor.group_role import stored_follow
-from kingbus.source.receiver import Receiver, ReceiverStatus
+from kingbus.source.receiver import Receiver
+from kingbus.source.status import ReceiverStatus
 from kingbus.state.contents import copy_of
 
 _log = get_logger("admin")

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kingbus.retention.purger import SeenReplica
     from kingbus.security.reloaded_files import CertificateState
     from kingbus.source.choice.candidates import Compared
-    from kingbus.source.receiver import ReceiverStatus
+    from kingbus.source.status import ReceiverStatus
     from kingbus.sql.session import BinlogEventRow
     from kingbus.storage.at_rest import AtRestStatus
 

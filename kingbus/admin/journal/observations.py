@@ -22,7 +22,7 @@ from kingbus.state.relay_state import RelayState
 
 if TYPE_CHECKING:
     from kingbus.retention.purger import SeenReplica
-    from kingbus.source.receiver import ReceiverStatus
+    from kingbus.source.status import ReceiverStatus
 
 AWAY_SECONDS: Final = 15.0
 """Longer than the 5 s between the members' reports of attached replicas."""

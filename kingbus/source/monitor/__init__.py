@@ -2,8 +2,10 @@
 
 | module | contains |
 |---|---|
-| `watch` | changes at the source |
-| `monitor`, `group_role` | the other servers, and a group's members |
+| `monitor` | when each address is polled; the source's health and problems |
+| `address` | the latest reports from one address, and when to log in there |
+| `watch` | changes at the source that end a session or go into the log |
+| `group_role` | which member of a group to pull from |
 | `login_check` | whether the source would accept the next login |
 | `lapses` | how many commits were confirmed without semi-sync |
 """

@@ -35,6 +35,11 @@ class LoginCheck:
         """Whether the password is wrong."""
         return isinstance(self.refusal, SourceLoginError)
 
+    @property
+    def is_shut_out(self) -> bool:
+        """Whether the last login was refused. A user without the privilege can still log in."""
+        return self.refusal is not None and not isinstance(self.refusal, SourcePrivilegeError)
+
     def accepted(self, now: float, *, with_privilege: bool) -> None:
         """A login has worked."""
         self.refusal, self.denials, self.retry_at = None, 0, float("-inf")

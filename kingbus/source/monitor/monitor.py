@@ -1,26 +1,26 @@
 """Polls the source and the other known servers, in parallel with the receiver's sessions.
 
 This lets the relay switch to a server that was promoted while its source hangs or has become
-read-only, and notice a former source that keeps committing. `decision` decides; this module only
-tracks the source's health and sets the polling intervals.
+read-only, and notice a former source that keeps committing. `decision` decides, and an
+`AddressMonitor` keeps what each address has reported. This module derives the source's health from
+that, and sets the polling intervals.
 """
 
 import contextlib
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 import trio
 
 from kingbus import log
-from kingbus.binlog.gtid import GtidSet
 from kingbus.broadcast import Broadcast
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import candidates_of, members_of
-from kingbus.servers.server_info import SourceInfo, SourceRefusedError, replica_word
+from kingbus.servers.server_info import SourceInfo, replica_word
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import (
     Context,
@@ -35,7 +35,7 @@ from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.flavors.server_sets import own_of
 from kingbus.source.choice.inquiry import Examined, Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.monitor.login_check import PRIVILEGE_SECONDS, LoginCheck
+from kingbus.source.monitor.address import AddressMonitor
 from kingbus.state.choice import FAILOVER
 from kingbus.texts import shell_word
 
@@ -76,21 +76,6 @@ class SessionState:
     read_only: bool = False
 
 
-@dataclass(slots=True, kw_only=True)
-class Commits:
-    """A server's own transactions, as seen by polling it."""
-
-    first: GtidSet
-    latest: GtidSet
-    seen_at: float
-    settled: GtidSet = field(default_factory=GtidSet)
-    """Those after the first poll that have had time to reach the relay."""
-
-    def note(self, own: GtidSet, *, now: float, delay: float) -> None:
-        if now - self.seen_at >= delay:
-            self.settled, self.latest, self.seen_at = self.latest.subtract(self.first), own, now
-
-
 class Monitor:
     """For one channel; `run` it while the receiver is started on the leader."""
 
@@ -117,20 +102,25 @@ class Monitor:
         self._pace = pace
         self._woken = Broadcast()
         self._config: SourceConfig | None = None
-        self._source: Examined | None = None
-        """The last poll of the chosen server."""
-        self._has_replicated = False
-        """Whether any poll has found its replication running."""
-        self._seen: dict[str, Examined] = {}
-        """The last poll of each address that did not lead to the chosen server."""
-        self._ahead_since: dict[str, tuple[float, int]] = {}
-        """Since when a server has had more than the relay, and how much the relay had then."""
-        self._commits: dict[str, tuple[str, Commits]] = {}
-        """By address, with the uuid of the server there."""
-        self._login: tuple[SourceConfig | None, LoginCheck] | None = None
-        """With the stored configuration, whose password it is about."""
-        self._other_logins: dict[str, LoginCheck] = {}
-        """The same password at the other servers, by address."""
+        self._monitors: dict[str, AddressMonitor] = {}
+
+    def at(self, address: str) -> AddressMonitor:
+        """The one monitor of an address."""
+        if address not in self._monitors:
+            self._monitors[address] = AddressMonitor(
+                address,
+                stored=lambda: self._relay.state.source_config,
+                changed=self.wake,
+                refused_seconds=self._pace.refused,
+            )
+        return self._monitors[address]
+
+    def _chosen(self, config: SourceConfig) -> AddressMonitor:
+        return self.at(self._records.choice(config).address)
+
+    def _others(self) -> list[Examined]:
+        """The last polls that did not lead to the chosen server."""
+        return [monitor.other for monitor in self._monitors.values() if monitor.other is not None]
 
     def wake(self) -> None:
         """Something has happened to the source: poll at once."""
@@ -138,31 +128,14 @@ class Monitor:
 
     def forget(self) -> None:
         """Another source was chosen, so all that was seen is out of date."""
-        self._source = self._login = None
-        self._has_replicated = False
-        self._seen.clear()
-        self._ahead_since.clear()
-        self._commits.clear()
+        for monitor in self._monitors.values():
+            monitor.forget_polls()
         self.wake()
 
     def logged_in(self) -> None:
-        """A session has begun, so an earlier refusal is out of date."""
-        self._login = None
-
-    def _login_check(self) -> LoginCheck:
-        """The check of the stored password; storing one begins a new check."""
-        stored, now = self._relay.state.source_config, trio.current_time()
-        if self._login is None or self._login[0] is not stored:
-            was_refused = self._login is not None and self._login[1].refusal is not None
-            privilege_at = now if was_refused else now + PRIVILEGE_SECONDS
-            check = LoginCheck(retry_seconds=self._pace.refused, privilege_at=privilege_at)
-            self._login = stored, check
-            self._other_logins.clear()
-        return self._login[1]
-
-    def _other_login(self, address: str) -> LoginCheck:
-        new = LoginCheck(retry_seconds=self._pace.refused, privilege_at=float("inf"))
-        return self._other_logins.setdefault(address, new)
+        """A session has begun, so earlier refusals are out of date."""
+        for monitor in self._monitors.values():
+            monitor.forget_login()
 
     # -- what was seen ------------------------------------------------------------------------
 
@@ -171,7 +144,7 @@ class Monitor:
         link, choice = self._link(), self._records.choice(config)
         if link.unanswered >= FAILURES_MAX or link.silent_seconds >= self._pace.lost:
             return "lost"
-        seen = self._source
+        seen = self.at(choice.address).source
         info = seen.report.info if seen is not None else None
         is_member = bool(members_of(config, self._relay.state.source))
         has_led = not choice.is_replica and not is_member
@@ -189,16 +162,18 @@ class Monitor:
         config = self._config
         if config is None:
             return
-        for address, seen in self._seen.items():
+        for seen in self._others():
             if seen.decision.is_divergence:  # its other faults matter only once it is needed
-                yield divergence(address, seen.decision)
+                yield divergence(seen.report.address, seen.decision)
         yield from self._demotion(config)
-        address = self._records.choice(config).address
-        if self._link().is_running and (refusal := self._login_check().problem(address)):
+        chosen = self._chosen(config)
+        if self._link().is_running and (refusal := chosen.login.problem(chosen.address)):
             yield refusal
 
     def _demotion(self, config: SourceConfig) -> Iterator[Problem]:
-        link, choice, seen = self._link(), self._records.choice(config), self._source
+        link, choice = self._link(), self._records.choice(config)
+        chosen = self.at(choice.address)
+        seen = chosen.source
         if not link.is_running or members_of(config, self._relay.state.source):
             return
         info = seen.report.info if seen is not None else None
@@ -234,7 +209,7 @@ class Monitor:
                 "without semi-sync: `kingbus source stop`, `kingbus source set --no-semi-sync`, "
                 "`kingbus source start`",
             )
-        elif link.read_only and info is not None and self._has_stopped(info):
+        elif link.read_only and info is not None and _has_stopped(info, chosen):
             yield Problem(
                 code="not-replicating",
                 subject=choice.address,
@@ -244,14 +219,9 @@ class Monitor:
                 "`kingbus source candidates`",
             )
 
-    def _has_stopped(self, info: SourceInfo) -> bool:
-        """Without REPLICATION CLIENT, stopped replication looks like none at all."""
-        has_replicated = self._has_replicated or bool(info.applied.last)
-        return info.replication == "stopped" or (info.replication == "unseen" and has_replicated)
-
     def reasons(self) -> Iterator[str]:
         """Why the other servers that answer are not taken."""
-        for seen in self._seen.values():
+        for seen in self._others():
             if not seen.decision.pulls and seen.report.info is not None:
                 yield seen.decision.text_about(seen.report.address)
 
@@ -291,55 +261,50 @@ class Monitor:
                     is_refused = (await self._poll(config, choice, address)).code == Code.REFUSED
                     if is_refused and address != choice.address:
                         await trio.sleep(pace.refused)
-            if self.health(config) != "working" or address in self._ahead_since:
+            if self.health(config) != "working" or self.at(address).ahead_since is not None:
                 await trio.sleep(pace.troubled)
             else:
-                is_awaited = address != choice.address or self._source is None
+                is_awaited = address != choice.address or self._chosen(config).source is None
                 await self._pause(pace.others if is_awaited else pace.source)
         watched.discard(address)
-        self._commits.pop(address, None)
-        self._seen.pop(address, None)
-        self._other_logins.pop(address, None)
+        self._monitors.pop(address, None)
 
     def _is_due(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
         is_working = self.health(config) == "working"
         if self._is_full():
             return False
-        check = self._login_check()
-        if address == choice.address:
+        chosen, monitor = self.at(choice.address), self.at(address)
+        is_early = trio.current_time() < monitor.login.retry_at
+        if monitor is chosen:
             # While the receiver connects, it sees for itself, and the user may have one connection.
-            return self._link().is_running and trio.current_time() >= check.retry_at
-        is_early = trio.current_time() < self._other_login(address).retry_at
-        if is_working and check.is_denied and is_early:
+            return self._link().is_running and not is_early
+        if is_working and chosen.login.is_denied and is_early:
             return False  # the new password has been replicated there, and so has the lock's limit
         is_member = address in members_of(config, self._relay.state.source)
         if is_working and is_member:
-            self._seen.pop(address, None)  # what it said while the source failed is out of date
+            monitor.other = None  # what it said while the source failed is out of date
             return False
-        return not is_working or self._source is not None
+        return not is_working or chosen.source is not None
 
     async def _poll(self, config: SourceConfig, choice: SourceChoice, address: str) -> Decision:
-        check = self._login_check()
+        monitor = self.at(address)
+        check = monitor.login
         registers = address == choice.address and trio.current_time() >= check.privilege_at
         seen = await self._inquiry.examine(
             Login(config=config, address=address),
-            lambda: self._context(config, address),
+            lambda: self._context(config, monitor),
             waits=False,
             registers=registers,
         )
         now, decision, info = self._records.choice(config), seen.decision, seen.report.info
         if (now.address, now.server_uuid) != (choice.address, choice.server_uuid):
             return decision
-        if address != choice.address:
-            check = self._other_login(address)
-        _note_login(check, seen, with_privilege=registers)
+        monitor.note_login(check, seen, with_privilege=registers)
         is_other = info is not None and info.server_uuid.lower() != choice.server_uuid
         if address == choice.address and not is_other:
-            self._source = seen
-            self._has_replicated |= info is not None and info.replication == "running"
-            self._seen.pop(address, None)
+            monitor.note_source(seen)
         else:
-            self._note(seen)
+            self._note_other(monitor, seen)
         if decision.differs is not None and (is_other or address != choice.address):
             await self._records.remember(decision.differs)
         if decision.pulls:
@@ -349,14 +314,14 @@ class Monitor:
             self._changed()
         return decision
 
-    def _note(self, seen: Examined) -> None:
-        address, info, decision = seen.report.address, seen.report.info, seen.decision
-        before = self._seen.get(address)
+    def _note_other(self, monitor: AddressMonitor, seen: Examined) -> None:
+        """Record a poll of another server than the chosen one, and whether it is ahead."""
+        info, decision, before = seen.report.info, seen.decision, monitor.other
         if decision.action == "stop" and (before is None or before.decision.code != decision.code):
             _log.warning(decision.text, code=decision.code.value)
-        self._seen[address] = seen
+        monitor.other = seen
         if info is not None:
-            self._note_commits(address, info)
+            monitor.note_commits(info, delay=self._pace.doubt)
         more = None
         if info is not None and self._link().is_quiet:
             known = seen.known
@@ -369,49 +334,34 @@ class Monitor:
                 more = more.subtract(own_of(info, more))  # errant ones are no reason to go there
         has = self._relay.state.executed.count()
         if not more or not (is_on_purpose(seen.known) or self._link().read_only):
-            self._ahead_since.pop(address, None)
-        elif address not in self._ahead_since or self._ahead_since[address][1] != has:
-            self._ahead_since[address] = trio.current_time(), has
+            monitor.ahead_since = None
+        elif monitor.ahead_since is None or monitor.ahead_since[1] != has:
+            monitor.ahead_since = trio.current_time(), has
 
-    def _note_commits(self, address: str, info: SourceInfo) -> None:
-        own, now = own_of(info, info.gtid_executed), trio.current_time()
-        uuid, commits = self._commits.get(address, ("", None))
-        if commits is None or uuid != info.server_uuid:
-            self._commits[address] = info.server_uuid, Commits(first=own, latest=own, seen_at=now)
-        else:
-            commits.note(own, now=now, delay=self._pace.doubt)
-
-    def _context(self, config: SourceConfig, address: str) -> Context:
-        health, former = self.health(config), None
-        if self._source is not None and health != "lost":
-            report = self._source.report
+    def _context(self, config: SourceConfig, monitor: AddressMonitor) -> Context:
+        health, source, former = self.health(config), self._chosen(config).source, None
+        if source is not None and health != "lost":
+            report = source.report
             info = report.info if self._link().is_running else None
             former = Former(address=report.address, info=info, is_attached=report.is_attached)
-        since, had = self._ahead_since.get(address, (0.0, -1))
+        since, had = monitor.ahead_since or (0.0, -1)
         is_long = trio.current_time() - since >= self._pace.doubt
-        is_known = address in self._commits
         return Context(
             health=health,
             resumes=self._link().is_running,  # its own session shows the source's history
             is_stalled=is_long and had == self._relay.state.executed.count(),
-            has_committed=self._commits[address][1].settled if is_known else GtidSet(),
+            has_committed=monitor.has_committed,
             former=former,
         )
 
 
-def _note_login(check: LoginCheck, seen: Examined, *, with_privilege: bool) -> None:
-    failure = seen.report.failure
-    if isinstance(failure, SourceRefusedError):
-        if check.refusal is None:
-            _log.warning(
-                "a server refuses new logins", address=seen.report.address, reason=str(failure)
-            )
-        check.refused(failure, trio.current_time())
-    elif failure is None:
-        check.accepted(trio.current_time(), with_privilege=with_privilege)
+def _has_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
+    """Whether a server's replication is stopped. Without REPLICATION CLIENT it looks like none."""
+    has_replicated = monitor.has_replicated or bool(info.applied.last)
+    return info.replication == "stopped" or (info.replication == "unseen" and has_replicated)
 
 
 def divergence(address: str, decision: Decision) -> Problem:
-    """The remedies may lose data, so the action has all of them."""
+    """The divergence as a problem. Remedies may lose data, so its action names all of them."""
     text = decision.text_about(address)
     return Problem(code=decision.problem, subject=address, text=text, action=decision.advice)

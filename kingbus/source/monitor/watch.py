@@ -18,7 +18,7 @@ import trio
 
 from kingbus import log
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import Command, SourceConfig
+from kingbus.pb.command_pb2 import Command
 from kingbus.pb.command_pb2 import SourceSettings as SettingsCommand
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
@@ -28,14 +28,13 @@ from kingbus.servers.server_info import (
     POSITION,
     Pulse,
     SourceInfo,
-    SourceLoginError,
     SourceSettings,
     SourceUnreachableError,
 )
 from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.flavors.mariadb import with_applied
+from kingbus.source.monitor.address import AddressMonitor
 from kingbus.source.monitor.group_role import OtherMemberError, role_choice
-from kingbus.source.monitor.login_check import DENIED_SECONDS
 from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 
@@ -43,9 +42,7 @@ POLL_SECONDS: Final = 1.0
 """Between checks for a new file, and between two of `Pulse`."""
 ASK_SECONDS: Final = 10.0
 GROUP_SECONDS: Final = 2.0
-"""Instead, for a member of a group: with semi-sync a new primary waits for the relay."""
-RETRY_SECONDS: Final = 60.0
-"""After a login that was refused for another reason than the password."""
+"""Between queries of a group's member, since with semi-sync a new primary waits for the relay."""
 INTERVALS_PER_SECOND: Final = 1000
 """The source sends its complete GTID set for each check of its binary log. So a set with many
 intervals is checked less often."""
@@ -78,24 +75,27 @@ class SourceWatch:
         self,
         connect: Callable[[], Awaitable[SourceConnection]],
         *,
+        monitor: AddressMonitor,
         node: Node,
         relay: ChannelLog,
         session: int,
         info: SourceInfo,
         lowest_version: Callable[[], int],
         changed: Callable[[SourceSettings], None],
-        pulsed: Callable[[Pulse | None], Awaitable[None]],
+        pulsed: Callable[[Pulse], Awaitable[None]],
         follow: Callable[[Group | None], Awaitable[None]],
         identity: tuple[int, str],
         registered: tuple[str, int] | None,
         reported: Callable[[], tuple[str, int]],
     ) -> None:
-        """`info` are the source's at the start of the session. `changed` is called with each
-        answer, `pulsed` with each pulse and with None when there is none, and `follow` with the
-        group. `identity` is the relay's server id and uuid, `registered` the address for replicas
-        that the source was told at the start of the session, `reported` the current one.
+        """`monitor` is that of the source's address: it decides when to `connect`, and keeps the
+        pulses. `info` is the source's at the start of the session. `changed` is called with each
+        answer, `pulsed` with each pulse, and `follow` with the group. `identity` is the relay's
+        server id and uuid, `registered` the address for replicas that the source was told at the
+        start of the session, `reported` the current one.
         """
         self._connect = connect
+        self._monitor = monitor
         self._node = node
         self._relay = relay
         self._session = session
@@ -123,13 +123,7 @@ class SourceWatch:
         """
         await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))  # a session may end at once
         while True:
-            tried = self._relay.state.source_config
-            try:
-                connection = await self._connect()
-            except KingbusError as error:
-                _log.info("the source's settings cannot be queried", reason=str(error))
-                await self._wait_after(error, tried)
-                continue
+            connection = await self._monitor.connection(self._connect, retry_seconds=ASK_SECONDS)
             try:
                 await self._ask(connection)
             except (SemiSyncInstalledError, LeftGroupError, LogResetError, OtherMemberError):
@@ -138,20 +132,10 @@ class SourceWatch:
                 _log.info("querying the source's settings again", reason=str(error))
             finally:
                 connection.close()
-            await self._pulsed(None)
+            self._monitor.note_pulse(None)
             if self._tells:
                 self._registered, self._tells = None, False
             await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))
-
-    async def _wait_after(self, error: KingbusError, tried: SourceConfig | None) -> None:
-        """Wait until another login may be tried. A wrong password is not, until one is stored."""
-        if not isinstance(error, SourceLoginError):
-            is_passing = isinstance(error, SourceUnreachableError)
-            await trio.sleep(ASK_SECONDS if is_passing else RETRY_SECONDS)
-            return
-        with trio.move_on_after(DENIED_SECONDS[-1]):
-            while self._relay.state.source_config is tried:  # noqa: ASYNC110 - it has no event
-                await trio.sleep(POLL_SECONDS)
 
     async def _due(self, connection: SourceConnection) -> None:
         """Take the source's pulse until the next query of its settings is due."""
@@ -162,7 +146,9 @@ class SourceWatch:
         config = self._relay.state.source_config
         with_semi_sync = True  # without a guarantee to check, its settings are asked for only once
         while True:
-            await self._pulsed(await connection.pulse(with_semi_sync=with_semi_sync))
+            pulse = await connection.pulse(with_semi_sync=with_semi_sync)
+            self._monitor.note_pulse(pulse)
+            await self._pulsed(pulse)
             with_semi_sync = config is not None and config.semi_sync
             if self._reported() != self._registered or self._has_new_file():
                 return

@@ -8,7 +8,7 @@ from kingbus.pb.command_pb2 import Command, Purge, ReceiverSession, ServerConfig
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import LogEnd
 from kingbus.replicas.server.served_properties import ServedProperties
-from kingbus.source.receiver import ReceiverStatus
+from kingbus.source.status import ReceiverStatus
 from kingbus.state.command import encode
 from tests.support.relay_logs import binlog, gtids
 from tests.support.relay_node import RelayNode

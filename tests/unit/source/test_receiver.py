@@ -87,7 +87,7 @@ async def test_other_servers_are_watched_while_the_source_refuses_the_password()
         )
 
         def is_seen() -> bool:
-            seen = pull.receiver._monitor._seen.get(other.address)
+            seen = pull.receiver._monitor.at(other.address).other
             return seen is not None and str(seen.report.info.gtid_executed) == executed
 
         for last in (3, 4):  # one poll may have been under way

@@ -1,0 +1,174 @@
+"""The monitor of one address: its latest reports, and the one rule for logging in there.
+
+Reports come in two ways. A poll logs in anew, which shows whether the next session could. During a
+session `watch` also keeps a connection, so that no slow login delays the pulse of each second. Only
+a poll tries a refused login again, since every refusal may count towards locking the account.
+"""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from kingbus import log
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import (
+    Pulse,
+    SourceInfo,
+    SourceRefusedError,
+    SourceUnreachableError,
+)
+from kingbus.source.choice.flavors.server_sets import own_of
+from kingbus.source.choice.inquiry import Examined
+from kingbus.source.monitor.login_check import PRIVILEGE_SECONDS, LoginCheck
+
+_log = log.get_logger("receiver")
+
+REFUSAL_CHECK_SECONDS: Final = 1.0
+"""Between checks whether a refusal is over; storing a password has no event."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Commits:
+    """A server's own transactions, as seen by polling it."""
+
+    first: GtidSet
+    latest: GtidSet
+    seen_at: float
+    settled: GtidSet = field(default_factory=GtidSet)
+    """Those after the first poll that have had time to reach the relay."""
+
+    def note(self, own: GtidSet, *, now: float, delay: float) -> None:
+        if now - self.seen_at >= delay:
+            self.settled, self.latest, self.seen_at = self.latest.subtract(self.first), own, now
+
+
+class AddressMonitor:
+    """What the leader has last seen at one address. The session and the decision both read it."""
+
+    def __init__(
+        self,
+        address: str,
+        *,
+        stored: Callable[[], SourceConfig | None],
+        changed: Callable[[], None],
+        refused_seconds: float,
+    ) -> None:
+        """`stored` returns the stored configuration, `changed` is called when the server becomes
+        read-only or writable, and `refused_seconds` is the pause after a first refusal.
+        """
+        self.address = address
+        self._stored = stored
+        self._changed = changed
+        self._refused_seconds = refused_seconds
+        self._login: tuple[SourceConfig | None, LoginCheck] | None = None
+        """With the stored configuration, whose password it is about."""
+        self._commits: tuple[str, Commits] | None = None
+        """With the uuid of the server."""
+        self.source: Examined | None = None
+        """The last poll that reached the chosen server."""
+        self.other: Examined | None = None
+        """The last poll, if it did not lead to the chosen server."""
+        self.has_replicated = False
+        """Whether any poll has found the chosen server's replication running."""
+        self.ahead_since: tuple[float, int] | None = None
+        """Since when the server has had more than the relay, and how much the relay had then."""
+        self.pulses: tuple[Pulse, ...] = ()
+        """The last two during a session, the newest last."""
+        self.read_only = False
+        """Whether the session's server is read-only; False without a session."""
+
+    # -- logging in ---------------------------------------------------------------------------
+
+    @property
+    def login(self) -> LoginCheck:
+        """The check of the stored password; storing one begins a new check."""
+        stored = self._stored()
+        if self._login is None or self._login[0] is not stored:
+            was_refused = self._login is not None and self._login[1].refusal is not None
+            privilege_at = trio.current_time() + (0 if was_refused else PRIVILEGE_SECONDS)
+            check = LoginCheck(retry_seconds=self._refused_seconds, privilege_at=privilege_at)
+            self._login = stored, check
+        return self._login[1]
+
+    def forget_login(self) -> None:
+        """Drop an earlier refusal, which is out of date."""
+        self._login = None
+
+    def note_login(self, check: LoginCheck, seen: Examined, *, with_privilege: bool) -> None:
+        """Record how a poll's login went. `check` is `login` as of when the poll began."""
+        failure = seen.report.failure
+        if isinstance(failure, SourceRefusedError):
+            self._note_refusal(check, failure)
+        elif failure is None:
+            check.accepted(trio.current_time(), with_privilege=with_privilege)
+
+    def _note_refusal(self, check: LoginCheck, error: SourceRefusedError) -> None:
+        if check.refusal is None:
+            _log.warning("a server refuses new logins", address=self.address, reason=str(error))
+        check.refused(error, trio.current_time())
+
+    async def connection(
+        self, connect: Callable[[], Awaitable[SourceConnection]], *, retry_seconds: float
+    ) -> SourceConnection:
+        """Wait for a connection to keep. An unreachable server is tried every `retry_seconds`."""
+        while True:
+            while self.login.is_shut_out:  # noqa: ASYNC110 - it has no event
+                await trio.sleep(REFUSAL_CHECK_SECONDS)
+            check = self.login
+            try:
+                return await connect()
+            except KingbusError as error:
+                _log.info("the source's settings cannot be queried", reason=str(error))
+                if isinstance(error, SourceRefusedError) and not check.is_shut_out:
+                    self._note_refusal(check, error)
+                is_passing = isinstance(error, SourceUnreachableError)
+            if not check.is_shut_out:
+                await trio.sleep(retry_seconds if is_passing else self._refused_seconds)
+
+    # -- polls --------------------------------------------------------------------------------
+
+    def note_source(self, seen: Examined) -> None:
+        """Record a poll that reached the chosen server, or none at its address."""
+        info = seen.report.info
+        self.source, self.other = seen, None
+        self.has_replicated |= info is not None and info.replication == "running"
+
+    def note_commits(self, info: SourceInfo, *, delay: float) -> None:
+        """Record the server's own transactions, which need `delay` seconds to reach the relay."""
+        own, now = own_of(info, info.gtid_executed), trio.current_time()
+        if self._commits is None or self._commits[0] != info.server_uuid:
+            self._commits = info.server_uuid, Commits(first=own, latest=own, seen_at=now)
+        else:
+            self._commits[1].note(own, now=now, delay=delay)
+
+    @property
+    def has_committed(self) -> GtidSet:
+        """The server's own transactions since its first poll, except those of the last seconds."""
+        return GtidSet() if self._commits is None else self._commits[1].settled
+
+    def forget_polls(self) -> None:
+        """Drop what the polls have shown, since it was judged against another source."""
+        self.source = self.other = self.ahead_since = self._commits = self._login = None
+        self.has_replicated = False
+
+    # -- the session's server -----------------------------------------------------------------
+
+    def session_began(self, info: SourceInfo) -> None:
+        """Start from what the session was told, until the first pulse."""
+        self.pulses, self.read_only = (), info.read_only
+
+    def note_pulse(self, pulse: Pulse | None) -> None:
+        """Record a pulse; None if the kept connection is lost."""
+        self.pulses = (*self.pulses[-1:], pulse) if pulse is not None else ()
+        if pulse is not None and pulse.read_only != self.read_only:
+            self.read_only = pulse.read_only
+            self._changed()
+
+    def session_ended(self) -> None:
+        """Drop what only held during the session."""
+        self.pulses, self.read_only = (), False

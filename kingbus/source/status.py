@@ -1,0 +1,255 @@
+"""Derives the receiver's status from the outcome of its last attempt and its session. Pure."""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.problems import Problem
+from kingbus.servers.semi_sync import SemiSync, breach, weakness
+from kingbus.servers.server_info import Pulse
+from kingbus.source.choice.codes import Code
+from kingbus.source.monitor.lapses import Lapse
+from kingbus.texts import for_channel
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReceiverStatus:
+    """The receiver's status, for `/binlog/syncer/status`.
+
+    `address` is that of the chosen source, and `code` and `hint` are those of the last decision on
+    it. `commits_are_safe` is None without semi-sync, and while it is unknown.
+
+    `semi_sync_active`: the source waits for acknowledgements. `acknowledged` is the last
+    acknowledged file and position of this session, empty if there is none. While it is `running`,
+    `error` names settings that keep transactions away from the relay. Everything that the source
+    committed up to `received_until`, by its own clock, is in the relay; None if unknown. That clock
+    was `clock_difference` seconds ahead when the session began. The source keeps closed files for
+    `source_keeps_seconds`; 0 if that has no end, or is unknown.
+    """
+
+    status: str
+    error: str = ""
+    error_code: str = ""
+    """The code of `error` in `health.table`."""
+    address: str = ""
+    seconds_behind_source: int | None = None
+    semi_sync_active: bool = False
+    acknowledged: tuple[str, int] = ("", 0)
+    received_until: float | None = None
+    clock_difference: float | None = None
+    source_keeps_seconds: int = 0
+    is_encrypted: bool | None = None
+    code: str = ""
+    hint: str = ""
+    choice: SourceChoice | None = None
+    problems: tuple[Problem, ...] = ()
+    commits_are_safe: bool | None = None
+    lapse: Lapse | None = None
+    """The last commits that this leader has seen the source confirm without an acknowledgement."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Outcome:
+    """Where the receiver's last attempt to pull has led."""
+
+    status: str = "stopped"
+    error: str = ""
+    code: Code | None = None
+    """Of the last decision on the chosen source."""
+    hint: str = ""
+    fault: str = ""
+    """The error's code in `health.table`, if it has one of its own."""
+    stop: Problem | None = None
+    """How the source has diverged from the relay, if that is the error."""
+
+    @property
+    def is_running(self) -> bool:
+        return self.status == "running"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Acknowledged:
+    """The last place that a dump has acknowledged. `is_used`: the source waits for that."""
+
+    is_used: bool
+    file: str
+    position: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DumpFacts:
+    """The progress of a dump at one moment."""
+
+    quiet_seconds: float | None = None
+    """Since the source last said that it had nothing more; None if it has not."""
+    is_behind: bool = False
+    last_event_time: float = 0
+    acknowledged: Acknowledged | None = None
+    """None without semi-sync."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SessionFacts:
+    """The present session at one moment; between two, what is left of the last one."""
+
+    address: str = ""
+    """The address in use or tried last."""
+    semi_sync_word: str = ""
+    """What the source calls its semi-sync plugin; "" without one."""
+    is_in_group: bool = False
+    is_encrypted: bool = False
+    clock_difference: float = 0.0
+    """How many seconds the source's clock is ahead."""
+    source_keeps_seconds: int = 0
+    """How long the source keeps closed files; 0 if that has no end, or is unknown."""
+    warnings: tuple[str, ...] = ()
+    """The source's settings that keep transactions from the relay."""
+    role_problem: str = ""
+    """Why the relay pulls from a member of a group that has another role than the followed one."""
+    lapse: Lapse | None = None
+    pulses: tuple[Pulse, ...] = ()
+    """The last two, the newest last."""
+    read_only: bool = False
+    silent_seconds: float = 0.0
+    """For how long the source has not answered a login, or sent anything in a dump."""
+    dump: DumpFacts | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Surroundings:
+    """What a status needs of the log, the monitor and the clock."""
+
+    now: float
+    silent_seconds_max: float
+    """A source that has sent nothing for so long is reported as silent."""
+    channel: str = ""
+    choice: SourceChoice | None = None
+    wants_semi_sync: bool = False
+    source_version: str = ""
+    problems: Sequence[Problem] = ()
+    """What the monitor has found at the servers."""
+    reasons: Sequence[str] = ()
+    """Why the other servers that answer are not taken."""
+
+
+def status_of(outcome: Outcome, session: SessionFacts, around: Surroundings) -> ReceiverStatus:
+    """Derive the status that operators see."""
+    choice, channel, is_running = around.choice, around.channel, outcome.is_running
+    if is_running and choice is not None and choice.address != session.address:
+        return ReceiverStatus(status="connecting", address=choice.address, choice=choice)
+    is_safe = broken = weak = None
+    if around.wants_semi_sync:
+        is_safe, broken = _semi_sync_guarantee(outcome, session, around.source_version)
+        weak = _weakness(session)
+    error = _trouble(outcome, session, around) or _warnings(outcome, session)
+    acknowledged = session.dump.acknowledged if session.dump is not None else None
+    quiet = quiet_at(outcome, session, around.now)
+    return ReceiverStatus(
+        status=outcome.status,
+        error=error,
+        error_code=_error_code(outcome, session) if error else "",
+        address="" if choice is None else choice.address,
+        code="" if outcome.code is None else outcome.code.value,
+        hint=for_channel(outcome.hint, channel) if outcome.status == "error" else "",
+        choice=choice,
+        problems=tuple(
+            replace(
+                problem,
+                action=for_channel(problem.action, channel),
+                advice=for_channel(problem.advice, channel),
+            )
+            for problem in (*around.problems, outcome.stop, broken, weak)
+            if problem is not None
+        ),
+        commits_are_safe=is_safe,
+        lapse=session.lapse,
+        seconds_behind_source=seconds_behind(outcome, session, around.now),
+        semi_sync_active=acknowledged is not None and acknowledged.is_used,
+        acknowledged=("", 0)
+        if acknowledged is None
+        else (acknowledged.file, acknowledged.position),
+        received_until=None if quiet is None else quiet + session.clock_difference,
+        clock_difference=session.clock_difference if is_running else None,
+        is_encrypted=session.is_encrypted if is_running else None,
+        source_keeps_seconds=session.source_keeps_seconds,
+    )
+
+
+def quiet_at(outcome: Outcome, session: SessionFacts, now: float) -> float | None:
+    """When the source last said that it had nothing more than the relay; None if unknown."""
+    dump = session.dump
+    if not outcome.is_running or dump is None or dump.quiet_seconds is None:
+        return None
+    return now - dump.quiet_seconds
+
+
+def seconds_behind(outcome: Outcome, session: SessionFacts, now: float) -> int | None:
+    """The age of the oldest transaction that the relay lacks; None unless it is pulling."""
+    dump = session.dump
+    if not outcome.is_running or dump is None:
+        return None
+    if not dump.is_behind or not dump.last_event_time:
+        return 0
+    age = now + session.clock_difference - dump.last_event_time
+    if dump.quiet_seconds is not None:  # what it lacks was committed after the source's quiet time
+        age = min(age, dump.quiet_seconds)
+    return max(0, math.floor(age))
+
+
+def _error_code(outcome: Outcome, session: SessionFacts) -> str:
+    if outcome.is_running:
+        return "source-role" if session.role_problem else "source-setting"
+    if outcome.status == "connecting":
+        return "source-unreachable"
+    if outcome.stop is not None:
+        return outcome.stop.code
+    is_unreachable = outcome.code == Code.UNREACHABLE
+    return outcome.fault or ("source-unreachable" if is_unreachable else "source-error")
+
+
+def _warnings(outcome: Outcome, session: SessionFacts) -> str:
+    """What an operator should know although events arrive."""
+    found = (*session.warnings, session.role_problem)
+    return "; ".join(filter(None, found)) if outcome.is_running else ""
+
+
+def _trouble(outcome: Outcome, session: SessionFacts, around: Surroundings) -> str:
+    """Why nothing arrives. A silent source has a minute until its connection is given up."""
+    text = outcome.error
+    if outcome.status != "connecting" and outcome.code not in {Code.UNREACHABLE, Code.CUT_OFF}:
+        return text
+    if not text and session.silent_seconds >= around.silent_seconds_max:
+        text = f"{session.address}: no answer for {session.silent_seconds:.0f} s"
+    return "; ".join([text, *around.reasons]) if text else ""
+
+
+def _semi_sync_guarantee(
+    outcome: Outcome, session: SessionFacts, version: str
+) -> tuple[bool | None, Problem | None]:
+    """Whether a commit that the source confirms now is in the relay, and if not, why."""
+    dump, pulses, address = session.dump, session.pulses, session.address
+    if not outcome.is_running or dump is None or dump.acknowledged is None:
+        return False, None
+    if session.read_only:
+        return None, None  # whichever server confirms commits now, it is not this one
+    if not pulses:
+        if dump.acknowledged.is_used:
+            return None, None
+        word = session.semi_sync_word
+        switched_off = SemiSync(word=word, settings={}) if word else None
+        return False, breach(address, switched_off, others=0, version=version)
+    # The dump of the last leader counts as a replica for a moment.
+    clients = min(pulse.semi_sync.clients if pulse.semi_sync else 0 for pulse in pulses)
+    others = clients - 1 if len(pulses) > 1 else 0
+    broken = breach(address, pulses[-1].semi_sync, others=others, version=version)
+    if broken is None and len(pulses) == 1 and clients > 1:
+        return None, None
+    return broken is None and dump.acknowledged.is_used, broken
+
+
+def _weakness(session: SessionFacts) -> Problem | None:
+    """The source's settings under which the semi-sync guarantee would end."""
+    if not session.pulses or session.read_only:
+        return None
+    return weakness(session.address, session.pulses[-1].semi_sync, is_in_group=session.is_in_group)

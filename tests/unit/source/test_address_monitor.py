@@ -1,0 +1,65 @@
+"""The poll and the kept connection log in at an address by one rule."""
+
+import pytest
+import trio
+
+from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.servers.server_info import (
+    SourceLoginError,
+    SourcePrivilegeError,
+    SourceRefusedError,
+    SourceUnreachableError,
+)
+from kingbus.source.monitor.address import AddressMonitor
+
+
+class Server:
+    """Answers logins with `error`, and counts them."""
+
+    def __init__(self, error: Exception | None) -> None:
+        self.error, self.logins, self.stored = error, 0, SourceConfig()
+        self.monitor = AddressMonitor(
+            "db:1", stored=lambda: self.stored, changed=lambda: None, refused_seconds=60
+        )
+
+    async def _connect(self):
+        self.logins += 1
+        if self.error is not None:
+            raise self.error
+
+    async def connects_within(self, seconds: float) -> bool:
+        with trio.move_on_after(seconds) as scope:
+            await self.monitor.connection(self._connect, retry_seconds=10)
+        return not scope.cancelled_caught
+
+
+@pytest.mark.parametrize("error", [SourceLoginError("denied"), SourceRefusedError("locked")])
+async def test_only_a_poll_tries_a_refused_login_again(error, autojump_clock):
+    server = Server(error)
+    assert not await server.connects_within(300)
+    assert (server.logins, server.monitor.login.refusal) == (1, error)
+    server.error = None
+    server.monitor.login.accepted(trio.current_time(), with_privilege=False)
+    assert await server.connects_within(5)
+
+
+async def test_a_refusal_of_a_poll_holds_until_a_password_is_stored(autojump_clock):
+    server = Server(None)
+    server.monitor.login.refused(SourceLoginError("denied"), trio.current_time())
+    assert not await server.connects_within(300)
+    assert server.logins == 0
+    server.stored = SourceConfig()
+    assert await server.connects_within(5)
+
+
+async def test_a_revoked_privilege_stays_reported_and_stops_no_pulse(autojump_clock):
+    server = Server(None)
+    server.monitor.login.refused(SourcePrivilegeError("revoked"), trio.current_time())
+    assert await server.connects_within(5)
+    assert server.monitor.login.problem("db:1") is not None
+
+
+async def test_a_server_that_does_not_answer_is_tried_again(autojump_clock):
+    server = Server(SourceUnreachableError("no answer"))
+    assert not await server.connects_within(25)
+    assert (server.logins, server.monitor.login.refusal) == (3, None)
