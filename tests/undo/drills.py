@@ -88,6 +88,8 @@ class Drill:
         self._said = ""
         self._speller = Speller(seed)
         names = [self._speller.chance.choice(("orders", *KEYWORDS)), "`order`", "`é ``%s.x`"]
+        if self.case == "called":  # MySQL cannot store the last name in a function's body
+            names[-1] = "items"
         types = Types(chance, stage.charsets, is_mariadb=stage.is_mariadb)
         self._tables = [
             Table(
