@@ -41,8 +41,10 @@ _DATABASE_OPTIONS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE",
 _UNRESERVED_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
 """Of a database. They can also be its name, but then an option follows and not a value."""
 _INDEXES: Final = frozenset({"INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"})
-_AFTER_TABLES: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT", "RETURNING"})
-_AFTER_SOURCES: Final = _AFTER_TABLES | {"GROUP", "HAVING", "WINDOW", "SELECT", "UPDATE"}
+_AFTER_TABLES: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT"})
+_AFTER_SOURCES: Final = _AFTER_TABLES | {"GROUP", "HAVING", "SELECT", "UPDATE"}
+"""Only words that all servers reserve: any other may be an alias or a column."""
+_OF_QUERIES: Final = frozenset({"SELECT", "ORDER", "LIMIT"})
 _AFTER_NAME: Final = frozenset({",", "UPDATE", "DROP"})
 _JOINS: Final = frozenset({"JOIN", "STRAIGHT_JOIN"})
 _SUBQUERIES: Final = frozenset({"SELECT", "WITH", "VALUES", "TABLE"})
@@ -82,6 +84,7 @@ class Parser:
         self.drops_constraint = False
         self._reader = reader
         self._common: set[str] = set()  # names of common table expressions
+        self._depth = 0  # open parentheses in a list of tables
 
     def effect(self) -> Effect:
         """Read as much of the statement as it takes to tell what it does."""
@@ -93,9 +96,7 @@ class Parser:
                 self._skip(*_MODIFIERS)
                 self._take_table()
             case "UPDATE" | "DELETE":
-                if verb == "DELETE":
-                    self._take_next({"FROM"})
-                self._take_references()
+                self._take_references(may_return=verb == "DELETE" and self._take_from())
             case "TRUNCATE":
                 self.object = reader.take("TABLE") or "TABLE"
                 self._take_table()
@@ -148,8 +149,8 @@ class Parser:
         if self._reader.condition():
             self.options.add("EXISTS")
 
-    def _take_table(self) -> Name:
-        self.names.append(self._reader.name())
+    def _take_table(self, database: str = "") -> Name:
+        self.names.append(self._reader.name(database))
         return self.names[-1]
 
     # -- verbs ------------------------------------------------------------------------------
@@ -178,16 +179,33 @@ class Parser:
 
     # -- changes of rows --------------------------------------------------------------------
 
-    def _take_references(self) -> None:
-        """Take a list of tables with joins, however nested, up to what comes after it."""
+    def _take_from(self) -> bool:
+        """Take a DELETE up to its FROM; True if it names no tables before that."""
+        self._skip(*_MODIFIERS, "QUICK", "HISTORY")
+        is_next = self._reader.key() == "FROM"
+        self._take_next({"FROM"})
+        return is_next
+
+    def _take_references(self, *, may_return: bool) -> None:
+        """Take a list of tables with joins, however nested, up to what comes after it.
+
+        RETURNING ends only MariaDB's DELETE from one table. For MySQL it is a name like any other.
+        """
         reader = self._reader
         self._skip(*_MODIFIERS)
         self.names += self._factor()
         is_joined = False
-        while reader.has_more and reader.key() not in _AFTER_TABLES:
+        while reader.has_more and (self._depth or reader.key() not in _AFTER_TABLES):
             key = self._advance()
+            if key == "RETURNING" and may_return:
+                return
+            may_return &= key not in {",", "USING", *_JOINS}
             if key == "(":  # a condition, or a list of columns, indexes or partitions
                 self._take_next({")"})
+            elif key == ")":
+                self._depth -= 1
+            elif key in _OF_QUERIES:  # the rest of a derived table: ((SELECT …) UNION …)
+                self._close()
             elif key == "FOR":  # an index hint: FOR JOIN, FOR ORDER BY
                 self._advance()
             elif key == "USING" and not is_joined:  # DELETE FROM aliases USING tables
@@ -202,14 +220,20 @@ class Parser:
         while opening := reader.take("(", "{"):
             if opening == "{":
                 reader.advance()  # ODBC's OJ
-            elif reader.key() in _SUBQUERIES:
-                self._take_next({")"})
+                continue
+            self._depth += 1
+            if reader.key() in _SUBQUERIES:
+                self._close()
                 return []
         if not reader.has_name and reader.key() != ".":
             return []
         name = reader.name()
         is_common = len(name.parts) == 1 and name.table.casefold() in self._common
         return [] if is_common or reader.key() == "(" else [name]  # LATERAL (…), JSON_TABLE(…)
+
+    def _close(self) -> None:
+        self._take_next({")"})
+        self._depth -= 1
 
     def sources(self, *, may_nest: bool) -> set[str]:
         """Read the statement for the case-folded names after FROM, JOIN, LIKE and TABLE.
@@ -265,11 +289,11 @@ class Parser:
             self.subject = self._reader.name()
             if (verb, what) == ("CREATE", "TRIGGER"):  # DROP TRIGGER does not name the table
                 self._reader.skip_past("ON")
-                self._take_table()
+                self._take_table(self.subject.db)  # not the current schema
         if what in {"USER", "ROLE"} or verb in {"ANALYZE", "OPTIMIZE"}:
             return Effect.ADMINISTERS
         keeps_rows = {
-            "CREATE": not replaces or what not in {"TABLE", "DATABASE"},
+            "CREATE": not replaces or what not in {"TABLE", "SEQUENCE", "DATABASE"},
             "ALTER": is_of_indexes or what == "DATABASE",
             "DROP": what in {"VIEW", "INDEX", "TRIGGER"},
         }

@@ -32,6 +32,8 @@ INSERT INTO {t} VALUES ({s})
 REPLACE {t} SET a = {s}
 UPDATE {t} SET a = {s}
 UPDATE {u} JOIN {t} ON b = {s} SET a = 1
+UPDATE {u} JOIN v ON returning = {s} JOIN {t} SET a = 1
+UPDATE {u}, ((SELECT {s}) UNION (SELECT 2) LIMIT 1) d, {t} SET a = 1
 DELETE FROM {t} WHERE a = {s}
 TRUNCATE {t}
 DROP TABLE IF EXISTS {u}, shop.{t}
@@ -40,6 +42,7 @@ ALTER TABLE {t} {long}DROP a
 ALTER TABLE {u} COMMENT {s}, {long}RENAME {t}
 ALTER TABLE other.{u} EXCHANGE PARTITION p WITH TABLE shop.{t}
 CREATE OR REPLACE TABLE {t} (a INT COMMENT {s})
+CREATE OR REPLACE SEQUENCE {t}
 DROP DATABASE shop
 SET STATEMENT lock_wait_timeout = 1 FOR TRUNCATE TABLE {t}"""
 MAY_CHANGE = """\
