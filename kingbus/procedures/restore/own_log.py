@@ -56,7 +56,7 @@ def leave_tables_alone(server: Client, gtids: GtidSet, executed: GtidSet) -> boo
             schemas = [TableRows(event).schema] if kind == EventType.TABLE_MAP else []
             if kind in QUERIES:
                 statement = statement_of(event[:-CRC_BYTES] if crc32(event) == RESIDUE else event)
-                if statement.is_unreadable:
+                if statement.has_unknown_tables:
                     return False
                 schemas = [table.schema for table in statement.tables]
             if kind == EventType.TRANSACTION_PAYLOAD or not set(schemas) <= set(SYSTEM_SCHEMAS):
