@@ -19,6 +19,11 @@ EVERYWHERE: Final = Table("", "")
 
 _NAME: Final = r"\*|`(?:[^`]|``)+`|[\w$]+"
 _GRANT: Final = re.compile(rf"(GRANT|REVOKE) (.+?) ON ({_NAME})\.({_NAME}) ")
+_OF_SCHEMAS: Final = frozenset(
+    ("SELECT", "INSERT", "UPDATE", "DELETE", "EVENT", "TRIGGER", "CREATE TEMPORARY TABLES")
+)
+"""Of the privileges that are asked for, those that a partial revoke can take away."""
+_SYSTEM_SCHEMAS: Final = frozenset(("mysql", "information_schema", "performance_schema", "sys"))
 _MYSQL_PARTS_OF_SUPER: Final = frozenset(
     (
         "SYSTEM_VARIABLES_ADMIN",
@@ -109,14 +114,25 @@ class Grants:
     account: str = ""
 
     def allow(self, privilege: str, place: Table = EVERYWHERE) -> bool:
-        """Whether a line grants this very privilege, or all, and none revokes it."""
-        verbs = {
-            found[1]
+        """Whether a line grants this very privilege, or all, for the whole place.
+
+        A partial revoke takes a schema out of the grant on `*.*`, and out of no other.
+        """
+        granted, revoked = self._places("GRANT", privilege), self._places("REVOKE", privilege)
+        if place != EVERYWHERE:
+            is_revoked = Table(place.schema, "") in revoked
+        else:  # managed servers withhold the system's schemas from everybody
+            schemas = {on.schema for on in revoked} - _SYSTEM_SCHEMAS
+            is_revoked = privilege in _OF_SCHEMAS and bool(schemas)
+        return any(_covers(on, place) if on.schema else not is_revoked for on in granted)
+
+    def _places(self, verb: str, privilege: str) -> set[Table]:
+        return {
+            Table(_unquoted(found[3]), _unquoted(found[4]))
             for found in filter(None, map(_GRANT.match, self.lines))
-            if not {privilege, ALL}.isdisjoint(name.strip() for name in found[2].split(","))
-            and _covers(_unquoted(found[3]), _unquoted(found[4]), place)
+            if found[1] == verb
+            and not {privilege, ALL}.isdisjoint(name.strip() for name in found[2].split(","))
         }
-        return verbs == {"GRANT"}
 
     def meet(self, needs: Needs, dialect: Dialect) -> bool:
         return not any(self._lacked(needs, dialect, ()))
@@ -208,15 +224,15 @@ def _implied_by_super(dialect: Dialect) -> frozenset[str]:
     return _MARIADB_PARTS_OF_SUPER | {"REPLICATION CLIENT"}
 
 
-def _covers(schema: str, name: str, place: Table) -> bool:
-    """Whether a grant's schema, which may have wildcards, and its table include the place."""
-    if not schema or not place.schema:
-        return not schema
+def _covers(on: Table, place: Table) -> bool:
+    """Whether a grant on a table or a schema includes the place. Only the latter has wildcards."""
+    if on.name or not place.schema:
+        return on == place
     pattern = "".join(
         {"%": ".*", "_": "."}.get(character) or re.escape(character[-1])
-        for character in re.findall(r"\\?.", schema)
+        for character in re.findall(r"\\?.", on.schema)
     )
-    return bool(re.fullmatch(pattern, place.schema)) and name in {"", place.name}
+    return bool(re.fullmatch(pattern, place.schema))
 
 
 def _unquoted(name: str) -> str:

@@ -13,7 +13,11 @@ INSPECT: Final[Needs] = (
 ALWAYS: Final[Needs] = (
     *INSPECT,
     *CONTROL_REPLICATION,
-    Need(purpose="set GTIDs and workers", mysql=("SYSTEM_VARIABLES_ADMIN",)),
+    Need(
+        purpose="set GTIDs and workers",
+        mysql=("SYSTEM_VARIABLES_ADMIN",),
+        mariadb=("REPLICATION SLAVE ADMIN",),
+    ),
     Need(purpose="read the server's binary log", mysql=("REPLICATION SLAVE",)),
     Need(purpose="see prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
 )

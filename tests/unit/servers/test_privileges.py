@@ -10,7 +10,14 @@ from kingbus.procedures.promotion import rights as promotion
 from kingbus.procedures.restore import rights as restore
 from kingbus.procedures.undo import rights as undo
 from kingbus.servers.dialect import Dialect
-from kingbus.servers.privileges import EXPLAIN_WORKERS, Grants, Need, Needs, grantable
+from kingbus.servers.privileges import (
+    EXPLAIN_WORKERS,
+    SEE_REPLICATION,
+    Grants,
+    Need,
+    Needs,
+    grantable,
+)
 from kingbus.statements.statement import Table
 
 PAGES = Path(__file__).parents[3] / "docs" / "operating"
@@ -64,6 +71,55 @@ def test_grants_are_read() -> None:
     assert not allow("GRANT SELECT ON *.* TO u", "GRANT TRIGGER ON `my_shop`.`other` TO u")
     assert not allow(everything, "REVOKE TRIGGER ON `my_shop`.* FROM u")
     assert not Grants(lines=["GRANT ALL PRIVILEGES ON `%`.* TO u"]).allow("PROCESS")
+
+
+@pytest.mark.parametrize(
+    ("on", "allows"),
+    [
+        ("`my_shop`.*", True),
+        ("`my%`.*", True),
+        ("`my-shop`.`t`", True),
+        ("`my_shop`.`t`", False),
+        ("`my%`.`t`", False),
+    ],
+)
+def test_only_a_grant_on_a_schema_has_wildcards(on: str, allows: bool) -> None:
+    grants = Grants(lines=[f"GRANT TRIGGER ON {on} TO u"])
+    assert grants.allow("TRIGGER", Table("my-shop", "t")) == allows
+
+
+def test_a_partial_revoke_limits_only_the_global_grant() -> None:
+    lines = ["GRANT SELECT ON *.* TO u", "REVOKE SELECT ON `my_shop`.* FROM u"]
+    grants = Grants(lines=[*lines, "GRANT SELECT ON `my_shop`.`t` TO u"])
+    assert grants.allow("SELECT", Table("my_shop", "t"))
+    assert grants.allow("SELECT", Table("my-shop", "u"))
+    assert not grants.allow("SELECT", Table("my_shop", "u"))
+
+
+@pytest.mark.parametrize(("schema", "sees_all"), [("shop", False), ("mysql", True)])
+def test_a_partial_revoke_hides_tables(schema: str, sees_all: bool) -> None:
+    lines = ["GRANT ALL PRIVILEGES ON *.* TO u", f"REVOKE ALL PRIVILEGES ON `{schema}`.* FROM u"]
+    assert Grants(lines=lines).meet(restore.INSPECT, SERVERS["MySQL 8 and 9"]) == sees_all
+    assert Grants(lines=lines).allow("PROCESS")
+
+
+def test_a_refusal_names_each_purpose_of_a_privilege() -> None:
+    with pytest.raises(KingbusError, match="remove replication; to set GTIDs and workers"):
+        Grants().check(restore.ALWAYS, SERVERS["MariaDB"], address="db", error=KingbusError)
+
+
+@pytest.mark.parametrize(
+    ("version", "name"),
+    [
+        ("10.5.1", "REPLICATION CLIENT"),
+        ("10.5.2", "SUPER"),
+        ("10.5.8", "SUPER"),
+        ("10.5.9", "SLAVE MONITOR"),
+    ],
+)
+def test_what_shows_the_replica_status_of_mariadb(version: str, name: str) -> None:
+    dialect = Dialect.of_server(f"{version}-MariaDB")
+    assert grantable(SEE_REPLICATION, dialect) == [f"{name} ON *.*"]
 
 
 def test_a_refusal_grants_only_what_is_lacking() -> None:
