@@ -107,14 +107,25 @@ def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
     return re.compile(pattern.encode(), re.VERBOSE | re.DOTALL)
 
 
-def _tokens(text: bytes, dialect: Dialect) -> Iterator[Token]:
+def _may_have_space(word: bytes, charset: int) -> bool:
+    """Some character sets have a space above ASCII, which would hide a keyword or change a name.
+
+    A byte that could not be decoded may have been one too.
+    """
+    text = charsets.decode(word, charset)
+    return text is None or bool(re.search(r"[\s\ufffd]", text))
+
+
+def tokens_of(text: bytes, dialect: Dialect, *, is_limited: bool = True) -> Iterator[Token]:
+    """Raises RefusedStatementError. TOKENS_MAX is for callers that keep the tokens."""
+    original = text
     if wide := _WIDE_CHARACTERS.get(charsets.codec_of(dialect.charset)):
         text = wide.sub(lambda found: b"\x80" * len(found[0]), text)
     mode = dialect.sql_mode & (ANSI_QUOTES | MSSQL | NO_BACKSLASH_ESCAPES)
     is_in_comment = has_ended = False
     for count, found in enumerate(_token_pattern(mode, dialect.is_mariadb).finditer(text)):
         kind = found.lastgroup or ""
-        if count > TOKENS_MAX or kind in {"unsure", "unclosed"}:
+        if (is_limited and count > TOKENS_MAX) or kind in {"unsure", "unclosed"}:
             raise unreadable()
         if kind in {"opening", "closing"}:
             if kind == "closing" and not is_in_comment:
@@ -124,6 +135,9 @@ def _tokens(text: bytes, dialect: Dialect) -> Iterator[Token]:
             has_ended = True
         elif kind != "comment":
             if has_ended:
+                raise unreadable()
+            is_foreign = kind in {"word", "name"} and not found[kind].isascii()
+            if is_foreign and _may_have_space(original[slice(*found.span(kind))], dialect.charset):
                 raise unreadable()
             key = found[kind].upper().decode("latin-1") if kind in {"word", "sign"} else ""
             yield Token(kind, key, *found.span(kind))
@@ -171,7 +185,7 @@ class StatementReader:
         self.index = 0
         """The number of the next token."""
         self._text = text
-        self._unread = _tokens(text, dialect)
+        self._unread = tokens_of(text, dialect)
         self._tokens: list[Token] = []
 
     def _token(self, index: int) -> Token | None:
@@ -179,9 +193,6 @@ class StatementReader:
             token = next(self._unread, None)
             if token is None:
                 return None
-            # Some character sets have a space above ASCII, which would hide a keyword.
-            if not token.key.isascii() and re.search(r"\s", self._decoded(token)):
-                raise unreadable()
             self._tokens.append(token)
         return self._tokens[index]
 

@@ -163,7 +163,8 @@ def test_quotes_end_where_the_source_ended_them(quoted: bytes, mode: int, charse
 def test_names_are_in_the_character_set_of_the_client() -> None:
     assert verdict(b"TRUNCATE \xe9", charset=8).action is Action.KEEP
     assert verdict("DROP TABLE é", charset=8).action is Action.REFUSE
-    assert verdict(b"TRUNCATE a\xa0", charset=8).action is Action.REFUSE
+    for text in (b"TRUNCATE a\xa0", b"TRUNCATE TABLE \xa0shop.a", b"TRUNCATE shop.a\xa0"):
+        assert verdict(text, charset=8).action is Action.REFUSE
 
 
 _ALL = st.sampled_from([*f"{KEPT}\n{DROPPED}\n{REFUSED}".splitlines(), *REPLACED])

@@ -50,6 +50,9 @@ SELECT `shop`.`f`({s})
 DO f()
 CALL p()
 ALTER TABLE other.{u} COMMENT 'cut off
+TRUNCATE TABLE \xa0shop.{t}
+TRUNCATE shop.\xa0{t}
+UPDATE\xa0{t}\xa0SET a = 9
 CREATE NOVELTY {u}
 NOVELTY {u}"""
 LEAVES_ALONE = """\
