@@ -21,6 +21,7 @@ from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.row_counts import Form, Images, TableRows
 from kingbus.search.descriptions import TEXTS, Tables, rows_query_of
 from kingbus.statements.parser import Effect
+from kingbus.statements.reach import reach_of
 from kingbus.statements.statement import (
     ALL_TABLES,
     DDL,
@@ -121,7 +122,7 @@ class Tracer:
             elif type_ in ROW_EVENTS and (table := self._maps.get(table_id(event))) is not None:
                 self._rows(table, event, is_whole=is_whole)
             elif type_ in QUERIES:
-                self._statement(statement_of(event))
+                self._statement(statement_of(event), is_whole=is_whole)
             elif type_ in TEXTS:
                 self._read = self._read_by(rows_query_of(event))
         except MalformedEventError:
@@ -241,17 +242,14 @@ class Tracer:
 
     # -- statements ---------------------------------------------------------------------------
 
-    def _statement(self, found: Statement) -> None:
+    def _statement(self, found: Statement, *, is_whole: bool) -> None:
         self._read = []
         if found.effect in {Effect.NONE, Effect.ADMINISTERS}:
             return
         if found.is_unreadable:
             self.take_unreadable()
         if self._left_out:
-            for name in found.tables if found.kind != DDL else ():
-                self.left_out_changes[STATEMENT, name] = None
-            if not found.tables:
-                self.left_out_changes[STATEMENT, ANY] = None
+            self._note_untraced(found, is_whole=is_whole)
             for name in found.tables:
                 self._leave_out_statement(name, found)
             return
@@ -277,6 +275,14 @@ class Tracer:
                 if other is not trace:
                     other.is_blurred = True
                     other.is_reshaped |= trace.is_reshaped
+
+    def _note_untraced(self, found: Statement, *, is_whole: bool) -> None:
+        """Note through what a statement that is left out may have changed other tables."""
+        reach = reach_of(found)
+        for name in (*(found.tables if found.kind != DDL else ()), *reach.sources):
+            self.left_out_changes[STATEMENT, name] = None
+        if not found.tables or reach.functions or reach.is_unknown or not is_whole:
+            self.left_out_changes[STATEMENT, ANY] = None
 
     def _call(self) -> None:
         """Note a stored program that runs again, and may read and write any table that differs."""

@@ -5,6 +5,8 @@
 | `reader` | the tokens of a statement, by its character set and `sql_mode` |
 | `parser` | the grammar, as far as it tells verb, object, tables and effect |
 | `statement` | `Statement`, by which every caller decides |
+| `reach` | the functions that a change calls, and the tables or views that it reads |
+| `built_ins` | the words before a parenthesis that are no stored function |
 | `table_definitions` | the tables that a definition refers to |
 | `programs` | whether a trigger's body may write |
 | `query_events` | QUERY events, taken apart and put together |

@@ -235,18 +235,18 @@ class Parser:
         self._take_next({")"})
         self._depth -= 1
 
-    def sources(self, *, may_nest: bool) -> set[str]:
-        """Read the statement for the case-folded names after FROM, JOIN, LIKE and TABLE.
+    def sources(self, *, may_nest: bool) -> list[Name]:
+        """Read the statement for the names after FROM, JOIN, LIKE and TABLE.
 
         Unless it `may_nest` a query, it is read only up to the VALUES of an INSERT.
         """
-        reader, names = self._reader, set[str]()
+        reader, names = self._reader, list[Name]()
         is_dml = reader.key() in _DML
         has_own_table = is_dml  # in DDL, the first TABLE is the statement's own
         in_list, is_next = [False], False
         while reader.has_more and not (is_dml and not may_nest and reader.key() == "VALUES"):
             if is_next and reader.has_name and reader.key() not in _SUBQUERIES:
-                names.add(reader.name().table.casefold())
+                names.append(reader.name())
                 is_next = False
             elif reader.take("("):
                 in_list.append(is_next)

@@ -1,7 +1,7 @@
 """Tells what a logged statement does, and to which tables.
 
 A statement is read only as far as that takes, so the size of the rest does not matter. Tables that
-a trigger, a function or a view changes are not found.
+a trigger, a function or a view changes are not found; `reach` tells what may lead to them.
 """
 
 import unicodedata
@@ -190,6 +190,7 @@ def read_among(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
     try:
         dialect = Dialect(sql_mode=sql_mode, charset=UTF8, reads_bodies=True)
         reader = StatementReader(text.encode(errors="replace"), "", dialect)
-        return names & Parser(reader).sources(may_nest="select" in folded or "table" in folded)
+        sources = Parser(reader).sources(may_nest="select" in folded or "table" in folded)
+        return names & {name.table.casefold() for name in sources}
     except RefusedStatementError:
         return names

@@ -135,6 +135,11 @@ def test_all_are_counted_up_to_the_end_and_the_first_are_listed() -> None:
     [
         ("DROP TRIGGER tr", True),
         ("UPDATE v SET a = 1", True),
+        ("UPDATE t SET a = f()", True),
+        ("INSERT INTO t VALUES (5, shop.f())", True),
+        ("CREATE TABLE n SELECT f()", True),
+        ("INSERT INTO t SELECT * FROM v", True),
+        ("INSERT INTO t (a, b) VALUES (NOW(), CONCAT('f(', 1))", False),
         ("DELETE FROM t", False),
         ("DROP USER a", False),
     ],

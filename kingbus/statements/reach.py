@@ -1,0 +1,93 @@
+"""Finds what may take a logged change to tables that it does not name, besides its own tables.
+
+Those are the functions that it calls, and the views that it reads, which may call functions too.
+Unlike `statement`, this reads the values as well, so ask only where the answer matters.
+"""
+
+import re
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus.statements.built_ins import is_built_in
+from kingbus.statements.parser import Effect, Parser
+from kingbus.statements.reader import (
+    UTF8,
+    Dialect,
+    RefusedStatementError,
+    StatementReader,
+    Token,
+    dialects,
+    tokens_of,
+)
+from kingbus.statements.statement import Statement, Table, parse
+
+_UP_TO_LAST_LEAD: Final = re.compile(rb"(?is).*(?:(?<!,)(?<!, )\(|select|table)")
+"""No call or query begins after this, so most rows of a long INSERT need no tokens."""
+_NAMES: Final = frozenset({"word", "name", "quoted"})
+_BEFORE_ALIAS: Final = frozenset({"AS", "WITH", "RECURSIVE", ")"})
+"""After these, a name with a parenthesis is a type, or an alias with its columns."""
+_NO_TOKEN: Final = Token("", "", 0, 0)
+
+
+@dataclass(slots=True)
+class Reach:
+    """`functions` may be stored ones. `sources` may be views, tables, or no object at all."""
+
+    functions: dict[Table, None] = field(default_factory=dict)
+    sources: dict[Table, None] = field(default_factory=dict)
+    is_unknown: bool = False
+    """The text does not tell."""
+
+
+def reach_of(statement: Statement) -> Reach:
+    """Empty for a statement that computes no rows."""
+    reach = Reach(is_unknown=statement.has_unknown_tables)
+    is_creation = (statement.verb, statement.object) == ("CREATE", "TABLE")
+    if not reach.is_unknown and (is_creation or statement.effect is Effect.WRITES):
+        data = statement.text.encode(errors="replace")
+        try:
+            for dialect in dialects(data, Dialect(sql_mode=statement.sql_mode, charset=UTF8)):
+                _read(data, statement.schema, dialect, reach)
+        except RefusedStatementError:
+            reach.is_unknown = True
+    return reach
+
+
+def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
+    reader = StatementReader(data, schema, dialect)
+    statement = parse(reader)
+    verb, lead = statement.verb, _UP_TO_LAST_LEAD.match(data)
+    if lead is None or not statement.names:
+        return
+    after_table = statement.names[0].end
+    # Definitions of columns and of a file's format have parentheses, but cannot call anything.
+    may_call, has_query = verb not in {"CREATE", "LOAD"}, False
+    before = deque([_NO_TOKEN] * 3, maxlen=3)
+    for number, token in enumerate(tokens_of(data, dialect, is_limited=False)):
+        if token.start >= lead.end():
+            break
+        key, previous = token.key, before[-1].key
+        if key == "SELECT" or (key == "TABLE" and number >= after_table):
+            may_call = has_query = True
+        elif not may_call:
+            is_assignment = (verb, key) == ("LOAD", "SET") and previous not in {"CHARACTER", "CHAR"}
+            may_call = is_assignment or (previous == "VALUES" and key in {"(", "ROW"})
+        elif key == "(" and number != after_table and (name := _called(token, *before)):
+            found = StatementReader(data[name], schema, dialect).name()
+            into.functions[Table(found.db, found.table)] = None
+        before.append(token)
+    if has_query:
+        reader.index = 0
+        for source in Parser(reader).sources(may_nest=True):
+            into.sources[Table(source.db, source.table)] = None
+
+
+def _called(opening: Token, first: Token, second: Token, name: Token) -> slice | None:
+    """Where the name before this parenthesis is, if it may be that of a stored function."""
+    if name.kind not in _NAMES or second.key in _BEFORE_ALIAS:
+        return None
+    if second.key == ".":
+        return slice(first.start, name.end)
+    is_spaced = opening.start > name.end
+    return None if is_built_in(name.key, is_spaced=is_spaced) else slice(name.start, name.end)

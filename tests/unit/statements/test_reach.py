@@ -1,0 +1,55 @@
+"""Every call that may be of a stored function is found, and ordinary SQL has none."""
+
+import pytest
+
+from kingbus.statements.reach import Reach, reach_of
+from kingbus.statements.reader import TOKENS_MAX
+from kingbus.statements.statement import read_statement
+from tests.support.spelling import SPELLINGS
+
+ROWS = "INSERT INTO o VALUES " + "(1,'a')," * (TOKENS_MAX // 5)
+
+
+def reach(text: str) -> Reach:
+    return reach_of(read_statement(text, "s"))
+
+
+@pytest.mark.parametrize(
+    ("text", "called"),
+    [
+        ("UPDATE o SET v=f()", "s.f"),
+        ("INSERT INTO o VALUES(5,x.f())", "x.f"),
+        ("INSERT o (a) VALUES (1), (CONCAT(`x` . `f` /* why */ (1)))", "x.f"),
+        ("INSERT o VALUES (1) ON DUPLICATE KEY UPDATE a = f -- why,\n(1)", "s.f"),
+        ("DELETE FROM o WHERE s.concat(a)", "s.concat"),
+        ("DELETE FROM o WHERE a < now ()", "s.now"),
+        ("REPLACE o SET a = nextval('o')", "s.nextval"),
+        ("LOAD DATA INFILE 'x' INTO TABLE o (@a) SET a = f(@a)", "s.f"),
+        ("CREATE TABLE n (a CHAR(1), KEY k (a)) SELECT f() a", "s.f"),
+        ("CREATE TABLE n (a INT) AS VALUES (f())", "s.f"),
+        ("INSERT INTO s.o(a, b) VALUE (NOW(), 'f()') /* g() */", ""),
+        ("INSERT o PARTITION (p) (a) VALUES (1) AS new(b) ON DUPLICATE KEY UPDATE a = b", ""),
+        ("UPDATE o USE INDEX (i) SET a = CAST(b AS DECIMAL(9, 2)) WHERE c IN (1) OR (d)", ""),
+        ("UPDATE o SET a = NAME_CONST('a', 1) WHERE MATCH (b) AGAINST ('c')", ""),
+        ("LOAD DATA INFILE 'x' INTO TABLE o CHARACTER SET utf8 (a, b)", ""),
+        ("CREATE TABLE n (a INT, KEY k (a)) PARTITION BY LIST (a) (PARTITION p VALUES IN (1))", ""),
+    ],
+)
+def test_calls(text: str, called: str) -> None:
+    for spell in SPELLINGS:
+        found = reach(spell(text))
+        assert (" ".join(map(str, found.functions)), found.is_unknown) == (called, False)
+
+
+def test_sources_have_their_schema() -> None:
+    found = reach("INSERT o VALUES (1), (2,(SELECT a FROM x.v JOIN w))")
+    assert list(map(str, found.sources)) == ["x.v", "s.w"]
+
+
+def test_length_neither_hides_a_call_nor_counts_as_one() -> None:
+    assert reach(ROWS + "(2,'b')") == reach(ROWS + "(2,NOW())") == Reach()
+    assert reach(ROWS + "(2,f())").functions
+
+
+def test_what_cannot_be_read_may_call() -> None:
+    assert reach("INSERT o VALUES ('cut off, f(").is_unknown
