@@ -1,6 +1,7 @@
 """Reads on from a place in log or archive, and keeps the transactions that may change some tables.
 
-None that does is missed. Compressed ones, and those that span batches, are kept unread.
+None that does is missed. Compressed ones, and those that span batches, are kept unread. So are all
+with a statement, which may reach any table through a view, a trigger or a function.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -40,7 +41,9 @@ async def read_table_log(
     wanted = [Criteria(tables=(each,)) for each in tables]
 
     def needs(_gtids: GtidSet, contents: Contents | None) -> bool:
-        return not wanted or any(may_match(each, contents) for each in wanted)
+        if not wanted or contents is None or contents.may_say(b""):
+            return True
+        return any(may_match(each, contents) for each in wanted)
 
     files = [each for each in log.state.files if each.ordinal >= first.ordinal]
     steps = Steps(log, files, needs, position=position)
@@ -61,6 +64,7 @@ class _Picker:
 
     def __init__(self, wanted: Sequence[Criteria], position: int, *, crc_bytes: int) -> None:
         self._filters = [Relevant(each, crc_bytes=crc_bytes) for each in wanted]
+        self._of_any_table = Relevant(Criteria(), crc_bytes=crc_bytes)
         self._position = position
         self._keeps_last = False
 
@@ -74,6 +78,7 @@ class _Picker:
         keeps = np.full(len(starts) + 1, not self._filters)
         for each in self._filters:
             keeps[owners[each.packets(batch, count)]] = True
+        keeps[owners[self._of_any_table.statements(batch, count)]] = True
         keeps[-1] |= count == batch.count and batch.meta.ends_in_transaction
         keeps[0] = self._keeps_last and (batch.meta.begins_in_transaction or not self._filters)
         keeps[1 : 1 + batch.transactions_before(self._position)] = False

@@ -99,6 +99,7 @@ class Undo:
         later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
         if hazards.VALUES_ONLY not in self._options.accepted:
             history.read_later(found[report.gtids[-1]], later, bar)
+            later.check_detours(catalogue)
             later.is_whole = not unseen
             later.unread |= _altered_parents(shapes, firsts, statements)
         self._size = mistake.spool.size

@@ -1,6 +1,6 @@
 """A table as the server has it now: engine, keys, triggers and foreign keys."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
@@ -112,6 +112,50 @@ class Catalogue:
     def columns(self, table: Table) -> list[Definition]:
         """Raises InexactError."""
         return definitions(self._ask, table.schema, table.name, is_mariadb=self._is_mariadb)
+
+    def doubt_of_reading(self, name: Table) -> str:
+        """Why a query of this name may change rows; empty if it cannot. It continues "NAME, "."""
+        return self._doubt_of_view(name, self._listed(name))
+
+    def doubt_of_writing(self, name: Table) -> str:
+        """Likewise why a change of it may change other tables."""
+        listed = self._listed(name)
+        if doubt := self._doubt_of_view(name, listed):
+            return doubt
+        for table in listed:
+            if not self.grants.allow("TRIGGER", table):
+                return f"whose triggers this user cannot see without TRIGGER ON {in_sql(table)}"
+            for trigger in self._triggers(table):
+                if trigger.may_write:
+                    return f"whose trigger {trigger.name} may change other tables"
+        return ""
+
+    def doubt_of_calling(self, name: Table) -> str:
+        """Likewise for a function. One that is not listed may only be hidden."""
+        bodies = self._ask(
+            "SELECT routine_definition FROM information_schema.routines"
+            " WHERE routine_schema = %s AND routine_name = %s AND routine_type = 'FUNCTION'",
+            (name.schema, name.name),
+        )
+        is_harmless = bodies and not any(may_write(body) for (body,) in bodies)
+        return "" if is_harmless else "which may be a stored function that changes rows"
+
+    def _listed(self, name: Table) -> dict[Table, str]:
+        """The type of what has this name, by the server's own spelling of it."""
+        found = self._ask(
+            "SELECT table_schema, table_name, table_type FROM information_schema.tables"
+            " WHERE table_schema = %s AND table_name = %s",
+            (name.schema, name.name),
+        )
+        return {Table(schema, table): type_ for schema, table, type_ in found}
+
+    def _doubt_of_view(self, name: Table, listed: Mapping[Table, str]) -> str:
+        if "VIEW" in listed.values():
+            return "which is a view"
+        # What is not listed in a schema that the user sees whole is a temporary table, or an alias.
+        if listed or self.grants.allow("SELECT", Table(name.schema, "")):
+            return ""
+        return f"which this user cannot see without SELECT, TRIGGER ON {quoted(name.schema)}.*"
 
     def _descendants(self, table: Table) -> tuple[ForeignKey, ...]:
         tables = {table}

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kingbus.search.table_log import Part, read_table_log
 from kingbus.statements.statement import Table
-from tests.support.changes import change
+from tests.support.changes import change, run
 from tests.support.recovery.searches import found, new_file, numbers
 from tests.support.relay_logs import packets_of
 from tests.support.relay_node import RelayNode
@@ -55,3 +55,17 @@ def test_whole_transactions_from_the_position_on(
         if is_own or any(first < at < last for at in cuts)
         for event in file.events[first:last]
     )
+
+
+def test_statements_are_kept_whatever_they_name() -> None:
+    node, file = RelayNode(), new_file(1, 0)
+    position = file.events[-1].end
+    run(file, 1, "DELETE FROM a_view")
+    node.hold(file)
+    sent = bytearray()
+
+    async def take(part: Part) -> None:
+        sent.extend(part.data)
+
+    trio.run(read_table_log, node.relay, node.relay.state.files[0], position, [OWN], take)
+    assert b"DELETE FROM a_view" in sent

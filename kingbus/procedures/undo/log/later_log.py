@@ -9,13 +9,15 @@ from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.procedures.undo.log.detours import Detours
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.spools import Run
+from kingbus.procedures.undo.shapes import Catalogue
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, INSERT, QUERIES, Statement, Table, statement_of
+from kingbus.texts import plain
 
 UNDO_MARK: Final = "kingbus_undo"
 """The savepoint with which an undo ends. Every server logs it, and it takes no privilege."""
@@ -47,6 +49,7 @@ class LaterLog:
         self._begun = self._spool.size
         self._borders = [self._begun]  # the start, and then those of each undo's events
         self._ends: dict[Table, int] = {}
+        self._detours = Detours()
         self._turn = 1
         self._is_mistake = False
 
@@ -54,6 +57,13 @@ class LaterLog:
     def excludes_undo(self) -> bool:
         """Whether it shows that no undo has changed these tables."""
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
+
+    def check_detours(self, catalogue: Catalogue) -> None:
+        """After reading: add to `unread` what statements may have changed without naming it."""
+        for turn, text in self._detours.found(catalogue):
+            for table, since in self.tables.items():
+                if since <= turn:
+                    self.unread.setdefault(table, f"a logged statement {plain(text, 400)}")
 
     def has_rows_of(self, table: Table) -> bool:
         return table in self._ends
@@ -89,7 +99,8 @@ class LaterLog:
         if (statement.verb, statement.label) == ("SAVEPOINT", UNDO_MARK):
             self._borders += self._begun, self._spool.size
             self._begun = self._spool.size
-        if statement.kind not in {"", DDL} or statement.effect is Effect.CALLS:
+        self._detours.take(statement, self._turn)
+        if statement.kind not in {"", DDL} or statement.has_unknown_tables:
             for table in filter(self._matters, self.tables):
                 if statement.may_name(table):
                     self.unread[table] = "they were logged as statements"

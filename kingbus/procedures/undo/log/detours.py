@@ -1,0 +1,80 @@
+"""Keeps the names through which later statements may have changed tables that they do not name.
+
+Only the server knows which of them are views, have triggers, or write. But it shows the present,
+so whatever was dropped or replaced after its use counts as having led anywhere.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from kingbus.procedures.undo.shapes import Catalogue
+from kingbus.statements.parser import Effect
+from kingbus.statements.reach import reach_of
+from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table
+
+
+class Detours:
+    """`take` gets the statements in log order. Each name is kept with the last turn of its use."""
+
+    def __init__(self) -> None:
+        self._written: dict[Table, int] = {}
+        self._read: dict[Table, int] = {}
+        self._called: dict[Table, int] = {}
+        self._plain: set[Table] = set()  # created in this log, and without a trigger so far
+        self._doubts: dict[str, int] = {}
+
+    def take(self, statement: Statement, turn: int) -> None:
+        if statement.effect in {Effect.NONE, Effect.ADMINISTERS}:
+            return
+        reach = reach_of(statement)
+        if reach.is_unknown:
+            self._doubts["does not show which tables it changes"] = turn
+        self._called |= dict.fromkeys(reach.functions, turn)
+        self._read |= {table: turn for table in reach.sources if table not in self._plain}
+        if statement.kind != DDL:
+            self._written |= {table: turn for table in statement.tables if table not in self._plain}
+        elif "TEMPORARY" not in statement.options:
+            self._define(statement)
+
+    def found(self, catalogue: Catalogue) -> Iterator[tuple[int, str]]:
+        """Yield turns in which any table may have been changed, and what a statement did then."""
+        yield from ((turn, text) for text, turn in self._doubts.items())
+        for verb, uses, ask in (
+            ("writes to", self._written, catalogue.doubt_of_writing),
+            ("reads", self._read, catalogue.doubt_of_reading),
+            ("calls", self._called, catalogue.doubt_of_calling),
+        ):
+            for name, turn in uses.items():
+                if doubt := ask(name):
+                    yield turn, f"{verb} {name}, {doubt}"
+
+    def _define(self, statement: Statement) -> None:
+        verb, what, subject = statement.verb, statement.object, statement.subject
+        replaces = verb == "DROP" or "REPLACE" in statement.options
+        if subject is not None and what == "TRIGGER":
+            self._forget_plain(statement.tables)
+            if replaces:  # the table of the former trigger is not named
+                schema = Table(subject.db, ALL_TABLES)
+                self._lose(self._written, [schema], "whose schema has lost a trigger since")
+        elif subject is not None and what == "FUNCTION":
+            if replaces:
+                self._lose(self._called, [Table(subject.db, subject.table)])
+        elif statement.renames or (replaces and what in {"TABLE", "VIEW", "DATABASE"}):
+            self._forget_plain(statement.tables)
+            for uses in (self._written, self._read, self._called):
+                self._lose(uses, statement.tables)
+        if (verb, what) == ("CREATE", "TABLE") and "EXISTS" not in statement.options:
+            self._plain.update(statement.tables)
+
+    def _forget_plain(self, tables: Iterable[Table]) -> None:
+        for table in tables:
+            self._plain = {each for each in self._plain if not each.meets(table)}
+
+    def _lose(
+        self,
+        uses: dict[Table, int],
+        gone: Iterable[Table],
+        why: str = "which was dropped, renamed or replaced since",
+    ) -> None:
+        for each in gone:
+            for name in list(filter(each.meets, uses)):
+                self._doubts[f"uses {name}, {why}"] = uses.pop(name)
