@@ -3,7 +3,7 @@
 | module | contains |
 |---|---|
 | `mistakes`, `later_log` | the transactions to undo, and what others have done to their tables |
-| `later_ddl` | the DDL that followed them |
+| `later_ddl`, `detours` | the DDL that followed them, and statements that may reach the tables |
 | `event_cutter`, `spools` | their bytes as events, and their row events in a file |
 | `decoders`, `logged_tables`, `changes` | the rows of one table, and the net change of each |
 | `parent_keys`, `key_moves`, `key_weights` | rows whose former parent has lost its key |
