@@ -37,9 +37,13 @@ def _help(root: Any, name: str) -> str:
 
 
 def test_a_subcommand_alone_is_as_in_the_whole_tree() -> None:
-    assert list(command_tree().commands) == list(SUBCOMMANDS)
+    # A command keeps the help option of its first context, so the cached trees depend on what
+    # other tests did with them.
+    fresh_tree = command_tree.__wrapped__
+    whole = fresh_tree()
+    assert list(whole.commands) == list(SUBCOMMANDS)
     for name in SUBCOMMANDS:
-        assert _help(command_tree(name), name) == _help(command_tree(), name)
+        assert _help(fresh_tree(name), name) == _help(whole, name)
 
 
 def test_a_mistyped_name_gets_a_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
