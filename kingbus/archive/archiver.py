@@ -419,14 +419,18 @@ def _reading(name: str) -> Iterator[None]:
 
 
 class _LogReader:
-    """Reads a file of the log from its beginning on."""
+    """Reads a file of the log from its beginning on, and rests between the chunks."""
 
     def __init__(self, log: ChannelLog, name: str) -> None:
         self._log = log
         self._name = name
         self._at = 0
+        self._began = trio.current_time()
 
     async def __call__(self, size: int) -> bytes:
+        # The upload counts as work, so that a store that hardly keeps up is not slowed down.
+        await self._log.pacing.rest(self._began, size)
+        self._began = trio.current_time()
         with _reading(self._name):
             found = await read_chunk(self._log, self._name, self._at, size)
         if found is None:

@@ -1,6 +1,6 @@
 """Packs this node's closed segments in the background, once every member could read them.
 
-Owns when that happens, and its pace. `storage.packing` does the work.
+Owns when that happens. `storage.packing` does the work.
 """
 
 import time
@@ -11,6 +11,7 @@ import trio
 from kingbus import log
 from kingbus.beat import next_beat
 from kingbus.daemon.cluster_view import ClusterView
+from kingbus.relay.pacing import rest_seconds
 from kingbus.state.command import PACKED_VERSION, head_bytes
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
@@ -22,9 +23,6 @@ _log = log.get_logger("daemon")
 POLL_SECONDS: Final = 2.0
 TURN_SECONDS: Final = 0.2
 """The longest time in the thread, for which a stop has to wait."""
-REST_TIMES: Final = 3
-"""A step is followed by a rest of this many times its processor time, in which commits have the
-interpreter to themselves. That still packs several times as fast as small entries can be stored."""
 
 
 class SegmentPacker:
@@ -88,5 +86,5 @@ class SegmentPacker:
             if not self._packing.step(applied):
                 return False
             if not (self.is_catching_up and self._hurried.is_set()):
-                time.sleep(min(REST_TIMES * (time.thread_time() - began), TURN_SECONDS))
+                time.sleep(rest_seconds(time.thread_time() - began))
         return True

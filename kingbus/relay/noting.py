@@ -5,9 +5,11 @@ only a few hundred entries are ever without a note. Notes are derived data: a cr
 newest, and a rebuilt database has none, so they are simply made again.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import accumulate
 from typing import Final, Protocol
 
 import trio
@@ -31,8 +33,11 @@ STEP_ROWS: Final = 256
 """Rows noted in one step, which takes a few milliseconds; fewer wait for more."""
 STEP_BYTES: Final = 512 << 10
 """The same for large entries."""
+LIVE_PARTS: Final = 4
+"""While the log grows, a step is cut into this many, because it takes the interpreter from the
+event loop."""
 LOADED_BYTES: Final = 32 << 20
-"""Nothing is noted while a channel grows by more than this between two polls. Its entries are large
+"""Nothing is noted while the log grows by more than this in a second. Its entries are large
 then, and the processor is needed to store them."""
 
 _log = get_logger("replication")
@@ -100,18 +105,16 @@ class SpanNoter:
         """Run until cancelled. Raises FatalStorageError."""
         self._progress = {}  # after a failure, only the database knows what was stored
         pacing = self._channels[0].pacing
-        pace, seen = pacing.reader(is_background=True), pacing.applied_bytes
         while True:
             until = next_beat(POLL_SECONDS)
-            grown, seen = pacing.applied_bytes - seen, pacing.applied_bytes
-            while grown < LOADED_BYTES and trio.current_time() < until:
-                if not (size := await self.step()):
+            while pacing.growth() < LOADED_BYTES and (began := trio.current_time()) < until:
+                if not (size := await self.step(parts=LIVE_PARTS if pacing.growth() else 1)):
                     break
-                await pace.give_way(size)
+                await pacing.rest(began, size)
             metrics.UNNOTED_BYTES.set(sum(map(_unnoted_bytes, self._progress.values())))
             await trio.sleep_until(until)
 
-    async def step(self, *, rows_min: int = STEP_ROWS) -> int:
+    async def step(self, *, rows_min: int = STEP_ROWS, parts: int = 1) -> int:
         """Note some rows of each channel that has enough; returns the bytes that they have."""
         self._progress = {
             number: progress
@@ -121,10 +124,10 @@ class SpanNoter:
         size = 0
         for number, channel in list(self._channels.items()):
             if channel.state.files and not channel.is_installing and self._may_write():
-                size += await self._step(number, channel, rows_min)
+                size += await self._step(number, channel, rows_min, parts)
         return size
 
-    async def _step(self, number: int, channel: ChannelLog, rows_min: int) -> int:
+    async def _step(self, number: int, channel: ChannelLog, rows_min: int, parts: int) -> int:
         state = channel.state
         try:
             if number not in self._progress:
@@ -132,11 +135,13 @@ class SpanNoter:
                 self._progress[number] = _resumed(state, last)
             progress, visible = self._progress[number], state.visible.index
             _pass_purged(progress)
-            if visible - progress.index <= rows_min and _unnoted_bytes(progress) < STEP_BYTES:
+            if _is_little(visible - progress.index, _unnoted_bytes(progress), rows_min):
                 return 0
             files = _files_left(progress)[: STEP_ROWS + 1]
             crc = {file.ordinal: file.start.checksum_algorithm for file in files}
-            drafts = await channel.in_thread(partial(self._drafts, number, progress, visible, crc))
+            drafts = await channel.in_thread(
+                partial(self._drafts, number, progress, visible, crc, parts)
+            )
         except (CompactedError, UnavailableError):
             return 0  # purged or replaced meanwhile
         except FatalStorageError:
@@ -147,7 +152,12 @@ class SpanNoter:
         if not drafts:
             return 0
         newest = drafts[-1]
-        is_caught_up = visible - newest.last <= rows_min
+        size = sum(draft.row.bytes for draft in drafts)
+        if progress.newest is not None and progress.newest.first == drafts[0].first:
+            size -= progress.newest.row.bytes
+        # After a step that was not full, the bytes that are left may be those of the last row.
+        left = _unnoted_bytes(progress) - size if size >= STEP_BYTES // parts else 0
+        is_caught_up = _is_little(visible - newest.last, left, rows_min)
         due = drafts if is_caught_up or newest.layout is None else drafts[:-1]
         notes = await channel.in_thread(partial(self._encoded, due)) if due else []
         # No turn of the loop comes between this check and the write, so a purge removes all notes.
@@ -157,9 +167,6 @@ class SpanNoter:
         if notes:
             self._database.write_spans(number, notes, replaces=progress.stored_last)
             progress.stored_last = newest.last if due[-1] is newest else 0
-        size = sum(draft.row.bytes for draft in drafts)
-        if progress.newest is not None and progress.newest.first == drafts[0].first:
-            size -= progress.newest.row.bytes
         progress.index, progress.place = newest.last, (newest.row.file, newest.row.end_position)
         progress.newest = newest if newest.layout is not None else None
         if progress.newest is None:
@@ -167,16 +174,18 @@ class SpanNoter:
         return size
 
     def _drafts(
-        self, number: int, progress: _Progress, visible: int, crc: Mapping[int, int]
+        self, number: int, progress: _Progress, visible: int, crc: Mapping[int, int], parts: int
     ) -> list[_Draft]:
         """The spans of the next rows, after the newest so far, which may have grown. Blocks."""
-        rows = self._database.batch_rows(number, progress.index + 1, STEP_ROWS + 1)
-        rows = [each for each in rows if each[0] <= visible]
+        rows = self._database.batch_rows(number, progress.index + 1, STEP_ROWS // parts + 1)
+        sizes = list(accumulate([row.bytes for _, row in rows]))
+        count = bisect_left(sizes, STEP_BYTES // parts) + 1
+        rows = [each for each in rows[: count + 1] if each[0] <= visible]
         rows_after = dict(zip((index for index, _ in rows), rows[1:], strict=False))
         drafts = [] if progress.newest is None else [progress.newest]
         after, size = progress.index, 0
         for run, is_small in runs_of(rows):
-            if size >= STEP_BYTES or run[0][1].file not in crc:
+            if run[0][1].file not in crc:
                 break
             has_checksums = bool(crc[run[0][1].file])
             try:
@@ -254,6 +263,11 @@ class SpanNoter:
         if error.explain() != self._failure:
             self._failure = error.explain()
             _log.error("part of the log cannot be read for its notes", error=self._failure)
+
+
+def _is_little(rows: int, size: int, rows_min: int) -> bool:
+    """Whether this much may stay without a note until more has come."""
+    return rows <= rows_min and size < STEP_BYTES
 
 
 def _resumed(state: ServedState, last: Span | None) -> _Progress:

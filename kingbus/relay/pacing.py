@@ -1,8 +1,10 @@
-"""Makes long reads give way to commits that wait for this node.
+"""Makes long reads and background work give way to new transactions.
 
 With semi-sync, every commit at the source waits for the event loop, and so for the interpreter and
 for a processor. While such commits arrive, readers with a backlog take turns, with a rest after
 each. A reader may always read twice what the log grows by, so it catches up however many wait.
+
+Nobody waits for background work, so it rests whenever the log grows, also without semi-sync.
 """
 
 import math
@@ -14,13 +16,23 @@ import trio
 QUIET_SECONDS: Final = 1.0
 """After this long without a new entry, readers run freely."""
 REST: Final = 3
-"""Readers rest this many times as long as they have worked."""
+"""A rest is this many times as long as the work before it."""
 REST_SECONDS_MAX: Final = 0.1
 SECONDS_A_BYTE: Final = 1e-9
 """The work on the event loop, which is not measured: numbering packets and sending them."""
 SPEED_MIN: Final = 2
 CREDIT_BYTES_MAX: Final = 16 << 20
 """What a reader can save up while it does not wait for its turn."""
+BACKGROUND_SPEED_MIN: Final = 4
+"""Rests never make background work slower than this many times the growth of the log."""
+GROWTH_SECONDS: Final = 0.25
+"""The growth is measured over at least this long."""
+
+
+def rest_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
+    """The rest after a step over `size` bytes, while the log grows by `growth` bytes a second."""
+    spare = size / (BACKGROUND_SPEED_MIN * growth) - worked if growth else math.inf
+    return max(min(REST * worked, REST_SECONDS_MAX, spare), 0)
 
 
 class Pacing:
@@ -32,13 +44,25 @@ class Pacing:
         self.are_commits_waiting: Callable[[], bool] = lambda: False
         self._turns = trio.StrictFIFOLock()
         self._next_at = -math.inf
+        self._measured = -math.inf, 0
+        self._growth = 0.0
 
-    def reader(self, *, free_bytes: int = 0, is_background: bool = False) -> "Pace":
-        """The pace of one more reader, whose first `free_bytes` do not wait.
+    def growth(self) -> float:
+        """The bytes a second that were applied lately."""
+        now, (then, applied) = trio.current_time(), self._measured
+        if now - then >= GROWTH_SECONDS:
+            self._growth = (self.applied_bytes - applied) / (now - then)
+            self._measured = now, self.applied_bytes
+        return self._growth
 
-        Nobody waits for a reader that `is_background`, so it gives way without semi-sync too.
-        """
-        return Pace(self, free_bytes, is_background=is_background)
+    async def rest(self, began: float, size: int) -> None:
+        """Call this after each step of background work, with its start time and its bytes."""
+        if growth := self.growth():
+            await trio.sleep(rest_seconds(trio.current_time() - began, size=size, growth=growth))
+
+    def reader(self, *, free_bytes: int = 0) -> "Pace":
+        """The pace of one more reader, whose first `free_bytes` do not wait."""
+        return Pace(self, free_bytes)
 
     def worked(self, seconds: float) -> None:
         """A reader has worked this long, so the next turn comes later."""
@@ -57,9 +81,8 @@ class Pacing:
 class Pace:
     """One reader's part in `Pacing`."""
 
-    def __init__(self, pacing: Pacing, free_bytes: int, *, is_background: bool) -> None:
+    def __init__(self, pacing: Pacing, free_bytes: int) -> None:
         self._pacing = pacing
-        self._is_background = is_background
         self._credit: float = free_bytes
         self._applied_bytes = pacing.applied_bytes
         self._quiet_at = -math.inf
@@ -69,9 +92,7 @@ class Pace:
         self._earn(CREDIT_BYTES_MAX)
         if self._credit >= size:
             self._credit -= size
-        elif trio.current_time() < self._quiet_at and (
-            self._is_background or self._pacing.are_commits_waiting()
-        ):
+        elif trio.current_time() < self._quiet_at and self._pacing.are_commits_waiting():
             await self._pacing.turn(size)
             self._earn(math.inf)
 

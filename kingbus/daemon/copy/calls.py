@@ -16,7 +16,7 @@ READ: Final = "copy-read"
 END: Final = "copy-end"
 
 QUIET, BUSY = b"\0", b"\1"
-"""Whether the cluster is committing, so that the recipient has to rest between reads."""
+"""Whether semi-sync commits are arriving, so that the recipient has to rest between reads."""
 
 UNKNOWN_STATUS: Final = 404
 """The answer of an older version."""

@@ -59,6 +59,7 @@ class Donating:
         store: LogStore,
         database: StateStore,
         lowest_version: Callable[[], int],
+        are_commits_waiting: Callable[[], bool],
         runner: Runner,
     ) -> None:
         self._data_dir = data_dir
@@ -66,6 +67,7 @@ class Donating:
         self._store = store
         self._database = database
         self._lowest_version = lowest_version
+        self._are_commits_waiting = are_commits_waiting
         self._runner = runner
         self._gifts: dict[int, _Gift] = {}
         self._offering = trio.Lock()
@@ -149,7 +151,7 @@ class Donating:
         donor, now = self._donor(caller, asked["token"]), trio.current_time()
         if self._node.applied != self._seen_applied:
             self._seen_applied, self._busy_until = self._node.applied, now + BUSY_SECONDS
-        is_busy = now < self._busy_until
+        is_busy = now < self._busy_until and self._are_commits_waiting()
         length = min(asked["length"], BUSY_CHUNK_BYTES if is_busy else calls.CHUNK_BYTES)
         with _as_refusal():
             data = await self._runner(donor.read, asked["name"], asked["offset"], length)

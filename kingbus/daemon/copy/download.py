@@ -29,7 +29,7 @@ READ_SECONDS_MAX: Final = 10.0
 END_SECONDS_MAX: Final = 1.0
 REPORT_SECONDS: Final = 5.0
 REST_TIMES: Final = 1.0
-"""While the cluster commits, a read is followed by a rest of this many times its duration."""
+"""During semi-sync commits, a read is followed by a rest of this many times its duration."""
 REST_SECONDS_MAX: Final = 0.05
 
 

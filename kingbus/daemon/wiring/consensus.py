@@ -85,6 +85,7 @@ class Consensus:
             store=opened.store,
             database=opened.database,
             lowest_version=self.view.lowest_version,
+            are_commits_waiting=opened.relays.default.pacing.are_commits_waiting,
             runner=runner,
         )
         self.recipient = Recipient(

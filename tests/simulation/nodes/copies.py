@@ -44,7 +44,11 @@ class Copies:
             "runner": self._runner,
         }
         donating = Donating(
-            member.disk.path, **parts, database=database, lowest_version=lambda: COPY_VERSION
+            member.disk.path,
+            **parts,
+            database=database,
+            lowest_version=lambda: COPY_VERSION,
+            are_commits_waiting=lambda: True,
         )
         recipient = Recipient(
             member.disk.path,

@@ -3,17 +3,24 @@
 import pytest
 import trio
 
-from kingbus.relay.pacing import QUIET_SECONDS, REST, SECONDS_A_BYTE, SPEED_MIN, Pacing
+from kingbus.relay.pacing import (
+    BACKGROUND_SPEED_MIN,
+    QUIET_SECONDS,
+    REST,
+    SECONDS_A_BYTE,
+    SPEED_MIN,
+    Pacing,
+)
 
 PART = 1 << 20
 
 
-async def parts_read(pacing: Pacing, *, readers: int, growth: int, **options) -> list[int]:
+async def parts_read(pacing: Pacing, *, readers: int, growth: int) -> list[int]:
     """By each reader in a second, while the log grows by so many bytes every millisecond."""
     counts = [0] * readers
 
     async def read(number: int) -> None:
-        pace = pacing.reader(**options)
+        pace = pacing.reader()
         while True:
             await pace.give_way(PART)
             await trio.sleep(0.001)
@@ -46,9 +53,21 @@ async def test_readers_run_freely_if_no_commit_waits(autojump_clock, pacing, gro
     assert min(await parts_read(pacing(), readers=10, growth=growth)) > 990
 
 
-async def test_the_background_gives_way_to_every_commit(autojump_clock) -> None:
-    (count,) = await parts_read(Pacing(), readers=1, growth=400, is_background=True)
-    assert count < 500
+@pytest.mark.parametrize(
+    ("growth", "speed"),
+    [(0, 100), (1, 100 / (1 + REST)), (15, 15 * BACKGROUND_SPEED_MIN), (60, 100)],
+)
+async def test_the_background_rests_as_long_as_it_keeps_up(autojump_clock, growth, speed) -> None:
+    """Both are in parts a second. Without rests, the work does 100."""
+    pacing, start = Pacing(), trio.current_time()
+    pacing.growth()
+    await trio.sleep(10)  # time without work earns no right to a burst
+    for _ in range(100):
+        began = trio.current_time()
+        await trio.sleep(0.01)
+        pacing.applied_bytes = round(growth * PART * (trio.current_time() - start))
+        await pacing.rest(began, PART)
+    assert 100 / (trio.current_time() - start - 10) == pytest.approx(speed, rel=0.01)
 
 
 async def test_every_reader_gains_on_the_log(autojump_clock) -> None:
