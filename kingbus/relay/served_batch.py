@@ -307,21 +307,20 @@ def event_ends(batch: ServedBatch, packets: int) -> Numbers:
 
 
 def marked(
-    batch: ServedBatch, first: int, last: int, sequence: int, *, ask: bool
+    packets: bytearray | memoryview, bounds: Numbers, sequence: int, *, ask: bool
 ) -> npt.NDArray[np.uint8]:
     """The renumbered packets in the form of semi-sync, with two more bytes before each event.
 
-    `ask` requests an acknowledgement for the last event. Each packet must hold one whole event,
-    with room for the two bytes.
+    `bounds` are their offsets and the end of the last one, for which `ask` requests an
+    acknowledgement. Each packet must hold one whole event, with room for the two bytes.
     """
-    offsets = batch.offsets[first : last + 1] - batch.offsets[first]
-    count, start = last - first, int(batch.offsets[first])
+    offsets, count = bounds - bounds[0], len(bounds) - 1
     starts = offsets[:-1] + MARK_BYTES * np.arange(count)
     marks = starts + PACKET_HEADER + 1
     out = np.empty(int(offsets[-1]) + MARK_BYTES * count, dtype=np.uint8)
     stored = np.ones(len(out), dtype=np.bool_)
     stored[marks] = stored[marks + 1] = False
-    out[stored] = np.frombuffer(batch.packets[start : start + int(offsets[-1])], np.uint8)
+    out[stored] = np.frombuffer(packets, np.uint8)[bounds[0] : bounds[-1]]
     out[marks], out[marks + 1] = MARK, 0
     out[marks[-1] + 1] = ask
     lengths = np.diff(offsets) - PACKET_HEADER + MARK_BYTES

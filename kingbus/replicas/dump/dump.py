@@ -38,7 +38,7 @@ from kingbus.replicas.dump.filtered_output import FilteredOutput
 from kingbus.replicas.dump.made_events import Made, Piece
 from kingbus.replicas.dump.mariadb_start import ends_of
 from kingbus.replicas.dump.next_packets import NextPackets
-from kingbus.replicas.dump.output import DumpSink, Output
+from kingbus.replicas.dump.output import ASK_SECONDS, DumpSink, Output
 from kingbus.replicas.dump.request import (
     ALL_SENT,
     FINISHED_FILE,
@@ -291,7 +291,8 @@ class _Dump:
                     break
                 moved |= await self._pass(row)
             await self._out.flush()
-            if moved:
+            # Under load the log grows during every pass, so there is none that finds nothing.
+            if moved and not self._is_like_others(visible):
                 await self._keep_alive()
                 continue
             self._read = None
@@ -460,8 +461,8 @@ class _Dump:
     @property
     def beat_period(self) -> float:
         """See `shared_sender.WaitingDump`."""
-        period = self._request.heartbeat_period_s
-        return max(period, HEARTBEAT_SECONDS_MIN) if period else math.inf
+        period = max(self._request.heartbeat_period_s or math.inf, HEARTBEAT_SECONDS_MIN)
+        return min(period, ASK_SECONDS) if self._out.owes_request else period
 
     @property
     def beats_at(self) -> float:
@@ -477,7 +478,8 @@ class _Dump:
         """Wait for more than that, or until the shared sender leaves the rest to this dump."""
         if self._sender is not None and self._is_like_others(visible):
             self.place = visible
-            await self._sender.wait(self)
+            self.session.leave_out(self._relay.state.given_up)
+            await self._sender.wait(self, asks=self._out.marks)
             await self._out.finish()
             return
         while True:
@@ -485,13 +487,14 @@ class _Dump:
                 await self._relay.wait_beyond(visible)
             if not until_heartbeat.cancelled_caught:
                 return
-            await self._out.send([self.session.heartbeat()])
+            self._out.add_heartbeat(self.session.heartbeat())
+            await self._out.flush()
 
     # -- served by the shared sender ----------------------------------------------------------
 
     def _is_like_others(self, visible: VisibleEnd) -> bool:
-        """Whether the shared sender can send what follows this visible end, the present one."""
-        if self._relay.state.visible is not visible or not self._out.sends_at_once:
+        """Whether the shared sender can send what follows this visible end, which may be old."""
+        if self._sender is None or self._request.non_blocking or not self._out.sends_at_once:
             return False
         has_all = (self._index, self._packet) == (visible.index, visible.packets)
         return has_all and self.session.takes_all_after(visible)
@@ -502,14 +505,15 @@ class _Dump:
 
     def take(self, packets: NextPackets) -> bool:
         """See `shared_sender.WaitingDump`."""
-        end, progress = packets.end, self._progress
-        if not self.session.takes(packets):
+        end, progress, out = packets.end, self._progress, self._out
+        taken = self.session.take(packets)
+        if taken is None:
             return False
         self.place = end
         self._index, self._packet = end.index, end.packets
         progress.position = end.position
         progress.last_transaction = packets.last_transaction or progress.last_transaction
-        if not self._out.send_at_once(packets):
+        if not out.send_at_once(taken, may_ask_later=out.marks and self.session.may_beat_early):
             progress.state, progress.unsent_time = SENDING, packets.last_event_time
             return False
         return True

@@ -1,10 +1,13 @@
 """What follows a place in the log, prepared once for all dumps at that place.
 
-Pure. The packets are the same for all of them, except for their sequence numbers.
+Pure. Each form of the packets is made when the first dump needs it: without the events that a
+client of MariaDB does not know, with semi-sync headers, and from each sequence number on.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from itertools import pairwise
+from struct import Struct
 from typing import Final
 
 import numpy as np
@@ -13,39 +16,82 @@ from kingbus.binlog.arrays import Numbers
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch
+from kingbus.binlog.mariadb_compat import GTID, replacement, types_to_change
+from kingbus.binlog.semi_sync import MARK, MARK_BYTES
+from kingbus.relay.served_batch import PACKET_HEADER, ServedBatch, marked
 from kingbus.relay.served_rows import Row, gtids_of
 from kingbus.state.batch_rows import Run
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
-TOGETHER_BYTES_MAX: Final = 64 << 10
-"""More than this is sent by each dump for itself: preparing it costs little beside sending it."""
+TOGETHER_BYTES_MAX: Final = 512 << 10
+"""More than this is sent by each dump for itself. It covers a pause of a busy node, and a stalled
+replica holds no more of it than it would alone."""
 NUMBERED_BYTES_MAX: Final = 4 << 20
 """Kept of one set of packets with different sequence numbers, of which there are up to 256."""
 FEW_PACKETS: Final = 32
-"""Up to this many are numbered one by one, which costs less than calling numpy."""
+"""Up to this many are handled one by one, which costs less than calling numpy."""
+
+_EVENT_AT: Final = PACKET_HEADER + 1
+_marked_header: Final = Struct("<IxBx").pack
 
 
-@dataclass(slots=True, kw_only=True, eq=False)
-class NextPackets:
-    """`count` whole packets of the log up to `end`, which begin at `offsets` of `size` bytes.
+class SharedPackets:
+    """`count` packets of one event each, which begin at `offsets` of `size` bytes."""
 
-    `runs` are the transactions of all rows that they come from. With `begins_transaction` none of
-    the packets belongs to an earlier transaction.
-    """
+    __slots__ = ("_adapted", "_bounds", "_marked", "_numbered", "count", "data", "offsets", "size")
 
-    end: VisibleEnd
-    packets: bytearray | memoryview
-    offsets: Sequence[int]
-    count: int
-    size: int
-    runs: Sequence[Run]
-    begins_transaction: bool
-    last_event_time: int
-    last_transaction: tuple[bytes, str, int] | None
-    _numbered: dict[int, memoryview] = field(default_factory=dict, init=False)
-    _places: Numbers | None = field(default=None, init=False)  # of the sequence numbers
+    def __init__(self, data: bytearray | memoryview, offsets: Sequence[int]) -> None:
+        self.data, self.offsets = data, offsets
+        self.size, self.count = len(data), len(offsets)
+        self._bounds: Numbers | None = None
+        self._adapted: dict[tuple[int, bool], SharedPackets] = {}
+        self._marked: dict[bool, SharedPackets] = {}
+        self._numbered: dict[int, memoryview] = {}
+
+    @property
+    def bounds(self) -> Numbers:
+        """The offsets, followed by the size."""
+        if self._bounds is None:
+            self._bounds = np.array((*self.offsets, self.size), np.int64)
+        return self._bounds
+
+    def adapted(self, capability: int, *, annotate: bool, crc: bool) -> "SharedPackets":
+        """The packets for a client of MariaDB, possibly none; see `mariadb_compat`."""
+        found = self._adapted.get((capability, annotate))
+        if found is None:
+            data, bounds = np.frombuffer(self.data, np.uint8), self.bounds
+            types = data[bounds[:-1] + (_EVENT_AT + EVENT_TYPE_AT)]
+            kept = ~types_to_change(capability, annotate=annotate)[types]
+            if capability < GTID:  # for newer clients nothing is replaced
+                data = data.copy()
+                for packet in np.flatnonzero(~kept).tolist():
+                    event = data.data[bounds.item(packet) + _EVENT_AT : bounds.item(packet + 1)]
+                    if (other := replacement(event, capability, crc=crc)) is not None:
+                        event[:], kept[packet] = other, True
+            sizes = np.diff(bounds)
+            data, sizes = data[kept.repeat(sizes)], sizes[kept]
+            found = SharedPackets(data.data, (sizes.cumsum() - sizes).tolist())
+            self._adapted[capability, annotate] = found
+        return found
+
+    def marked(self, *, ask: bool) -> "SharedPackets":
+        """The packets with semi-sync headers; `ask` requests an acknowledgement of the last one."""
+        found = self._marked.get(ask)
+        if found is None:
+            if self.count <= FEW_PACKETS:
+                data, offsets = bytearray(), []
+                for start, stop in pairwise((*self.offsets, self.size)):
+                    offsets.append(len(data))
+                    data += _marked_header(stop - start - PACKET_HEADER + MARK_BYTES, MARK)
+                    data += self.data[start + _EVENT_AT : stop]
+                data[offsets[-1] + PACKET_HEADER + MARK_BYTES] = ask
+                found = SharedPackets(data, offsets)
+            else:
+                offsets = (self.bounds[:-1] + MARK_BYTES * np.arange(self.count)).tolist()
+                found = SharedPackets(marked(self.data, self.bounds, 0, ask=ask).data, offsets)
+            self._marked[ask] = found
+        return found
 
     def numbered(self, sequence: int) -> memoryview:
         """The packets with sequence numbers from this one on, 0 to 255."""
@@ -53,32 +99,43 @@ class NextPackets:
         if found is None:
             if self._numbered and len(self._numbered) * self.size >= NUMBERED_BYTES_MAX:
                 self._numbered.clear()
-            packets = bytearray(self.packets)
+            data = bytearray(self.data)
             if self.count <= FEW_PACKETS:
                 for number, offset in enumerate(self.offsets, sequence):
-                    packets[offset + 3] = number & 0xFF
+                    data[offset + 3] = number & 0xFF
             else:
-                if self._places is None:
-                    self._places = np.array(self.offsets, np.int64) + 3
                 numbers = np.arange(sequence, sequence + self.count).astype(np.uint8)
-                np.frombuffer(packets, np.uint8)[self._places] = numbers
-            found = self._numbered[sequence] = memoryview(packets)
+                np.frombuffer(data, np.uint8, offset=3)[self.bounds[:-1]] = numbers
+            found = self._numbered[sequence] = memoryview(data)
         return found
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class NextPackets:
+    """The packets of the log up to `end`.
+
+    `runs` are the transactions of all rows that they come from. With `begins_transaction` none of
+    the packets belongs to an earlier transaction.
+    """
+
+    end: VisibleEnd
+    stored: SharedPackets
+    runs: Sequence[Run]
+    begins_transaction: bool
+    last_event_time: int
+    last_transaction: tuple[bytes, str, int] | None
 
 
 def next_packets_steady(batch: SteadyBatch) -> NextPackets | None:
     """What `next_packets` returns for the place just before this batch, while it is the last."""
     row, packets = batch.row, batch.packets
-    type_at = batch.offsets[-1] + PACKET_HEADER + 1 + EVENT_TYPE_AT
+    type_at = batch.offsets[-1] + _EVENT_AT + EVENT_TYPE_AT
     if type_at >= packets.nbytes or packets[type_at] == EventType.ROTATE:
         return None
     uuid, tag, _, last = batch.runs[-1]
     return NextPackets(
         end=batch.end,
-        packets=packets,
-        offsets=batch.offsets,
-        count=row.packets,
-        size=packets.nbytes,
+        stored=SharedPackets(packets, batch.offsets),
         runs=batch.runs,
         begins_transaction=not row.first_transaction,
         last_event_time=batch.last_time,
@@ -137,10 +194,7 @@ def _joined(end: VisibleEnd, parts: Sequence[tuple[Row, ServedBatch, int]]) -> N
     _, batch, first = parts[0]
     return NextPackets(
         end=end,
-        packets=packets,
-        offsets=offsets,
-        count=len(offsets),
-        size=len(packets),
+        stored=SharedPackets(packets, offsets),
         runs=list(gtids.runs()),
         begins_transaction=first in batch.transaction_packets.tolist(),
         last_event_time=last_event_time,

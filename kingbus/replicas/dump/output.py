@@ -22,7 +22,7 @@ from kingbus.relay.served_batch import (
 )
 from kingbus.relay.served_rows import PacketFile
 from kingbus.replicas.dump.made_events import Made
-from kingbus.replicas.dump.next_packets import NextPackets
+from kingbus.replicas.dump.next_packets import SharedPackets
 from kingbus.replicas.dump.request import DumpProgress
 from kingbus.replicas.wire.streams import FileNotSendableError, InThread
 from kingbus.storage.errors import CorruptRecordError
@@ -32,6 +32,9 @@ SLICE_BYTES: Final = 576 << 10
 thousand stalled replicas hold little more than half a gigabyte."""
 UNASKED: Final = bytes((MARK, 0))
 """The semi-sync header of an event that needs no acknowledgement."""
+ASK_SECONDS: Final = 0.25
+"""At the end of the log, a replica is asked for one acknowledgement in this time. Nothing waits for
+it, and reading it costs more than sending a batch."""
 
 
 class DumpSink(Protocol):
@@ -83,12 +86,15 @@ class Output:
         self.sent_at = trio.current_time()
         self.unasked_bytes = 0
         """Bytes of stored packets since the last requested acknowledgement."""
+        self.owes_request = False
+        """Whether `send_at_once` has left the request for an acknowledgement to a heartbeat."""
+        self._asked_in = -1.0  # a period of ASK_SECONDS, the same for all dumps
         self._sink = sink
         self._file_sink: FileSink | None = None
         if isinstance(sink, FileSink) and sink.takes_files and not marks:
             self._file_sink = sink
         self._direct_sink: SinkAtOnce | None = None
-        if isinstance(sink, SinkAtOnce) and sink.sends_at_once and not marks:
+        if isinstance(sink, SinkAtOnce) and sink.sends_at_once:
             self._direct_sink = sink
         self._unfinished = 0  # the size of a buffer that did not leave at once
         self.marks = marks
@@ -119,6 +125,17 @@ class Output:
                 self._gathered += UNASKED
             self._gathered += made.event
             self._sequence += 1
+
+    def add_heartbeat(self, heartbeat: Made) -> None:
+        """Adds a heartbeat at the end of the log, with the request that may be owed."""
+        self.add([heartbeat])
+        if self.owes_request:
+            self._gathered[-len(heartbeat.event) - 1] = 1
+            self._note_request()
+
+    def _note_request(self) -> None:
+        """Both sides restart the sequence numbers after a request for an acknowledgement."""
+        self._sequence, self.unasked_bytes, self.owes_request = 1, 0, False
 
     async def send(self, events: Sequence[Made]) -> None:
         """Sends artificial events at once, after everything that is buffered."""
@@ -184,12 +201,10 @@ class Output:
             stop = int(np.searchsorted(offsets, start + SLICE_BYTES, side="right")) - 1
             stop = min(max(stop, first + 1), last)
             asks = ask and stop == last
-            packets = marked(batch, first, stop, self._sequence, ask=asks)
+            packets = marked(batch.packets, offsets[first : stop + 1], self._sequence, ask=asks)
             self._sequence += stop - first
             if asks:
-                # Both sides restart the sequence numbers after an event that requests an
-                # acknowledgement.
-                self._sequence, self.unasked_bytes = 1, 0
+                self._note_request()
             if len(self._gathered) + len(packets) > self._gather_bytes:
                 await self.flush()
             self._gathered += packets.data
@@ -257,15 +272,27 @@ class Output:
         """Whether `send_at_once` and `beat_at_once` may be called."""
         return self._direct_sink is not None
 
-    def send_at_once(self, packets: NextPackets) -> bool:
-        """Send packets without waiting. If False, `finish` has to come next."""
-        data = packets.numbered(self._sequence & 0xFF)
+    def send_at_once(self, packets: SharedPackets, *, may_ask_later: bool) -> bool:
+        """Send packets without waiting. If False, `finish` has to come next.
+
+        With `may_ask_later`, the caller sends a heartbeat if this `owes_request` and no more comes.
+        """
+        if not packets.count:
+            return True
+        first = self._sequence & 0xFF
         self._sequence += packets.count
-        return self._put_at_once(data, packets.size)
+        if self.marks:
+            period = trio.current_time() // ASK_SECONDS
+            self.owes_request = may_ask_later and period == self._asked_in
+            packets = packets.marked(ask=not self.owes_request)
+            if not self.owes_request:
+                self._asked_in = period
+                self._note_request()
+        return self._put_at_once(packets.numbered(first), packets.size)
 
     def beat_at_once(self, heartbeat: Made) -> bool:
         """The same with a heartbeat."""
-        self.add([heartbeat])
+        self.add_heartbeat(heartbeat)
         gathered, self._gathered = self._gathered, bytearray()
         return self._put_at_once(gathered, len(gathered))
 

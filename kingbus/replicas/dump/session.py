@@ -46,7 +46,7 @@ from kingbus.replicas.dump.made_events import (
     renamed_rotate,
 )
 from kingbus.replicas.dump.mariadb_start import refusal_of_domain
-from kingbus.replicas.dump.next_packets import NextPackets
+from kingbus.replicas.dump.next_packets import NextPackets, SharedPackets
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump.same_server import would_skip
 from kingbus.replicas.dump.start import Begin, Behind, Hold, where_to_begin
@@ -429,26 +429,33 @@ class DumpSession:
         return [Stored(first=0, last=start), *beats, Stored(first=start, last=last)]
 
     def takes_all_after(self, visible: VisibleEnd) -> bool:
-        """Whether the client is at this visible end and is sent the rest of the file as it is
-        stored, except for transactions that it has.
-        """
+        """Whether the client is at this visible end, and `take` can judge what follows."""
         is_there = (self.file, self.position) == (visible.file, visible.position)
-        inspects = self._adapts or self._shares_id or self._unknown_domains or self._request.until
+        inspects = self._shares_id or self._request.until or self._emptier is not None
         return is_there and not self._owes_heartbeat and not inspects
 
-    def takes(self, packets: NextPackets) -> bool:
-        """Whether these are sent as they are, after `takes_all_after`; then this goes on behind
-        them.
+    def take(self, packets: NextPackets) -> SharedPackets | None:
+        """Go on behind these packets, and return them in this client's form.
+
+        None if they have to be passed row by row. Call it only after `takes_all_after`.
         """
         if self._skipping and not packets.begins_transaction:
-            return False
+            return None
         if self._excluded is not None:
+            unknown = self._unknown_domains
             for uuid, tag, first, last in packets.runs:
                 if uuid and self._excluded.overlaps_run(uuid, tag, first, last):
-                    return False
+                    return None
+                if unknown and is_key(uuid) and split_key(uuid)[0] in unknown:
+                    return None
         self._skipping = False
         self.position = packets.end.position
-        return True
+        if not self._adapts:
+            return packets.stored
+        request = self._request
+        return packets.stored.adapted(
+            request.mariadb_capability, annotate=request.wants_annotations, crc=self._made.crc
+        )
 
     def _spans(
         self, row: Row, batch: ServedBatch, first: int, last: int
@@ -541,9 +548,7 @@ class DumpSession:
             return [self._made.gtid_list(self._request.gtid_set, self.position)]
         if self._request.counts_lengths and not self._made.has_rotated:
             return self._made.start_again(self.position)
-        if self._made.is_mariadb and not self._request.heartbeat_period_s:
-            return []  # MariaDB sends none unasked, and mariadb-binlog fails on one
-        return [self.heartbeat()] if self.may_beat else []
+        return [self.heartbeat()] if self.may_beat_early else []
 
     def last_of_all(self) -> Made | None:
         """The last event of a dump that has reached the position `until`; None before that.
@@ -559,6 +564,13 @@ class DumpSession:
     @property
     def may_beat(self) -> bool:
         """Whether a heartbeat can express the client's position."""
+        return self._made.may_beat(self.position)
+
+    @property
+    def may_beat_early(self) -> bool:
+        """Whether a heartbeat may be sent although none is due."""
+        if self._made.is_mariadb and not self._request.heartbeat_period_s:
+            return False  # MariaDB sends none unasked, and mariadb-binlog fails on one
         return self._made.may_beat(self.position)
 
     def heartbeat(self) -> Made:

@@ -3,7 +3,7 @@
 A dump that has sent everything waits here. What follows is prepared once for all dumps at the same
 place, and given to each one's socket in turn; so are heartbeats. A dump continues on its own when
 its socket is full, or when what follows is not the same for everybody (`next_packets`). After that
-it comes back.
+it comes back, even if the log has grown meanwhile.
 
 A batch of the steady path is sent to a few dumps by the task that applied it, while the sender's
 own task sleeps.
@@ -21,6 +21,7 @@ import trio
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Row, ServedState
 from kingbus.replicas.dump.next_packets import NextPackets, next_packets, next_packets_steady
+from kingbus.replicas.dump.output import ASK_SECONDS
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.steady_batches import SteadyBatch
 
@@ -28,6 +29,8 @@ ROWS_MAX: Final = 256
 """A dump that is further behind continues on its own."""
 TURN_DUMPS: Final = 64
 """Served before other tasks run: one or two milliseconds, and a few with TLS."""
+TURN_BYTES: Final = 4 << 20
+"""The same limit for large batches, in bytes to all dumps together."""
 BEAT_SECONDS: Final = 0.02
 """The shortest interval between checks for due heartbeats, so one may be this late."""
 EARLY_SECONDS: Final = 1.0
@@ -90,6 +93,8 @@ class SharedSender:
         self._waiting: dict[_Waiting, None] = {}
         self._beats_at = math.inf  # nobody needs a heartbeat before
         self._until_beat = trio.CancelScope()
+        self._asking = 0  # how many of the dumps ask for acknowledgements
+        self._turn_bytes = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serve the dumps that wait until cancelled."""
@@ -105,26 +110,48 @@ class SharedSender:
             if self._until_beat.cancelled_caught:
                 await self._send_heartbeats()
 
-    async def wait(self, dump: WaitingDump) -> None:
-        """Serve a dump that is at the current visible end, until it has to continue on its own.
+    async def wait(self, dump: WaitingDump, *, asks: bool = False) -> None:
+        """Serve a dump that is at a recent visible end, until it has to continue on its own.
 
+        One that `asks` for acknowledgements may need a heartbeat ASK_SECONDS after any `take`.
         Raises what `take` and `beat` raise.
         """
+        await trio.lowlevel.checkpoint_if_cancelled()
+        if dump.place is not self._log.state.visible and not self._catch_up(dump):
+            return
         waiting = _Waiting(dump, trio.lowlevel.current_task())
         self._waiting[waiting] = None
-        if dump.beats_at < self._beats_at:
-            self._beats_at = self._until_beat.deadline = dump.beats_at
+        self._beat_by(dump.beats_at)
 
         def abort(_: Callable[[], object]) -> trio.lowlevel.Abort:
             del self._waiting[waiting]
             return trio.lowlevel.Abort.SUCCEEDED
 
-        await trio.lowlevel.wait_task_rescheduled(abort)
+        self._asking += asks
+        try:
+            await trio.lowlevel.wait_task_rescheduled(abort)
+        finally:
+            self._asking -= asks
         if waiting.failure is not None:
             raise waiting.failure
 
+    def _catch_up(self, dump: WaitingDump) -> bool:
+        packets = self._next(dump.place)
+        return packets is not None and dump.take(packets)
+
+    def _beat_by(self, due: float) -> None:
+        """Look for due heartbeats at this time, or earlier."""
+        if due < self._beats_at:
+            self._beats_at = self._until_beat.deadline = due
+
+    def _plan_requests(self) -> None:
+        """What was just sent may be the last for a while, and not have asked for an answer."""
+        if self._asking:
+            self._beat_by(trio.current_time() + ASK_SECONDS)
+
     async def _serve(self, dumps: Sequence[_Waiting], serve: Callable[[WaitingDump], bool]) -> None:
         """Serve these dumps one after the other. Other tasks run between the turns."""
+        self._turn_bytes = 0
         for number, each in enumerate(dumps, 1):
             if each in self._waiting:  # it may have ended during an earlier turn
                 try:
@@ -133,7 +160,8 @@ class SharedSender:
                     each.failure, stays = error, False
                 if not stays:
                     self._release(each)
-            if not number % TURN_DUMPS:
+            if not number % TURN_DUMPS or self._turn_bytes >= TURN_BYTES:
+                self._turn_bytes = 0
                 await trio.lowlevel.checkpoint()
 
     def _release(self, waiting: _Waiting) -> None:
@@ -144,11 +172,11 @@ class SharedSender:
     def _send_steady(self, newest: SteadyBatch) -> bool:
         """Send everything up to the end of this batch, the visible end, without waiting.
 
-        False, and nothing was sent, if there are more dumps than one turn may serve.
+        False, and nothing was sent, if that takes more than one turn.
         """
         if not self._waiting:
             return True
-        if len(self._waiting) > TURN_DUMPS:
+        if len(self._waiting) > min(TURN_DUMPS, TURN_BYTES // newest.packets.nbytes):
             return False
         place, packets = newest.before, next_packets_steady(newest)
         for each in tuple(self._waiting):
@@ -163,6 +191,7 @@ class SharedSender:
             except Exception as error:  # noqa: BLE001 - it ends this dump, and no other
                 each.failure = error
             self._release(each)
+        self._plan_requests()
         return True
 
     async def _send_after(self, visible: VisibleEnd) -> None:
@@ -177,10 +206,14 @@ class SharedSender:
                 if place not in prepared:
                     prepared[place] = self._next(place)
                 packets = prepared[place]
-            return packets is not None and dump.take(packets)
+            if packets is None:
+                return False
+            self._turn_bytes += packets.stored.size
+            return dump.take(packets)
 
-        behind = [each for each in self._waiting if each.dump.place is not visible]
-        await self._serve(behind, take)
+        if behind := [each for each in self._waiting if each.dump.place is not visible]:
+            await self._serve(behind, take)
+            self._plan_requests()
 
     def _next(self, place: VisibleEnd) -> NextPackets | None:
         rows = self._log.recent_rows(place.index - 1, ROWS_MAX)
