@@ -37,6 +37,10 @@ heartbeat-interval: 100ms
 ## The others do not wait for it when the leader's process has ended.
 election-timeout: 1s
 
+## About how often steady load is stored while no commit waits for the relay; at most 100ms.
+## `0` gives replicas the least delay, for more CPU time and syncs. The leader's value applies.
+batch-interval: 10ms
+
 ## Disk space for the log and its index, from two segments to 1024 TB. A bare number is in GB.
 ## Small transactions take about 1.3 times their size in the binlog, large ones 1.1 times.
 ## Until their segment is full and packed, small ones take up to twice their size; packing needs 2.25

@@ -21,6 +21,8 @@ from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX, Rece
 
 MARK: Final = 0xEF
 MARK_BYTES: Final = 2
+REQUEST: Final = bytes((0, MARK, 1))
+"""Precedes each event for which the source waits. An event's data may contain it too."""
 BUFFER_BYTES: Final = 1 << 20
 """Twice the size of a read, since few packets are large."""
 

@@ -30,6 +30,7 @@ from kingbus.config.values import (
     read_addresses,
     read_advertised,
     read_archive_target,
+    read_batch_interval,
     read_channel_name,
     read_duration_or_off,
     read_endpoint,
@@ -320,6 +321,7 @@ class Config(_Model):
     initial_cluster_state: Literal["new", "existing"] = "new"
     heartbeat_interval: DurationWithUnit = 0.1
     election_timeout: DurationWithUnit = 1.0
+    batch_interval: Annotated[float, BeforeValidator(read_batch_interval)] = 0.01
     reserve_data_size: Annotated[int, BeforeValidator(read_size(GIGABYTE, RESERVE_BYTES_MAX))] = (
         20 * GIGABYTE
     )

@@ -87,6 +87,16 @@ def read_duration_or_off(value: object) -> float | None:
     return seconds or None
 
 
+def read_batch_interval(value: object) -> float:
+    """0 for `off`. Any other number needs a unit."""
+    if is_off(value) or not parse_duration(value):
+        return 0.0
+    seconds = read_duration_with_unit(value)
+    if seconds > parse_duration(longest := "100ms"):
+        raise ValueError(f"must be at most {longest}")
+    return seconds
+
+
 def read_channel_name(value: object) -> str:
     text = read_text(value)
     if not CHANNEL_NAME.fullmatch(text):

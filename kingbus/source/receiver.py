@@ -116,6 +116,7 @@ class Receiver:
         clock: Callable[[], float] = time.time,
         timings: Timings = Timings(),
         connect: Connect = SourceConnection.open,
+        batch_interval: float = 0.0,
         batch_bytes: int = BATCH_BYTES,
         channel_name: str = "",
     ) -> None:
@@ -174,6 +175,7 @@ class Receiver:
             clock=clock,
             full_wait_seconds=timings.full_wait,
             batch_bytes=batch_bytes,
+            batch_interval=batch_interval,
             counts=self._metrics,
             named=self._named,
         )

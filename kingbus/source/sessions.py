@@ -157,6 +157,7 @@ class Sessions:
         clock: Callable[[], float],
         full_wait_seconds: float,
         batch_bytes: int,
+        batch_interval: float,
         counts: metrics.ReceiverMetrics,
         named: Mapping[str, str],
     ) -> None:
@@ -177,6 +178,7 @@ class Sessions:
         self._clock = clock
         self._full_wait_seconds = full_wait_seconds
         self._batch_bytes = batch_bytes
+        self._batch_interval = batch_interval
         self._metrics = counts
         self._named = named
         self.retry = Retry()
@@ -460,6 +462,7 @@ class Sessions:
             semi_sync=config.semi_sync,
             is_full=self._is_full,
             full_wait_seconds=self._full_wait_seconds,
+            batch_interval=self._batch_interval,
             going_on=self._going_on,
             counts=self._metrics,
             lowest_version=self._lowest_version,
