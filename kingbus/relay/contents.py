@@ -221,7 +221,8 @@ def _tables(batch: ServedBatch, types: Types) -> frozenset[TableEvent]:
     numbers = table_ids(batch, rows)
     starts = batch.transaction_packets
     numbers[rows < (starts[0] if len(starts) else len(types))] = -1
-    for pair in np.unique(numbers << 8 | types[rows]).tolist():
+    # The first call of `np.unique` imports `numpy.ma`, which holds the interpreter for 15 ms.
+    for pair in set((numbers << 8 | types[rows]).tolist()):
         found.update((*table, pair & 0xFF) for table in named.get(pair >> 8, [(b"", b"")]))
     return frozenset(found)
 

@@ -36,6 +36,8 @@ STEP_BYTES: Final = 512 << 10
 LIVE_PARTS: Final = 4
 """While the log grows, a step is cut into this many, because it takes the interpreter from the
 event loop."""
+LIVE_BYTES_MAX: Final = 16 << 20
+"""With more than this to note, steps have their full size, which costs less for each byte."""
 LOADED_BYTES: Final = 32 << 20
 """Nothing is noted while the log grows by more than this in a second. Its entries are large
 then, and the processor is needed to store them."""
@@ -106,13 +108,17 @@ class SpanNoter:
         self._progress = {}  # after a failure, only the database knows what was stored
         pacing = self._channels[0].pacing
         while True:
-            until = next_beat(POLL_SECONDS)
+            until, backlog = next_beat(POLL_SECONDS), self._backlog()
             while pacing.growth() < LOADED_BYTES and (began := trio.current_time()) < until:
-                if not (size := await self.step(parts=LIVE_PARTS if pacing.growth() else 1)):
+                is_live = pacing.growth() > 0 and backlog < LIVE_BYTES_MAX
+                if not (size := await self.step(parts=LIVE_PARTS if is_live else 1)):
                     break
-                await pacing.rest(began, size)
-            metrics.UNNOTED_BYTES.set(sum(map(_unnoted_bytes, self._progress.values())))
+                await (pacing.follow if is_live else pacing.rest)(began, size)
+            metrics.UNNOTED_BYTES.set(self._backlog())
             await trio.sleep_until(until)
+
+    def _backlog(self) -> int:
+        return sum(map(_unnoted_bytes, self._progress.values()))
 
     async def step(self, *, rows_min: int = STEP_ROWS, parts: int = 1) -> int:
         """Note some rows of each channel that has enough; returns the bytes that they have."""

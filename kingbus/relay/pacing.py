@@ -25,6 +25,8 @@ CREDIT_BYTES_MAX: Final = 16 << 20
 """What a reader can save up while it does not wait for its turn."""
 BACKGROUND_SPEED_MIN: Final = 4
 """Rests never make background work slower than this many times the growth of the log."""
+FOLLOWING_SPEED: Final = 1.25
+"""The same for work that has no backlog."""
 GROWTH_SECONDS: Final = 0.25
 """The growth is measured over at least this long."""
 
@@ -59,6 +61,11 @@ class Pacing:
         """Call this after each step of background work, with its start time and its bytes."""
         if growth := self.growth():
             await trio.sleep(rest_seconds(trio.current_time() - began, size=size, growth=growth))
+
+    async def follow(self, began: float, size: int) -> None:
+        """Like `rest`, for work at the end of the log: its steps are spread evenly."""
+        if growth := self.growth():
+            await trio.sleep_until(began + min(size / (FOLLOWING_SPEED * growth), REST_SECONDS_MAX))
 
     def reader(self, *, free_bytes: int = 0) -> "Pace":
         """The pace of one more reader, whose first `free_bytes` do not wait."""

@@ -54,11 +54,20 @@ async def test_readers_run_freely_if_no_commit_waits(autojump_clock, pacing, gro
 
 
 @pytest.mark.parametrize(
-    ("growth", "speed"),
-    [(0, 100), (1, 100 / (1 + REST)), (15, 15 * BACKGROUND_SPEED_MIN), (60, 100)],
+    ("rest", "growth", "speed"),
+    [
+        (Pacing.rest, 0, 100),
+        (Pacing.rest, 1, 100 / (1 + REST)),
+        (Pacing.rest, 15, 15 * BACKGROUND_SPEED_MIN),
+        (Pacing.rest, 60, 100),
+        (Pacing.follow, 0, 100),
+        (Pacing.follow, 1, 10),
+        (Pacing.follow, 16, 20),
+        (Pacing.follow, 90, 100),
+    ],
 )
-async def test_the_background_rests_as_long_as_it_keeps_up(autojump_clock, growth, speed) -> None:
-    """Both are in parts a second. Without rests, the work does 100."""
+async def test_the_background_rests_while_it_keeps_up(autojump_clock, rest, growth, speed) -> None:
+    """Growth and speed are in parts a second. Without rests, the work does 100."""
     pacing, start = Pacing(), trio.current_time()
     pacing.growth()
     await trio.sleep(10)  # time without work earns no right to a burst
@@ -66,7 +75,7 @@ async def test_the_background_rests_as_long_as_it_keeps_up(autojump_clock, growt
         began = trio.current_time()
         await trio.sleep(0.01)
         pacing.applied_bytes = round(growth * PART * (trio.current_time() - start))
-        await pacing.rest(began, PART)
+        await rest(pacing, began, PART)
     assert 100 / (trio.current_time() - start - 10) == pytest.approx(speed, rel=0.01)
 
 
