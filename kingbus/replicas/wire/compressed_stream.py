@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from kingbus.mysql.compression import BytesLike, Codec, FrameReader, encode_frame, pieces
-from kingbus.replicas.wire.streams import Stream
+from kingbus.replicas.wire.streams import Stream, direct
 
 AT_ONCE_BYTES: Final = 16 << 10
 """Compressed on the event loop: about 0.03 ms, less than the switch to a thread takes."""
@@ -23,10 +23,17 @@ _threads = trio.CapacityLimiter(COMPRESSING_MAX)
 
 
 class CompressedStream:
-    """Implements `streams.Stream`. One task may send while another one receives."""
+    """Implements `streams.Stream` and `streams.SendsAtOnce`.
+
+    One task may send while another one receives.
+    """
+
+    takes_files = False
 
     def __init__(self, stream: Stream, codec: Codec) -> None:
         self._stream = stream
+        self._direct = direct(stream)
+        self._for_thread: BytesLike = b""
         self._codec = codec
         self._reader = FrameReader(codec)
         self._sequence = 0
@@ -34,6 +41,27 @@ class CompressedStream:
     def answer_follows(self) -> None:
         """The next data sent is an answer, so its frames are numbered after the received ones."""
         self._sequence = self._reader.next_sequence
+
+    @property
+    def sends_at_once(self) -> bool:
+        """Whether there is a socket below."""
+        return self._direct.sends_at_once
+
+    def send_at_once(self, data: BytesLike) -> bool:
+        """See `streams.SendsAtOnce`. What needs a thread is left to `send_rest`."""
+        if len(data) > AT_ONCE_BYTES:
+            self._for_thread = data
+            return False
+        if not data:
+            return True
+        frame = encode_frame(self._codec, data, self._sequence)
+        self._sequence = (self._sequence + 1) & 0xFF
+        return self._direct.send_at_once(frame)
+
+    async def send_rest(self) -> None:
+        """Send what `send_at_once` did not."""
+        data, self._for_thread = self._for_thread, b""
+        await (self.send_all(data) if data else self._direct.send_rest())
 
     async def send_all(self, data: BytesLike) -> None:
         """Send complete frames, so that the client can read them without waiting for more."""

@@ -68,6 +68,8 @@ class SecureStream:
         """Whether there is a socket below."""
         return self._socket is not None
 
+    takes_files = sends_at_once
+
     def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
         """See `streams.SendsAtOnce`."""
         self._encrypt(data)

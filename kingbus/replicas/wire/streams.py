@@ -30,8 +30,7 @@ TURN_BYTES = 1 << 20
 """Sent before other tasks run. Takes about 0.3 ms, from a file or from memory."""
 
 AT_ONCE_BYTES_MAX = 64 << 10
-"""Larger buffers are never sent without waiting. Most buffers of a dump at the end of the log are
-smaller."""
+"""`SendingSink.send` lets other tasks run with each larger buffer."""
 
 PIECE_BYTES = 384 << 10
 """Read from a file and encrypted at once: a third of a batch, which stays in the processor's cache.
@@ -57,6 +56,11 @@ class SendsAtOnce(Protocol):
     @property
     def sends_at_once(self) -> bool:
         """Whether `send_at_once` can send anything here."""
+        ...
+
+    @property
+    def takes_files(self) -> bool:
+        """Whether packets may come from a file unread, in pieces of any size."""
         ...
 
     def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
@@ -91,6 +95,8 @@ class _PlainStream:
     def sends_at_once(self) -> bool:
         return self._socket is not None
 
+    takes_files = sends_at_once
+
     def send_at_once(self, data: bytes | bytearray | memoryview) -> bool:
         sent = taken_at_once(self._socket, data) if self._socket is not None else 0
         if sent == len(data):
@@ -101,6 +107,11 @@ class _PlainStream:
     async def send_rest(self) -> None:
         rest, self._rest = self._rest, b""
         await self._stream.send_all(rest)
+
+
+def direct(stream: Stream) -> SendsAtOnce:
+    """What sends to this stream without waiting."""
+    return stream if isinstance(stream, SendsAtOnce) else _PlainStream(stream)
 
 
 class FileNotSendableError(KingbusError):
@@ -126,9 +137,7 @@ class SendingSink:
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
-        self._direct: SendsAtOnce = (
-            stream if isinstance(stream, SendsAtOnce) else _PlainStream(stream)
-        )
+        self._direct = direct(stream)
         self._sending: trio.CancelScope | None = None
         self._seconds_max = SEND_SECONDS_MAX
         self._sent_at_once = 0  # since other tasks last ran
@@ -175,7 +184,7 @@ class SendingSink:
     @property
     def takes_files(self) -> bool:
         """Whether `send_file` is possible: over a socket, with or without TLS."""
-        return self._direct.sends_at_once
+        return self._direct.takes_files
 
     async def send_file(self, packets: PacketFile, in_thread: InThread) -> None:
         """Send packets from a file; only possible if it `takes_files`.

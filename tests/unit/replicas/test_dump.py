@@ -16,7 +16,9 @@ from kingbus.relay.served_rows import Row
 from kingbus.replicas.dump import dump
 from kingbus.replicas.dump.dump import run_dump
 from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.replicas.dump.shared_sender import SharedSender
 from kingbus.state.command import encode
+from tests.support.relay_feed import begun
 from tests.support.relay_logs import (
     FORMAT_DESCRIPTION,
     UUID_A,
@@ -28,6 +30,7 @@ from tests.support.relay_logs import (
 )
 from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position
 from tests.support.replicas.cluster_reads import Cluster
+from tests.support.replicas.together import Together
 
 
 def binlog(number: int, numbers: range, previous: str = "", **more: object) -> BinlogFile:
@@ -1224,6 +1227,34 @@ async def test_a_semi_sync_replica_gets_the_same_events_with_marks() -> None:
     stream, data = unmarked(await marked_dump(node, by_gtid("a:1", semi_sync=True)))
     assert data == plain.raw
     assert stream.asked == 1
+
+
+@pytest.mark.parametrize("events", [1, 40])
+@pytest.mark.parametrize("room", [7, 1 << 30])
+@pytest.mark.parametrize("period", [0, 30])
+async def test_the_end_of_the_log_is_acknowledged_four_times_a_second(
+    events: int, room: int, period: int, autojump_clock: object
+) -> None:
+    """One heartbeat asks for the last transaction, long before it is due."""
+    feed = begun()
+    feed.send_all()
+    sender = SharedSender(feed.node.relay)
+    request = by_gtid(non_blocking=False, semi_sync=True, heartbeat_period_s=period)
+    replica = Together(request, lambda: room)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(sender.run)
+        nursery.start_soon(lambda: replica.attach(feed.node, sender=sender))
+        for _ in range(19):
+            await trio.sleep(0.05)
+            feed.commit(*[10] * events)
+            feed.send(100)
+        await trio.sleep(5)
+        nursery.cancel_scope.cancel()
+    seen = Replica(request)
+    stream, seen.raw = unmarked(replica.raw)
+    assert seen.events[:-1] == (await feed.node.dump(by_gtid())).events
+    assert seen.kinds[-1].startswith("beat")
+    assert (replica.at_once, stream.asked, stream.next_number) == (19 + 1, 1 + 4 + 1, 1)
 
 
 FULL = 0xFFFFFF

@@ -1,6 +1,7 @@
 """What MariaDB's replicas are sent: by GTID, by position, and by what they know of its events."""
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 import trio.testing
@@ -18,6 +19,7 @@ from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_rows import Row, gtids_of
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.dump.session import DumpSession
+from kingbus.replicas.dump.shared_sender import SharedSender
 from kingbus.replicas.dump.source_reports import SourceReport, SourceReports
 from kingbus.replicas.dump.start import Begin
 from kingbus.state.command import encode
@@ -26,6 +28,7 @@ from tests.support.mariadb_events import ROWS, TABLE_MAP, XID, MariaDBFile, some
 from tests.support.relay_node import RelayNode, by_position
 from tests.support.replicas.cluster_reads import Cluster
 from tests.support.replicas.mariadb_dumps import KNOWS_ALL, at, holding
+from tests.support.replicas.together import Together
 
 FILE = "mdb-bin.000001"
 GTID_LIST = str(int(EventType.GTID_LIST))
@@ -41,13 +44,13 @@ class Feeding:
         self._stream = IngestStream(self.node.relay.state.resume_point(), batch_bytes=batch_bytes)
         self._packets = packets_of(list(file.sent_from(4)))
         more = len(self._packets) - len(file.events)  # the ROTATE that begins a dump
-        self._take(count + more)
+        self.take(count + more)
 
     def go_on(self) -> None:
         """The rest comes."""
-        self._take(len(self._packets))
+        self.take(len(self._packets))
 
-    def _take(self, count: int) -> None:
+    def take(self, count: int) -> None:
         taken, self._packets = self._packets[:count], self._packets[count:]
         for packet in taken:
             self._stream.receive(packet)
@@ -263,9 +266,15 @@ async def test_a_domain_that_comes_later_is_looked_at_then(
     file, count = two_domains(server=server, first=first)
     feed = Feeding(file, count, batch_bytes=batch_bytes)
     request = at(f"0-1-1,{had}", non_blocking=False)
-    async with feed.node.dumping(request) as replica:
+    sender, replica = SharedSender(feed.node.relay), Together(request)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(sender.run)
+        nursery.start_soon(partial(replica.attach, feed.node, sender=sender))
+        await trio.testing.wait_all_tasks_blocked()
         feed.go_on()
         await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    replica.check()
     refusal = replica.refusal.message if replica.refusal else ""
     assert text in refusal and bool(text) == bool(refusal)
     gtids = [event for event in replica.stored if event[4] == EventType.GTID_MARIADB]
@@ -385,6 +394,33 @@ async def test_older_replicas_get_what_they_know(capability: int, annotate: bool
             assert [event for event in untouched if event in stored] == stored
             if capability < 2:
                 assert len(replica.stored) == len(file.events)
+
+
+@pytest.mark.parametrize("step", [1, 1000])
+async def test_replicas_of_all_ages_are_served_together(step: int) -> None:
+    """Each gets what it would get alone, also one that has a domain of its own."""
+    file = some_of_everything()
+    feed = Feeding(file, 3)
+    sender = SharedSender(feed.node.relay)
+    replicas = [
+        Together(replace(start, mariadb_capability=level, wants_annotations=annotate))
+        for start in (by_position(FILE, non_blocking=False), at("9-9-9", non_blocking=False))
+        for level in range(5)
+        for annotate in (False, True)
+    ]
+    async with trio.open_nursery() as nursery:
+        await nursery.start(sender.run)
+        for replica in replicas:
+            nursery.start_soon(partial(replica.attach, feed.node, sender=sender))
+        await trio.testing.wait_all_tasks_blocked()
+        for _ in range(0, len(file.events), step):
+            feed.take(step)
+            await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    for replica in replicas:
+        assert replica.at_once
+        alone = await feed.node.dump(replace(replica.request, non_blocking=True))
+        assert replica.raw == alone.raw
 
 
 @pytest.mark.parametrize("size", [0xFFFFFF - 1, 0xFFFFFF + 9, 2 * 0xFFFFFF - 1])

@@ -164,6 +164,23 @@ async def test_a_slow_replica_delays_nobody_and_rejoins() -> None:
         assert (slow.at_once, slow.raw) == (had + 1, quick.raw)
 
 
+async def test_a_replica_joins_although_the_log_never_rests() -> None:
+    """The log grows while each buffer is sent, so the dump is always a little behind."""
+    feed = one_transaction()
+
+    class Chasing(Together):
+        async def send(self, buffers: bytes | bytearray | memoryview) -> None:
+            assert len(self.sizes) < 5, "it is still served alone"
+            commit(feed)
+            await super().send(buffers)
+
+    replica = Chasing(waiting())
+    async with sending(feed) as (sender, nursery):
+        await attached(feed, sender, nursery, replica)
+        replica.check()
+        assert transactions_in(replica) == missing(feed, gtids("a:1"))
+
+
 async def test_a_dump_that_is_ended_gets_nothing_more() -> None:
     """Not even if the sender is in the middle of its round; a packet that has begun is finished."""
     feed, many = (
