@@ -145,6 +145,8 @@ def test_a_password_in_a_url_is_never_shown() -> None:
         ({"log_level": "loud"}, "log-level", "'warn'"),
         ({"retain": {"for": "a week"}}, "retain.for", "not a duration"),
         ({"retain": {"files-min": 0}}, "retain.files-min", "at least 1"),
+        ({"batch_interval": "10"}, "batch-interval", "needs a unit"),
+        ({"batch_interval": "1s"}, "batch-interval", "at most 100ms"),
         ({"reserve_overflow": "wrap"}, "reserve-overflow", "stop"),
         ({"archive": {}}, "archive.to", "is required"),
         ({"archive": {"to": "backups"}}, "archive.to", "an absolute path or s3://"),

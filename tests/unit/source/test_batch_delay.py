@@ -3,7 +3,10 @@
 import pytest
 
 from kingbus.source.stream.batch_delay import (
+    BACKLOG_BYTES,
     IN_FLIGHT_MAX,
+    PAGE_BYTES,
+    PAGE_STRETCH,
     SPACING_SECONDS,
     STREAM_BYTES,
     STREAM_SECONDS_MAX,
@@ -86,3 +89,25 @@ def test_a_slow_stream_does_not_hold_its_first_transaction_back():
 
 def test_a_source_that_waits_for_an_acknowledgement_is_not_waited_for():
     assert pause_after(Gathering(), 10 * STREAM_BYTES, 1.0, is_awaited=True) is None
+
+
+def rest_after(gathering, *sizes, is_awaited=False, is_midway=False):
+    for size in sizes:
+        gathering.proposed(0.0, size)
+    gathering.drained(is_awaited=is_awaited, is_midway=is_midway)
+    return gathering.rests_until
+
+
+def test_a_rest_follows_a_batch_unless_the_interval_is_0():
+    assert rest_after(Gathering(0.01), PAGE_BYTES) == 0.01
+    assert rest_after(Gathering(0.01), TRANSACTION) == 0.01 * PAGE_STRETCH
+    assert rest_after(Gathering(0.01)) is None
+    assert rest_after(Gathering(0), TRANSACTION) is None
+
+
+def test_no_rest_delays_a_commit_a_large_transaction_or_catching_up():
+    gathering = Gathering(0.01)
+    assert rest_after(gathering, TRANSACTION, is_awaited=True) is None
+    assert rest_after(gathering, TRANSACTION, is_midway=True) is None
+    assert rest_after(gathering, BACKLOG_BYTES, TRANSACTION) is None
+    assert rest_after(gathering, PAGE_BYTES) == 0.01

@@ -24,6 +24,7 @@ from kingbus.state.command import COMMAND_VERSION, SKIP_VERSION
 from tests.support.events import BinlogFile, frame, query
 from tests.support.solo_node import SoloNode
 
+INTERVAL = 0.01
 A = bytes(range(16))
 INSERT = [
     (EventType.QUERY, query(b"BEGIN")),
@@ -53,6 +54,7 @@ class Session:
         self.node = SoloNode().lead()
         self.is_full, self.error, self._number = False, None, 1
         self.scope, self.version = trio.CancelScope(), COMMAND_VERSION
+        self.has_headers = self.asks = True
         self.begin_session()
         connection = SourceConnection(None, "source:3306", "repl", 1)
         connection._socket = ours
@@ -74,6 +76,7 @@ class Session:
             going_on=lambda: None,
             counts=metrics.ReceiverMetrics(),
             lowest_version=lambda: self.version,
+            batch_interval=INTERVAL,
         )
 
     def begin_session(self) -> None:
@@ -90,8 +93,9 @@ class Session:
     def packets(self, events) -> bytes:
         sent = b""
         for event in events:
-            asks = event[4] == EventType.XID
-            packet, number = frame(bytes((0, 0xEF, asks)) + event, self._number)
+            asks = self.asks and event[4] == EventType.XID
+            header = bytes((0, 0xEF, asks)) if self.has_headers else bytes(1)
+            packet, number = frame(header + event, self._number)
             sent, self._number = sent + packet, 1 if asks else number
         return sent
 
@@ -115,17 +119,18 @@ class Session:
 
 
 @contextlib.asynccontextmanager
-async def caught_up(limits=()) -> AsyncIterator[Session]:
+async def caught_up(limits=(), *, has_headers=True) -> AsyncIterator[Session]:
     one, theirs = socket.socketpair()
     with Narrow(fileno=one.detach()) as ours, theirs:
         ours.limits = []
         ours.setblocking(False)
         theirs.setblocking(False)
         session = Session(ours, theirs)
+        session.has_headers = session.asks = has_headers
         async with trio.open_nursery() as nursery:
             nursery.start_soon(session.run)
             await session.send(session.packets(session.file.sent_from(4)) + session.transaction())
-            assert session.heard().endswith(session.end())
+            assert session.heard().endswith(session.end()) == has_headers
             ours.limits += limits
             yield session
             nursery.cancel_scope.cancel()
@@ -196,6 +201,34 @@ async def test_what_comes_meanwhile_shares_the_next_batch(autojump_clock):
         session.node.commit()
         assert session.heard() == session.end()
     assert since(before)[:2] == [2, 0]
+
+
+@pytest.mark.parametrize("has_headers", [False, True])
+async def test_steady_load_shares_a_batch_if_no_commit_waits(autojump_clock, has_headers):
+    async with caught_up(has_headers=has_headers) as session:
+        session.asks = session.pump.acknowledger.is_on = False
+        before = counts()
+        await trio.sleep(2 * INTERVAL)
+        for _ in range(50):
+            await session.send(session.transaction())
+            assert session.node.state.executed.count() == 2  # the first went at once
+        await trio.sleep(2 * INTERVAL)
+        assert session.node.state.executed.count() == 51
+    assert since(before)[:2] == [2, 0]
+
+
+@pytest.mark.parametrize("cut", range(31, 38))
+async def test_the_first_commit_that_waits_ends_a_rest(autojump_clock, cut):
+    """Before the relay has seen that semi-sync is on, and wherever the request is split."""
+    async with caught_up() as session:
+        session.asks = session.pump.acknowledger.is_on = False
+        for _ in range(3):
+            await session.send(session.transaction())
+        session.asks = True
+        packets = session.transaction()
+        await session.send(packets[:-cut])
+        await session.send(packets[-cut:])
+        assert session.heard() == session.end()
 
 
 async def test_a_slow_commit_does_not_hold_up_the_next_batches(autojump_clock):
