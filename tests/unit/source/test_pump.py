@@ -231,6 +231,17 @@ async def test_the_first_commit_that_waits_ends_a_rest(autojump_clock, cut):
         assert session.heard() == session.end()
 
 
+@pytest.mark.parametrize("count", [3, 150])
+async def test_what_came_before_a_reset_is_stored(autojump_clock, count):
+    async with caught_up(has_headers=False) as session:
+        await session.send(b"".join(session.transaction() for _ in range(count)))
+        session.pump._connection.send_steady(b"unread, so that closing resets")
+        session.source.close()
+        await trio.sleep(1)
+        assert isinstance(session.error, SourceUnreachableError)
+        assert session.node.state.executed.count() == 1 + count
+
+
 async def test_a_slow_commit_does_not_hold_up_the_next_batches(autojump_clock):
     async with caught_up() as session:
         session.node.is_holding = True
