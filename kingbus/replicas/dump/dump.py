@@ -472,7 +472,11 @@ class _Dump:
     async def _keep_alive(self) -> None:
         """Send a heartbeat while many events are skipped, so that the source does not seem dead."""
         if self.session.is_skipping and trio.current_time() >= self.beats_at:
-            await self._out.send([self.session.heartbeat()])
+            await self._send_heartbeat()
+
+    async def _send_heartbeat(self) -> None:
+        self._out.add_heartbeat(self.session.heartbeat())
+        await self._out.flush()
 
     async def _wait_beyond(self, visible: VisibleEnd) -> None:
         """Wait for more than that, or until the shared sender leaves the rest to this dump."""
@@ -487,8 +491,7 @@ class _Dump:
                 await self._relay.wait_beyond(visible)
             if not until_heartbeat.cancelled_caught:
                 return
-            self._out.add_heartbeat(self.session.heartbeat())
-            await self._out.flush()
+            await self._send_heartbeat()
 
     # -- served by the shared sender ----------------------------------------------------------
 

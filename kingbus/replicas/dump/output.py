@@ -127,7 +127,7 @@ class Output:
             self._sequence += 1
 
     def add_heartbeat(self, heartbeat: Made) -> None:
-        """Adds a heartbeat at the end of the log, with the request that may be owed."""
+        """Adds a heartbeat, with the request that may be owed."""
         self.add([heartbeat])
         if self.owes_request:
             self._gathered[-len(heartbeat.event) - 1] = 1
