@@ -316,10 +316,7 @@ class Receiver:
         await self._halted.wait()
 
     def expect(self, config: SourceConfig) -> None:
-        """Take a configuration with another password, or with the detected flavor.
-
-        It ends no session; the next one uses it.
-        """
+        """Take a configuration with another password. It ends no session; the next one uses it."""
         if self._outcome.is_running:
             self._expected = config
 

@@ -385,7 +385,6 @@ class SourceOperations:
                 if self._lacks_flavor():
                     config = self.stored.config()
                     config.flavor, config.channel = MARIADB, self._channel
-                    self._receiver.expect(config)
                     await self.stored.propose(Command(source_config=config))
                     _log.info("flavor stored", flavor=MARIADB)
 
