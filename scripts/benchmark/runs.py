@@ -3,9 +3,11 @@
 import contextlib
 import mmap
 import os
+import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TypeVar
 
 from scripts.benchmark.figures import Load, Series
@@ -33,6 +35,12 @@ class Measured:
 def say(text: str) -> None:
     """Print progress on standard error."""
     print(f"bench: {text}", file=sys.stderr, flush=True)
+
+
+def is_in_memory(directory: Path) -> bool:
+    """Whether its file system has no disk."""
+    words = ["stat", "--file-system", "--format=%T", str(directory)]
+    return subprocess.check_output(words, text=True, timeout=60).strip() in {"tmpfs", "ramfs"}
 
 
 def settle() -> None:

@@ -1,34 +1,30 @@
-"""The tables of docs/reference/capacity.md, as Markdown. Pure; the figures are `scaling`'s.
+"""The tables of capacity.md and of live load in benchmark.md. Pure; the figures are `scaling`'s.
 
-Each table is in the page between `<!-- table: NAME -->` and `<!-- end -->`.
+Each table is in its page between `<!-- table: NAME -->` and `<!-- end -->`.
 """
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 
 from scripts.benchmark.scaling import (
+    LARGE,
+    SMALL,
     Calibration,
-    Limit,
-    Shape,
+    Model,
+    Sample,
+    Traffic,
     cached_seconds,
     far_limits,
-    leader_work,
-    limit,
-    load,
-    plan,
-    replicas_per_node,
-    serving_work,
-    trickle,
 )
 
-REPLICAS = (1, 10, 100, 1000)
-CROWDS = (100, 300, 1000)
-"""So many replicas that the sends, not the transaction itself, are what a pass costs."""
-NODES = (1, 3, 5)
-NETWORKS = (1.0, 10.0, 25.0)
+LOADS = (
+    *(Traffic(rate=each) for each in (500, 2000, 5000, 10_000)),
+    *(Traffic(rate=each, size=LARGE) for each in (500, 1000, 2000)),
+)
+NETWORKS = (1.0, 10.0)
 RATES = (1.0, 10.0, 50.0)
 """MB of binary log a second: a busy server, a very busy one, and about the maximum."""
-TRICKLE_PER_SECOND = 10.0
 ROUND_TRIPS_MS = (20, 80, 160, 300)
 LOSSES = (0.0001, 0.005)
 TCP_WINDOW_BYTES = 3 << 20
@@ -64,130 +60,106 @@ def seconds_text(seconds: float) -> str:
     return f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.0f} h"
 
 
-def _limited(found: Limit) -> str:
-    return f"{rate(found.mb_per_second)} ({found.by})"
+def _load(traffic: Traffic) -> _Cells:
+    return f"{traffic.rate:,.0f}", rate(traffic.mb_per_second)
 
 
-def _per_mb(plain: float, encrypted: float) -> str:
-    return f"{plain:.2f} ms for each MB, {encrypted:.2f} with TLS"
+def _readers(traffic: Traffic) -> str:
+    if traffic.semi_sync:
+        return f"{traffic.readers}, semi-sync"
+    return f"{traffic.readers}, TLS" if traffic.tls else str(traffic.readers)
 
 
-def capacity_table(costs: Calibration) -> str:
+def _delay(sample: Sample) -> str:
+    return f"{rate(sample.median_ms)}, {rate(sample.p99_ms)}"
+
+
+def live_table(figures: Calibration) -> str:
+    """The measured rows, each beside the same readers at the source."""
+    head = ("transactions/s", "MB/s", "readers", "leader", "follower", "syncs/s", "writes/binlog")
+    more = ("memory, MB", "delay", "at the source: transactions/s", "CPU", "delay")
+    rows = [
+        (
+            *_load(relay.reached),
+            _readers(relay.traffic),
+            percent(relay.leader_percent),
+            percent(relay.server_percent),
+            f"{relay.syncs:.0f}",
+            rate(relay.written_mb / relay.mb_per_second),
+            f"{relay.memory_mb:.0f}",
+            _delay(relay),
+            f"{source.rate:,.0f}",
+            percent(source.server_percent),
+            _delay(source),
+        )
+        for relay, source in zip(figures.fitted, figures.direct, strict=True)
+    ]
+    return markdown((*head, *more), rows)
+
+
+def load_table(figures: Calibration) -> str:
+    """What each of three nodes needs."""
+    model = Model(figures.fitted)
+    head = ("transactions/s", "MB/s", "leader", "follower", "with 10 TLS replicas", "writes, MB/s")
+    rows = [
+        (
+            *_load(each),
+            percent(model.leader_percent(each)),
+            percent(model.follower_percent(each)),
+            percent(model.follower_percent(replace(each, readers=10, tls=True))),
+            rate(model.written_mb(each)),
+        )
+        for each in LOADS
+    ]
+    return markdown(head, rows)
+
+
+def capacity_table(figures: Calibration) -> str:
     """How many replicas each follower of three nodes can serve."""
-    head = ("MB/s", "TLS", *(f"{gbit:g} Gbit/s" for gbit in NETWORKS))
-    rows = [
-        (
-            f"{each:g}",
-            word,
-            *(str(replicas_per_node(way, Shape(gbit=gbit), each)) for gbit in NETWORKS),
-        )
-        for each in RATES
-        for word, way in (("yes", costs.encrypted()), ("no", costs))
-    ]
-    return markdown(head, rows)
-
-
-def calibration_table(costs: Calibration) -> str:
-    """What was measured."""
-    tls = costs.encrypted()
-    rows = [
-        ("revision", f"`{costs.revision}`"),
-        ("machine", costs.machine),
-        (
-            "one node pulls, checks, syncs, applies",
-            f"{rate(costs.pull_mb_per_second)} MB/s, {rate(tls.pull_mb_per_second)} with TLS",
-        ),
-        ("CPU for that", _per_mb(costs.pull_cpu_ms_per_mb, tls.pull_cpu_ms_per_mb)),
-        (
-            "CPU of each further member, both ends",
-            _per_mb(costs.member_cpu_ms_per_mb, tls.member_cpu_ms_per_mb),
-        ),
-        ("CPU to send to a replica", _per_mb(costs.dump_cpu_ms_per_mb, tls.dump_cpu_ms_per_mb)),
-        ("CPU to wake a replica for one transaction", f"{costs.wake_cpu_us:.0f} µs"),
-        ("CPU of a silent replica", f"{costs.replica_idle_cpu_us_per_second:.0f} µs each second"),
-        ("memory of a busy node", f"{costs.node_mb:.0f} MB"),
-        ("memory of each replica", f"{costs.replica_kb:.0f} kB"),
-    ]
-    return markdown(("measured", "figure"), rows)
-
-
-def replicas_table(costs: Calibration) -> str:
-    """The rate with which all replicas keep up."""
-    head = ("replicas", "nodes", *(f"{gbit:g} Gbit/s" for gbit in NETWORKS))
-    rows = [
-        (
-            str(replicas),
-            str(nodes),
-            *(
-                _limited(limit(costs.encrypted(), Shape(nodes=nodes, gbit=gbit), replicas))
-                for gbit in NETWORKS
-            ),
-        )
-        for replicas in REPLICAS
-        for nodes in NODES
-    ]
-    return markdown(head, rows)
-
-
-def load_table(costs: Calibration) -> str:
-    """What each of three nodes needs at 10 MB/s."""
-    head, tls = ("node", "in", "out", "core", "memory"), costs.encrypted()
-    works = {"the leader": leader_work(tls, Shape())}
-    for replicas in REPLICAS[1:]:
-        work = serving_work(tls, Shape(), replicas)
-        works[f"a follower with {work.replicas} of {replicas} replicas"] = work
+    model = Model(figures.fitted)
+    ways = [(gbit, tls) for gbit in NETWORKS for tls in (False, True)]
+    head = ["with TLS" if tls else f"{gbit:g} Gbit/s" for gbit, tls in ways]
     rows = []
-    for name, work in works.items():
-        needs = load(tls, work, 10.0)
-        rows.append(
-            (
-                name,
-                f"{needs.in_mb_per_second * 0.008:.2f} Gbit/s",
-                f"{needs.out_mb_per_second * 0.008:.2f} Gbit/s",
-                percent(needs.core_percent),
-                f"{needs.memory_mb:.0f} MB",
-            )
-        )
-    return markdown(head, rows)
+    for each in LOADS:
+        counts = [model.replicas_per_node(replace(each, tls=tls), gbit=gbit) for gbit, tls in ways]
+        rows.append((*_load(each), *map(str, counts)))
+    return markdown(("transactions/s", "MB/s", *head), rows)
 
 
-def trickle_table(costs: Calibration) -> str:
-    """Ten small transactions a second, for the waiting replicas of one node."""
-    head = ("replicas of a node", "first to last replica", "core", "passes a second at most")
-    rows = []
-    for replicas in CROWDS:
-        found = trickle(costs, Shape(nodes=1), replicas, TRICKLE_PER_SECOND)
-        rows.append(
-            (
-                str(replicas),
-                f"{found.spread_ms:.0f} ms" if found.spread_ms >= 1 else "< 1 ms",
-                percent(found.core_percent) if found.core_percent <= 100 else "full",
-                rate(found.passes_per_second),
-            )
-        )
-    return markdown(head, rows)
-
-
-def tiers_table(costs: Calibration) -> str:
-    """The tiers to add after three nodes."""
-    head = ("replicas", "MB/s", *(f"{gbit:g} Gbit/s" for gbit in NETWORKS))
+def highest_table(figures: Calibration) -> str:
+    """The last two steps of each ramp."""
+    head = ("requested", "transactions/s", "MB/s", "leader", "median, p99 in ms", "kept up")
     rows = [
         (
-            str(replicas),
-            f"{each:g}",
-            *(_planned(costs, Shape(gbit=gbit), replicas, each) for gbit in NETWORKS),
+            f"{each.traffic.rate:,.0f}",
+            *_load(each.reached),
+            percent(each.leader_percent),
+            _delay(each),
+            "yes" if each.keeps_up else "no",
         )
-        for replicas in REPLICAS
-        for each in RATES
+        for size in (SMALL, LARGE)
+        for each in [step for step in figures.ramps if step.traffic.size == size][-2:]
     ]
     return markdown(head, rows)
 
 
-def _planned(costs: Calibration, shape: Shape, replicas: int, mb_per_second: float) -> str:
-    found = plan(costs.encrypted(), shape, replicas, mb_per_second)
-    if found is None:
-        return "not possible"
-    return " + ".join(("3 nodes", *(f"{count} relays" for count in found.relays)))
+def checks_table(figures: Calibration) -> str:
+    """Prediction beside measurement, for rows that the model was not fitted to."""
+    model = Model(figures.fitted)
+    head = ("transactions/s", "MB/s", "readers", "leader, %", "follower, %", "writes, MB/s")
+    rows = []
+    for each in figures.checks:
+        pairs = (
+            (model.leader_percent(each.reached), each.leader_percent),
+            (model.follower_percent(each.reached), each.server_percent),
+            (model.written_mb(each.reached), each.written_mb),
+        )
+        cells = [f"{rate(predicted)} ({rate(measured)})" for predicted, measured in pairs]
+        holds = all(abs(predicted - measured) <= measured / 3 for predicted, measured in pairs)
+        verdict = "yes" if holds else "no"
+        rows.append((*_load(each.reached), _readers(each.traffic), *cells, verdict))
+    caption = f"Predicted (and measured) at `{figures.revision}` on {figures.machine}:\n\n"
+    return caption + markdown((*head, "within a third"), rows)
 
 
 def far_table(_: Calibration) -> str:
@@ -221,20 +193,24 @@ def cache_table(_: Calibration) -> str:
 
 
 TABLES: Mapping[str, Callable[[Calibration], str]] = {
-    "calibration": calibration_table,
-    "capacity": capacity_table,
-    "replicas": replicas_table,
+    "live": live_table,
     "load": load_table,
-    "trickle": trickle_table,
-    "tiers": tiers_table,
+    "capacity": capacity_table,
+    "highest": highest_table,
+    "checks": checks_table,
     "far": far_table,
     "cache": cache_table,
 }
 
 
-def filled(page: str, costs: Calibration) -> str:
+def all_tables(figures: Calibration) -> str:
+    """Every table under its name."""
+    return "\n".join(f"{name}:\n\n{table(figures)}" for name, table in TABLES.items())
+
+
+def filled(page: str, figures: Calibration) -> str:
     """The page with new tables; KeyError for an unknown table."""
-    return _PLACE.sub(lambda found: found[1] + TABLES[found[2]](costs) + found[3], page)
+    return _PLACE.sub(lambda found: found[1] + TABLES[found[2]](figures) + found[3], page)
 
 
 def names_in(page: str) -> list[str]:

@@ -27,7 +27,7 @@ from pathlib import Path
 
 from scripts.benchmark.figures import spread
 from scripts.benchmark.large_row import SEMI_SYNC, semi_sync_status, start_waiting, wait_for_relay
-from scripts.benchmark.runs import in_turn, say
+from scripts.benchmark.runs import in_turn, is_in_memory, say
 from scripts.benchmark.tables import aligned
 from scripts.runner import environment
 from tests.support.cluster import KingbusCluster
@@ -152,11 +152,6 @@ def _cell(rates: Sequence[float]) -> str:
     return f"{figure.median:.0f} ({figure.low:.0f} to {figure.high:.0f})"
 
 
-def _is_in_memory(directory: Path) -> bool:
-    words = ["stat", "--file-system", "--format=%T", str(directory)]
-    return subprocess.check_output(words, text=True, timeout=60).strip() in {"tmpfs", "ramfs"}
-
-
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     """Measure, and print the table."""
     parser.add_argument("--turns", type=int, default=3, help="runs of each (%(default)s)")
@@ -168,7 +163,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         parser.error("--turns and --seconds must be at least 1")
     if not parent.is_dir():
         parser.error(f"{parent} is not a directory")
-    if _is_in_memory(parent):
+    if is_in_memory(parent):
         parser.error(f"{parent} is in memory, where syncs are free: give a --directory on a disk")
     if shutil.which("sysbench") is None:
         say("sysbench is not on PATH. On Debian or Ubuntu: apt-get install sysbench")

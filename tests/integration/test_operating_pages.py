@@ -354,7 +354,7 @@ def test_sources(world: World, modern: Installation) -> None:
             "n1:3390,n2:3390,n3:3390": nodes,
         }
         reader.typed("scaling", words)
-        assert "scripts/bench" in reader.next("scaling", "sh")  # that takes twenty minutes
+        assert "scripts/bench" in reader.next("scaling", "sh")  # that takes minutes
         wait_for(
             lambda: relay.status()["executed_gtid_set"] == source.gtid_executed(),
             what="the second tier",

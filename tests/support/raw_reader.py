@@ -331,6 +331,7 @@ def open_dump(
     heartbeat_seconds: float,
     tls: bool = False,
     ends: bool = False,
+    semi_sync: bool = False,
 ) -> socket.socket:
     """A socket on which a dump begins behind `gtid_set`: a replica of its own.
 
@@ -349,6 +350,8 @@ def open_dump(
                 " @master_binlog_checksum = @@global.binlog_checksum,"
                 " @source_binlog_checksum = @@global.binlog_checksum"
             )
+            if semi_sync:
+                cursor.execute("SET @rpl_semi_sync_slave = 1, @rpl_semi_sync_replica = 1")
         encoded = encode_gtid_set(gtid_set)
         server_id = 10_000 + replica.int % 1_000_000
         body = struct.pack("<HIIQI", _NON_BLOCKING * ends, server_id, 0, 4, len(encoded)) + encoded
