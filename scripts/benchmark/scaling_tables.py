@@ -20,7 +20,7 @@ from scripts.benchmark.scaling import (
 
 LOADS = (
     *(Traffic(rate=each) for each in (500, 2000, 5000, 10_000)),
-    *(Traffic(rate=each, size=LARGE) for each in (500, 1000, 2000)),
+    *(Traffic(rate=each, size=LARGE) for each in (500, 1000)),
 )
 NETWORKS = (1.0, 10.0)
 RATES = (1.0, 10.0, 50.0)
