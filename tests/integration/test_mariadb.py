@@ -173,7 +173,8 @@ def test_a_cluster_keeps_its_flavor(
     wait_for(lambda: "flavor stored" in node.output(), what="the flavor to be stored")
     assert node.get("/channels")[0]["flavor"] == "mariadb"
     source.execute("CREATE DATABASE later")
-    cluster.wait_for_gtids(source.gtid_executed(), source)
+    gtids = source.gtid_executed()
+    wait_for(lambda: node.status()["executed_gtid_set"] == gtids, what="the transaction")
     assert "session is over" not in node.output()
     assert "relays a mariadb source" in refused(other, "")
     assert "relays a mariadb source" in (text := refused(other, "mysql"))
