@@ -1,5 +1,6 @@
 """How a procedure reports its progress."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -37,3 +38,9 @@ class Progress:
         if not self.size_applied or seconds < 1:
             return None
         return round(seconds * max(0, self.size - self.size_applied) / self.size_applied)
+
+
+def phase(bar: Update, description: str, total: int) -> Callable[[int], None]:
+    """Begin a phase of the bar; returns what advances it."""
+    bar(description=description, total=total, completed=0)
+    return lambda amount: bar(advance=amount)

@@ -129,7 +129,8 @@ def undo(
         VALUES_ONLY,
     )
     from kingbus.procedures.undo.history import History
-    from kingbus.procedures.undo.runner import Undo, UndoOptions
+    from kingbus.procedures.undo.plans import UndoOptions
+    from kingbus.procedures.undo.runner import Undo
     from kingbus.procedures.undo.session import Session
     from kingbus.security.secrets import Secret
 

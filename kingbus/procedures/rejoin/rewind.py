@@ -22,8 +22,9 @@ from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.plans import UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
-from kingbus.procedures.undo.runner import Undo, UndoOptions
+from kingbus.procedures.undo.runner import Undo
 from kingbus.procedures.undo.session import DUPLICATE, NO_PARENT, Session
 from kingbus.rows.errors import InexactError
 from kingbus.servers.dialect import quoted

@@ -8,7 +8,8 @@
 | `added_columns` | the columns that they have got since |
 | `triggers` | the order that their triggers call for, and what these write |
 | `rights` | the privileges that it needs |
-| `hazards`, `errors` | what forbids an undo |
+| `plans`, `preparation` | its options, and what it reads before it compares rows |
+| `checks`, `hazards`, `errors` | what forbids an undo |
 | `stages`, `table_work` | the SQL for one table, and its execution |
 | `runner`, `reports`, `skipped_rows` | joins all in one transaction; the result |
 """

@@ -1,0 +1,176 @@
+"""Decides whether an undo may go on, and what it warns of."""
+
+from collections.abc import Iterable, Sequence
+from itertools import chain
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.procedures.undo import hazards, rights
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.history import (
+    Found,
+    is_among,
+)
+from kingbus.procedures.undo.plans import Plan, UndoOptions
+from kingbus.procedures.undo.reports import UndoReport, rows_text
+from kingbus.procedures.undo.session import Session
+from kingbus.procedures.undo.table_work import TableWork
+from kingbus.servers.errors import ServerError
+from kingbus.statements.statement import INSERT
+from kingbus.texts import plain
+
+
+class Checks:
+    """The methods raise KingbusError to refuse, and add warnings to the report."""
+
+    def __init__(
+        self, session: Session, options: UndoOptions, report: UndoReport, plan: Plan
+    ) -> None:
+        self._session = session
+        self._options = options
+        self._report = report
+        self._plan = plan
+
+    def check_server(self, found: Sequence[Found], executed: GtidSet) -> None:
+        session = self._session
+        hint = "--target is the server that applications write to"
+        for transaction in found:
+            if not is_among(transaction, executed):
+                raise KingbusError(
+                    f"{session.address} has not executed {transaction['gtid']}", hint=hint
+                )
+        read_only, logs, format_, server_id = session.ask(
+            "SELECT @@read_only, @@log_bin AND @@sql_log_bin, @@binlog_format, @@server_id"
+        )[0]
+        wrong = ""
+        if str(read_only) not in {"0", "OFF"}:
+            wrong = "is read-only"
+        elif not logs:
+            wrong = "writes no binary log, so an undo would not replicate"
+        elif found[-1]["server_id"] != server_id and (sources := session.sources()):
+            wrong = f"is set up as a replica of {sources[0]}, which would keep the mistake"
+        if wrong:
+            raise KingbusError(f"{session.address} {wrong}", hint=hint)
+        if format_ != "ROW":
+            try:
+                session.run("SET SESSION binlog_format = ROW")
+            except ServerError as error:
+                if error.is_denied:
+                    session.require(rights.SET_FORMAT)
+                error.hint = (
+                    f"binlog_format is {format_}, and an undo must set it to ROW for itself"
+                )
+                raise
+
+    def found_hazards(self) -> Iterable[hazards.Hazard]:
+        yield from self._plan.of_ddl
+        unread = (work.logged.unread.items() for work in self._plan.tables)
+        yield from hazards.of_unread(dict(chain.from_iterable(unread)))
+        tables = [work.shape.table for work in self._plan.tables]
+        for work in self._plan.tables:
+            logged = work.logged
+            yield from hazards.of_cascades(work.shape, logged.use.cascading, logged.updated, tables)
+            yield from hazards.of_triggers(work.shape, work.fired)
+
+    def warnings(self) -> Iterable[str]:
+        report = self._report
+        yield from (
+            hazard.text
+            for hazard in self.found_hazards()
+            if hazard.option in self._options.accepted
+        )
+        for work, found in zip(self._plan.tables, report.tables, strict=True):
+            if found.insert and (key := work.logged.rows.reused):
+                yield (
+                    f"deleted rows of {found.table} come back although other rows had their keys "
+                    f"meanwhile, such as {plain(key, 100)}"
+                )
+        if report.differing and report.planned and self._plan.is_disturbed:
+            yield (
+                "rows are skipped, but those that triggers keep, such as sums, are put back whole "
+                "if they have not changed since"
+            )
+        if (
+            self._plan.is_first
+            and not report.planned
+            and any(table.undone for table in report.tables)
+        ):
+            yield "the log shows no undo, so other changes have made rows look as before"
+
+    def judge(self) -> None:
+        report, options = self._report, self._options
+        if self._plan.is_last:
+            self._check_as_left()
+        is_undone = not report.planned and any(
+            work.shape.key and found.undone
+            for work, found in zip(self._plan.tables, report.tables, strict=True)
+        )
+        changed = {found.table for found in report.tables if found.changed}
+        for work in self._plan.tables:
+            work.check(is_proven_undone=is_undone)
+            work.check_parents(changed=changed)
+        report.warnings += self.warnings()
+        against = [h for h in self.found_hazards() if h.option not in options.accepted]
+        if report.differing and not options.skips_changed:
+            text = f"{rows_text(report.differing)} changed since the mistake"
+            if ties := sorted({tie for work in self._plan.tables for tie in work.ties}):
+                text += f", counting those that {' or '.join(ties)}"
+            against.append(hazards.Hazard(text, "--skip-changed", "undoes the other rows"))
+            if any(work.has_hidden_changes for work in self._plan.tables):
+                against.append(hazards.REWRITTEN)
+        _refuse(against)
+        self.permit()
+
+    def judge_added(self, work: TableWork, count: int) -> None:
+        table = work.shape.table
+        if INSERT in work.planned:
+            raise RefusedError(
+                f"rows of {table} would be there twice: triggers make them anew, "
+                "with other keys or values"
+            )
+        self._report.warnings.append(
+            f"triggers add {rows_text(count)} to {table}, and the mistake's are removed there: "
+            "check what is summed from it"
+        )
+
+    def permit(self) -> None:
+        """Refuse before triggers run that must not."""
+        options, warnings = self._options, self._report.warnings
+        found = list(self.found_hazards())
+        _refuse([hazard for hazard in found if hazard.option not in options.accepted])
+        texts = [hazard.text for hazard in found]
+        if doubt := self.doubt_of_rollback():
+            if not options.applies:
+                raise KingbusError(
+                    f"a dry run could leave changes behind: {doubt}",
+                    hint="--apply makes the remaining checks before it commits",
+                )
+            texts.append(f"what triggers write may stay even if the undo is refused: {doubt}")
+        warnings += [text for text in texts if text not in warnings]
+
+    def doubt_of_rollback(self) -> str:
+        assert self._plan.catalogue is not None
+        doubts = (
+            self._plan.catalogue.doubt_of_rollback(work.shape.table, work.fired)
+            for work in self._plan.tables
+            if work.may_write_others
+        )
+        return next(filter(None, doubts), "")
+
+    def _check_as_left(self) -> None:
+        """Nothing came after them, so a row that looks undone is lost, or equals another one."""
+        for work, found in zip(self._plan.tables, self._report.tables, strict=True):
+            if found.undone or found.changed:
+                raise RefusedError(
+                    f"rows of {found.table} are not as these transactions left them"
+                    if work.shape.key
+                    else f"{found.table} has no usable key, and some of these rows equal others"
+                )
+
+
+def _refuse(against: Sequence[hazards.Hazard]) -> None:
+    if against:
+        raise RefusedError(
+            "; ".join(h.text for h in against),
+            hint="; ".join(dict.fromkeys(f"{h.option} {h.does}" for h in against)),
+        )

@@ -1,0 +1,44 @@
+"""What an undo is asked to do, and what its preparation has found."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from kingbus.procedures.selection import Selection
+from kingbus.procedures.undo import hazards
+from kingbus.procedures.undo.shapes import Catalogue
+from kingbus.procedures.undo.table_work import TableWork
+from kingbus.statements.statement import Table
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UndoOptions:
+    """`accepted` has the options of `hazards`; `limit` is for the named rows of each table."""
+
+    selection: Selection
+    applies: bool
+    skips_changed: bool
+    accepted: frozenset[str]
+    limit: int
+    along: Sequence[str] = ()
+    """Statements that are committed together with the undo."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Plan:
+    """`Preparation` fills it. The sizes are bytes of row events: the mistake's own, and all."""
+
+    tables: list[TableWork] = field(default_factory=list)
+    own_size: int = 0
+    size: int = 0
+    is_first: bool = False
+    """The log shows no earlier undo of these transactions."""
+    is_last: bool = False
+    """They are the last ones that the server has executed."""
+    of_ddl: list[hazards.Hazard] = field(default_factory=list)
+    catalogue: Catalogue | None = None
+    is_written_since: Callable[[Table], bool] = lambda _: False
+
+    @property
+    def is_disturbed(self) -> bool:
+        """Whether triggers may change other rows during the undo."""
+        return any(work.may_write_others for work in self.tables)
