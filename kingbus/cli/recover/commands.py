@@ -129,7 +129,7 @@ def plan(
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
     from kingbus.procedures.restore import checks
-    from kingbus.procedures.restore.runner import (
+    from kingbus.procedures.restore.planning import (
         PLAN_SECONDS_MAX,
         backup_fields,
         check_start,
@@ -250,7 +250,8 @@ def run(
     omitted = Omitted(without, without_from, without_to, without_table, without_connection)
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.cli.recover.progress import showing
-    from kingbus.procedures.restore.runner import Recovery, RecoveryOptions
+    from kingbus.procedures.restore.planning import RecoveryOptions
+    from kingbus.procedures.restore.runner import Recovery
 
     options = RecoveryOptions(
         end=end,
@@ -297,7 +298,7 @@ def run(
         str(server.address),
         done,
         recovery,
-        [*filter(None, [behind]), *recovery.warnings],
+        [*filter(None, [behind]), *recovery.verification.warnings],
         options.only,
         copying=copying,
     )
@@ -344,9 +345,13 @@ def _show_result(
     from kingbus.recovery.left_out import is_many, named
     from kingbus.texts import plain
 
-    names = named(recovery.left_out)
-    if not recovery.is_left_out:
-        shown = next(each_gtid(recovery.left_out)) if is_many(recovery.left_out) else names
+    names = named(recovery.planner.left_out)
+    if not recovery.planner.is_left_out:
+        shown = (
+            next(each_gtid(recovery.planner.left_out))
+            if is_many(recovery.planner.left_out)
+            else names
+        )
         warnings.append(
             f"the server had {names} before, and nothing shows whether it was left out or applied. "
             f"See what it changed: kingbus binlog find --gtid '{shown}'"
@@ -355,7 +360,7 @@ def _show_result(
     say(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
     if names and not warnings:
         say(f"without the changes of {names},")
-    elif names and recovery.is_left_out:
+    elif names and recovery.planner.is_left_out:
         say(f"with {names} left out,")
     say(f"which is the state of {done['time'] or 'an unknown time'}; it is no longer a replica.")
     if done["from"]:
@@ -376,10 +381,13 @@ def _show_result(
 
 
 def _show_compared(recovery: "Recovery") -> None:
-    samples = (recovery.at_start, "at the start"), (recovery.at_end, "at the end")
+    samples = (
+        (recovery.verification.at_start, "at the start"),
+        (recovery.verification.at_end, "at the end"),
+    )
     if compared := [f"{sample} {when}" for sample, when in samples if sample.rows]:
         say(f"Compared with the log: {', '.join(compared)}. No other values were compared.")
-    if not recovery.is_compared:
+    if not recovery.verification.is_compared:
         say("This run has not checked that the backup was restored whole.")
         say("That takes a dump of mysqldump or mariadb-dump, named with --backup.")
 

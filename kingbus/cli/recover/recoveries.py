@@ -82,7 +82,12 @@ def begin(
     from kingbus.binlog.gtid import each_gtid
     from kingbus.inputs.addresses import Address
     from kingbus.procedures.restore.checks import own_writes, uncertain
-    from kingbus.procedures.restore.runner import PLAN_SECONDS_MAX, check_start, end_fields, uuid_of
+    from kingbus.procedures.restore.planning import (
+        PLAN_SECONDS_MAX,
+        check_start,
+        end_fields,
+        uuid_of,
+    )
     from kingbus.procedures.restore.scope import check_for_attaching
     from kingbus.procedures.restore.warnings import of_left_out
     from kingbus.recovery.left_out import for_request

@@ -12,5 +12,6 @@
 | `scope`, `selection`, `copy_back` | the tables of `--only`, and how they get to the source |
 | `steps`, `nodes` | the next step, and the node to attach to |
 | `evidence` | what is known of the result |
+| `planning`, `verification` | requests the plan, and compares the server with backup and log |
 | `runner` | performs the steps |
 """

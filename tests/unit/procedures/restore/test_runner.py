@@ -9,7 +9,8 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.restore.backup import BackupState
-from kingbus.procedures.restore.runner import Recovery, RecoveryOptions
+from kingbus.procedures.restore.planning import RecoveryOptions
+from kingbus.procedures.restore.runner import Recovery
 from kingbus.procedures.restore.steps import Step, next_step, passing
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetError, TargetStatus
@@ -153,4 +154,4 @@ def test_a_binary_log_is_deleted_only_on_evidence(
             recovery.run()
     assert server.asked == [RESET] * (outcome == RESET)
     assert outcome == RESET or outcome in ended.value.explain()
-    assert bool(recovery.warnings) is (outcome == RESET and bool(discarded))
+    assert bool(recovery.verification.warnings) is (outcome == RESET and bool(discarded))

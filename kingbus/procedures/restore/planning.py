@@ -1,0 +1,170 @@
+"""Requests the plans of a recovery from the relay, and finds what its server leaves out."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, cast
+
+from kingbus.admin.api.client import AdminClient
+from kingbus.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.restore import (
+    checks,
+)
+from kingbus.procedures.restore.backup import BackupState
+from kingbus.procedures.restore.scope import Scope, checked_scope
+from kingbus.procedures.restore.start import check_holes, holes_in
+from kingbus.procedures.restore.target import Target
+from kingbus.procedures.restore.target_status import TargetStatus
+from kingbus.procedures.undo.history import History
+from kingbus.recovery.left_out import for_request, packed, pieces
+from kingbus.recovery.left_out import named as names_of
+from kingbus.recovery.plan import lacking, text_of
+from kingbus.state.identity import identity_of
+
+PLAN_SECONDS_MAX: Final = 600.0
+"""Long, because the node may have to read a large file of the archive to find the end."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveryOptions:
+    """What to recover. `end` has the API's `before`, `after` or `until`; `left_out` is not applied.
+
+    `backup` is the server's content, if that is named. `addresses` are where the server reaches the
+    relay, by default the members' listeners. With `last_received` the source may have committed
+    more before the end. The server's binary log may be deleted if it has exactly `discarded`.
+    """
+
+    end: BeginRecovery
+    left_out: GtidSet
+    only: Sequence[str] = ()
+    """The patterns of the tables to apply; none for all."""
+    backup: BackupState | None = None
+    discarded: GtidSet | None = None
+    accepts_dependent: bool = False
+    channel: str = ""
+    addresses: Sequence[Address] = ()
+    last_received: bool = False
+
+
+class Planner:
+    """The plans of one run. All methods block."""
+
+    def __init__(self, api: AdminClient, target: Target, options: RecoveryOptions) -> None:
+        self._api = api
+        self._target = target
+        self._options = options
+        self.only = options.only
+        """The run adds the tables that these need."""
+        self.earlier: GtidSet | None = None
+        """What an interrupted run omitted, if that is known."""
+        self.is_left_out = True
+        """False if it is unknown whether the transactions to omit were applied on the server."""
+        self.left_out = options.left_out
+        """Includes what earlier runs left out on this server."""
+
+    def plan(self, fields: PlanRecovery) -> RecoveryPlanData:
+        body: PlanRecovery = {**end_fields(self._options.end), "search": False, **fields}
+        if backup := body.get("backup_gtids"):  # an interrupted run has the holes of a whole job
+            body["backup_gtids"] = packed(backup)
+        if self.only:
+            body.setdefault("only", list(self.only))
+        return self._api.post_recovery_plan(
+            body, channel=self._options.channel, seconds=PLAN_SECONDS_MAX
+        )
+
+    def plan_from(self, status: TargetStatus, start: GtidSet) -> RecoveryPlanData:
+        """The plan for a server that contains `start`, even if an earlier run was interrupted."""
+        requested = self._options.left_out
+        missing = lacking(start, requested)
+        had = requested.subtract(missing)
+        self.is_left_out = checks.is_left_out(
+            {names_of(gtids): self._was_applied(status, gtids) for gtids in pieces(had)}
+        )
+        body: PlanRecovery = {"backup_gtids": text_of(start), "without": for_request(missing)}
+        plan = self.plan(body)
+        noted = noted_at(status, plan)
+        if not (self.is_left_out or checks.is_resumed(status) or noted.contains(had)):
+            checks.check_contained(start, had, GtidSet.parse(plan["end"]))
+        for gtid in pieces(noted.subtract(lacking(start, noted)).subtract(requested)):
+            # The server may have been restored again since, from a backup that has it.
+            applied = self._target.was_applied(gtid, status.executed)
+            if applied is False or (applied is None and self._options.backup is None):
+                had.update(gtid)
+                self.is_left_out &= applied is False
+        self.left_out = requested.union(had)
+        if not self.left_out or not plan["complete"]:
+            return plan
+        more: PlanRecovery = {"left_out": for_request(had)} if had else {}
+        return self.plan({**body, **more, "search": True})
+
+    def scope(self, status: TargetStatus, plan: RecoveryPlanData) -> Scope | None:
+        return checked_scope(
+            self.only,
+            plan,
+            self.plan,
+            left_out=self.left_out,
+            target=self._target,
+            server_uuid=uuid_of(status),
+            channel=self._options.channel,
+        )
+
+    def _was_applied(self, status: TargetStatus, gtid: GtidSet) -> bool | None:
+        """Whether the server, which counts it as executed, applied its changes; None if unknown."""
+        if self.earlier is not None and not (gtid := gtid.subtract(self.earlier)):
+            return False
+        found = self._target.was_applied(gtid, status.executed)
+        return True if found is None and self.earlier is not None else found
+
+
+def check_start(
+    api: AdminClient,
+    target: Target,
+    status: TargetStatus,
+    start: GtidSet,
+    channel: str,
+    *,
+    is_named: bool = False,
+) -> None:
+    """Raise TargetError if holes in its set leave open where a server starts."""
+    if not checks.is_resumed(status):  # otherwise they are what was left out, or is being applied
+        plan_after = partial(_plan_after, api, start, channel)
+        check_holes(target, status, start, History(api, channel), plan_after, is_named=is_named)
+
+
+def holes_of(api: AdminClient, start: GtidSet, channel: str) -> GtidSet:
+    """What a backup's set lacks before its newest transaction."""
+    return holes_in(start, History(api, channel), partial(_plan_after, api, start, channel))[0]
+
+
+def _plan_after(api: AdminClient, start: GtidSet, channel: str, gtid: str) -> RecoveryPlanData:
+    body: PlanRecovery = {"backup_gtids": packed(text_of(start)), "after": gtid, "search": False}
+    return api.post_recovery_plan(body, channel=channel, seconds=PLAN_SECONDS_MAX)
+
+
+def end_fields(end: BeginRecovery) -> PlanRecovery:
+    """What a plan takes of the request that begins a recovery."""
+    return cast("PlanRecovery", {key: value for key, value in end.items() if key != "empties"})
+
+
+def backup_fields(backup: BackupState) -> PlanRecovery:
+    """A backup's content in the API's form."""
+    if backup.gtids is not None:
+        return {"backup_gtids": str(backup.gtids)}
+    return {"backup_file": backup.file, "backup_position": backup.position}
+
+
+def uuid_of(status: TargetStatus) -> str:
+    """What the relay calls the server."""
+    return identity_of(status.server_uuid, status.server_id)
+
+
+def noted_at(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
+    """What the relay knows to be left out at this server."""
+    return GtidSet.parse(plan.get("left_out_at", {}).get(uuid_of(status), ""))
+
+
+def given_up_in(plan: RecoveryPlanData) -> GtidSet:
+    """What the log has before the end, and the plan leaves out. Earlier versions have none."""
+    return GtidSet.parse(plan.get("given_up", ""))

@@ -1,0 +1,201 @@
+"""Compares the server of a recovery with its backup and the log, and collects the warnings."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from kingbus.api_types import RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.procedures.restore import (
+    checks,
+    evidence,
+    mistakes,
+    samples,
+    selection,
+    warnings,
+)
+from kingbus.procedures.restore.backup import BackupState
+from kingbus.procedures.restore.planning import Planner, RecoveryOptions
+from kingbus.procedures.restore.samples import Sample
+from kingbus.procedures.restore.scope import Scope
+from kingbus.procedures.restore.start import check_sample
+from kingbus.procedures.restore.target import Target
+from kingbus.procedures.restore.target_status import TargetError, TargetStatus
+from kingbus.procedures.undo.history import History
+from kingbus.recovery.dependence import STATEMENT
+from kingbus.recovery.plan import lacking
+from kingbus.search.question import transactions
+from kingbus.statements.statement import ALL_TABLES, Table
+
+
+class Verification:
+    """What is known of the data in one run. All methods block; `report` receives messages."""
+
+    def __init__(
+        self,
+        history: History,
+        target: Target,
+        options: RecoveryOptions,
+        planner: Planner,
+        report: Callable[[str], None],
+    ) -> None:
+        self._history = history
+        self._target = target
+        self._options = options
+        self._planner = planner
+        self._report = report
+        self.is_compared = False
+        """Whether the server's rows were counted and compared with its dump."""
+        self.at_start = self.at_end = Sample()
+        """The rows that were compared with the log."""
+        self.warnings: list[str] = []
+        """How the data may differ from that at the end."""
+
+    def warn(self, *texts: str) -> None:
+        """Warn now, while the operator can still stop the command, and again at the end."""
+        for text in texts:
+            self.warnings.append(text)
+            self._report(text)
+
+    def check_holds(
+        self, status: TargetStatus, named: BackupState, backup: GtidSet, *, resets: bool
+    ) -> None:
+        """Raise TargetError unless the server holds the backup, as far as that can be seen."""
+        target, holds_dump = self._target, False
+        tables = target.tables() if named.tables or named.schemas else set()
+        evidence.check_schemas(named.schemas, {table.schema for table in tables}, backup)
+        if named.tables:
+            names = evidence.same_tables(named.tables, tables)
+            evidence.check_tables(named.tables, names, backup)
+            for table, rows in named.tables.items():
+                if rows is not None:
+                    evidence.check_rows(table, rows, target.count_rows(names[table]), backup)
+            for kind, count in named.programs.items():
+                evidence.check_programs(kind, count, target.count_programs(kind), backup)
+            self.is_compared, holds_dump = True, len(names) == len(tables)
+        if not resets:
+            return
+        own = checks.own_writes(status)
+        is_untouched = not holds_dump and target.leave_tables_alone(own, status.executed)
+        if not evidence.may_reset(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
+            self.warn(evidence.check_discarded(status, self._options.discarded))
+        elif evidence.is_older(status, backup) and not holds_dump:
+            self.warn(warnings.of_older(status.executed.subtract(own)))
+
+    def compare_start(
+        self,
+        status: TargetStatus,
+        plan: RecoveryPlanData,
+        scope: Scope | None,
+        *,
+        start: GtidSet,
+        backup: GtidSet,
+    ) -> None:
+        if not start:
+            return
+        sample = self.at_start = self._sample(plan, scope, start)
+        is_resumed = checks.is_resumed(status)
+        # After an interruption, rows may have been repaired by hand as a hint has said.
+        if not (is_resumed or plan.get("left_out_in_backup")):
+            check_sample(sample, status, start, backup)
+        if sample.differ:
+            self.warn(f"before anything was applied, {sample.difference}")
+        elif lacking(backup, start) and not (is_resumed or sample.earlier):
+            self.warn(
+                "the server counts more as executed than its backup has, and no row shows "
+                "whether an earlier run applied that, or the backup was loaded again since"
+            )
+
+    def open_emptied(self, status: TargetStatus, scope: Scope | None, start: GtidSet) -> bool:
+        """Warn of tables whose rows a backup of files lacks; whether opening them was logged.
+
+        Otherwise replication would open a MEMORY table, and the server get a transaction of its
+        own on the way.
+        """
+        in_memory, uncloned = self._target.empty_among(status.in_memory), list[Table]()
+        if checks.knows_its_set(status):  # CLONE came with the same version
+            uncloned = self._target.empty_among(status.uncloned)
+        # A copy of files by another tool names its schemas.
+        is_other = self._options.backup is not None and bool(self._options.backup.schemas)
+        may_be_clone = status.is_clone or (len(uncloned) == len(status.uncloned) and not is_other)
+        for empty, why in (
+            (in_memory, "a MEMORY table is empty when a server starts"),
+            (
+                uncloned if may_be_clone else [],
+                "CLONE copies only the rows of InnoDB tables, and may have made this server",
+            ),
+        ):
+            if start and not self.is_compared:
+                listed = [
+                    each for each in empty if not scope or selection.has(scope.patterns, each)
+                ]
+                self.warn(*warnings.of_emptied(listed, why))
+        if not status.in_memory:
+            return False
+        return bool(checks.own_writes(replace(status, executed=self._target.executed())))
+
+    def check_result(self, plan: RecoveryPlanData, scope: Scope | None, start: GtidSet) -> None:
+        """Check the server once it has reached the end."""
+        self._check_afterwards(plan)
+        if lacking(start, GtidSet.parse(plan["end"])):
+            self._compare_end(plan, scope)
+        self._check_mistake(plan, scope)
+        if start and not self.at_start.rows:
+            self.warnings.append(warnings.UNCOMPARED)
+
+    def _check_afterwards(self, plan: RecoveryPlanData) -> None:
+        """Add the warnings that only the server can show."""
+        try:
+            if changes := plan.get("left_out_tables"):
+                children = evidence.cascading(changes, self._target.setting_keys())
+                self.warnings += warnings.of_foreign_keys(children)
+                indirect = self._target.indirect() if STATEMENT in changes else set()
+                self.warnings += warnings.of_untraced(changes.get(STATEMENT, ()), indirect)
+            self.warnings += warnings.of_prepared(self._target.prepared())
+        except TargetError as error:
+            self.warnings.append(f"prepared XA transactions could not be looked for: {error}")
+
+    def _check_mistake(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+        """Rows show nothing of DDL that the backup has too early."""
+        backup, following = self._options.backup, self._options.end.get("before") or ""
+        self._target.forget_shapes()
+        try:
+            self.warnings += mistakes.warnings(
+                self._history,
+                self._target,
+                following=transactions(following),
+                left_out=self._planner.left_out,
+                has_backup=bool(plan["from"]),
+                wanted=lambda table: scope is None or selection.has(scope.patterns, table),
+            )
+            if backup is not None and backup.may_be_ahead:
+                first = mistakes.first_of(
+                    self._history, self._planner.left_out.union(transactions(following))
+                )
+                self.warnings += warnings.of_unlocked(backup, (first[0] if first else plan)["time"])
+        except KingbusError as error:
+            self.warnings.append(f"the mistake could not be compared with the server: {error}")
+
+    def _sample(self, plan: RecoveryPlanData, scope: Scope | None, at: GtidSet) -> Sample:
+        """Tables that lack what is left out differ from the source's on purpose."""
+        has_left_out = lacking(at, self._planner.left_out) != self._planner.left_out
+        changes = plan.get("left_out_tables", {}).values() if has_left_out else ()
+        spared = {name.casefold() for names in changes for name in names}
+
+        def is_wanted(table: Table) -> bool:
+            names = (table, Table(table.schema, ALL_TABLES), Table(ALL_TABLES, ALL_TABLES))
+            is_listed = scope is None or selection.has(scope.patterns, table)
+            return is_listed and spared.isdisjoint(str(name).casefold() for name in names)
+
+        self._target.forget_shapes()
+        try:
+            return samples.compare(self._history, self._target, plan, at, is_wanted)
+        except KingbusError as error:
+            self.warn(f"the server's rows could not be compared with the log: {error}")
+            return Sample()
+
+    def _compare_end(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+        """The first rows after the end are usually the mistake's, which a backup may have had."""
+        self.at_end = self._sample(plan, scope, GtidSet.parse(plan["end"]))
+        if self.at_end.differ:
+            self.warnings.append(f"at the end, {self.at_end.difference}")
