@@ -44,6 +44,7 @@ class ArchiveData(TypedDict):
     error: str
     errors: int
     damaged: list[str]
+    unreadable: NotRequired[str | None]
     recoverable_until: NotRequired[str | None]
     recoverable_gtid_set: NotRequired[str]
 

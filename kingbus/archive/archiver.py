@@ -132,6 +132,15 @@ class Archiver:
         failures = self._failures.items()
         return next((text for what, text in failures if what in self._lacking_key), "")
 
+    @property
+    def unreadable(self) -> str:
+        """Why this node cannot read all entries of the archive; empty if it can."""
+        catalogue = self._catalogue
+        reasons = (self._not_read, *catalogue.locked.values(), *catalogue.damaged.values())
+        if reason := next(filter(None, reasons), self.key_error):
+            return str(reason)
+        return "the first reading has not finished" if catalogue.read_at is None else ""
+
     def behind(self) -> list[FileRow]:
         """Closed files that are held and not archived, oldest first; none that was cut."""
         closed = [row for row in self._log.state.files if row.closed and not row.cut_position]

@@ -74,9 +74,8 @@ class Catalogue:
                 continue
             if key in locked and locked[key].key_id in missing_keys:
                 continue  # one entry shows whether a key is back
-            read = partial(self.store.get, key, 0, ENTRY_BYTES_MAX)
             try:
-                found.append((key, read_twice(read, partial(ArchivedFile.decode, key=key))))
+                found.append((key, self.read_entry(key)))
             except DamagedError as error:
                 found.append((key, error))
             except FormerKeyError as error:
@@ -84,6 +83,11 @@ class Catalogue:
                 found.append((key, error.with_traceback(None)))
         entered = {file.row.ordinal for _, file in found if isinstance(file, ArchivedFile)}
         return found + self._load_pieces(entered.union(self._files))
+
+    def read_entry(self, key: str) -> ArchivedFile:
+        """An entry as the store has it now. Raises DamagedError and StoreError."""
+        read = partial(self.store.get, key, 0, ENTRY_BYTES_MAX)
+        return read_twice(read, partial(ArchivedFile.decode, key=key))
 
     def _load_pieces(self, entered: Collection[int]) -> list[Found]:
         """Find files in pieces, starting at the first file without an entry."""

@@ -15,6 +15,7 @@ from kingbus.archive.archived_file import FILES, ArchivedFile
 from kingbus.archive.backup_lists import BACKUPS, newest_list
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import ArchiveKeyError, DamagedError, StoreError
+from kingbus.archive.file_notes import contents_in
 from kingbus.archive.store import Store
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
@@ -129,6 +130,13 @@ class FileCheck:
         size, expected = catalogue.store.size(self.file.key), sum(self.file.chunks)
         if size != expected:
             raise DamagedError(f"{self.file.key} has {size} bytes, not {expected}")
+        entry = catalogue.read_entry(self.file.entry_key)  # a node may have read it long ago
+        if (entry.sha256, entry.crcs) != (self.file.sha256, self.file.crcs):
+            raise DamagedError(f"{self.file.entry_key} no longer has the checksums of its file")
+        if entry.notes and contents_in(entry.notes) is None:
+            raise DamagedError(
+                "the notes in its entry are damaged, which only slows searches: the file is intact"
+            )
 
 
 def is_changed(catalogue: Catalogue, file: ArchivedFile) -> bool:

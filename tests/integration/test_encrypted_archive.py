@@ -120,6 +120,8 @@ def test_a_lost_former_key_costs_only_its_own_files(world: World, modern: Instal
     assert readable in node.command("binlog", "find", "--gtid", late).stdout
     done = node.command("binlog", "find", "--gtid", early)
     assert done.returncode and f"{readable} is the oldest" in done.stderr
+    done = node.command("archive", "list")
+    assert done.returncode == 1 and old.key_id in done.stderr and readable in done.stdout
 
     source.execute("FLUSH BINARY LOGS")
     wait_archived(cluster, 2)

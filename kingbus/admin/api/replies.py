@@ -627,6 +627,7 @@ class ArchiveData(Data):
     """This node's view of the archive; only the leader knows failed attempts.
 
     `backup_after_gap` names a registered backup that needs none of the missing files.
+    `unreadable` says why the list of files may be incomplete.
     """
 
     target: str
@@ -642,6 +643,7 @@ class ArchiveData(Data):
     error: str
     errors: int
     damaged: list[str]
+    unreadable: str | None = None
     recoverable_until: str | None
     recoverable_gtid_set: str
 

@@ -349,6 +349,7 @@ def archive_status(archive: "Archiver") -> replies.ArchiveData:
         error=status.error,
         errors=status.errors,
         damaged=list(status.damaged),
+        unreadable=archive.unreadable or None,
         recoverable_until=end["recoverable_until"],
         recoverable_gtid_set=end["recoverable_gtid_set"] or "",
     )

@@ -48,10 +48,12 @@ def status(
 def list_files(
     admin: Admin = DEFAULT_ADMIN_URL, token_file: TokenFile = None, as_json: Json = False
 ) -> None:
-    """List the files in the archive."""
+    """List the files in the archive; exit 1 if some cannot be read."""
     with client(admin, token_file) as api:
-        files = api.get_archive_files()
+        archive, files = api.get_archive(), api.get_archive_files()
     show_json(files) if as_json else show_table(files, _COLUMNS)
+    if archive is not None and (reason := archive.get("unreadable")):
+        raise KingbusError(f"this node cannot read the whole archive: {reason}")
 
 
 _Source = Annotated[
@@ -173,7 +175,7 @@ class ArchiveDamagedError(KingbusError):
     """Something is missing or damaged in an archive."""
 
     hint = (
-        "delete a damaged file's object and entry; if the log still has the file, it is archived "
+        "if the log still has a damaged file, move its object and entry away, and it is archived "
         "again"
     )
 

@@ -102,15 +102,16 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
         name = stored_as.removesuffix(SUFFIXES["zstd"])
         if name not in files or not files[name].row.closed:
             contents[name] = stored_as, _object(store, key)
+    locked = next(iter(catalogue.locked.values()), None)
     if unknown := [name for name in names if name not in contents]:
-        raise ArchiveError(f"{store.shown} has no file {unknown[0]}")
+        raise locked or ArchiveError(f"{store.shown} has no file {unknown[0]}")
     faults: list[str] = []
     if not names:
         faults += catalogue.damaged.values()
         chain = chain_faults(catalogue.files(), {file.key for file in files.values()})
         faults += [f"{each.file}: {each.problem}" for each in chain]
     if not contents and not faults:
-        raise ArchiveError(f"{store.shown} has no archived file")
+        raise locked or ArchiveError(f"{store.shown} has no archived file")
     for name in dict.fromkeys(names or contents):
         try:
             say(str(_write(directory, *contents[name])))
@@ -120,6 +121,8 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
         complain(fault)
     if faults:
         raise DamagedError(f"the archive is damaged: {faults[0]}")
+    if locked and not names:
+        raise locked
 
 
 def _file(store: Store, file: ArchivedFile) -> Iterator[bytes]:

@@ -94,6 +94,7 @@ def archive_fields(archive: Data) -> dict[str, object]:
         "Missing": counted(missing, "file") if missing else None,
         "Backup after the gap": archive.get("backup_after_gap"),
         "Damaged": archive.get("damaged"),
+        "Not read completely": archive.get("unreadable"),
         "Oldest file": archive["oldest"],
         "Newest file": archive["newest"],
         "Last archived": archive["last_success"],

@@ -621,7 +621,7 @@ class FakeArchive:
         self._status = status
         self.until = until
         self.error = error
-        self.key_error = ""
+        self.key_error = self.unreadable = ""
         self.gtids = GtidSet.parse(gtids)
 
     def recoverable(self) -> tuple[float | None, GtidSet]:

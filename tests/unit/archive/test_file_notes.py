@@ -5,6 +5,7 @@ import json
 import pytest
 
 from kingbus.archive.archived_file import CATALOGUE, FILES
+from kingbus.cli.archive.verify import ArchiveInStore, verified
 from kingbus.search.whole_log import whole_log
 from kingbus.statements.statement import Table
 from tests.support import changes
@@ -53,9 +54,13 @@ async def test_only_files_that_can_match_are_fetched(is_noted: bool, size: int) 
 @pytest.mark.parametrize("notes", [None, "not base64!", "AAAA"])
 async def test_a_file_without_usable_notes_is_read(notes: str | None) -> None:
     node = await archive_of(is_noted=True)
+    assert not verified(read_before := ArchiveInStore(node.store))["faults"]
     for key in node.store.names(CATALOGUE):
         fields = json.loads(node.store.objects[key])
         del fields["notes"]
         node.store.objects[key] = json.dumps(fields | ({"notes": notes} if notes else {})).encode()
     again = ArchivedNode(node.node, store=node.store)
     assert await searched(again, tables=(Table("shop", "users"),)) == ([30, 50], [1, 2, 3, 4])
+    for archive in (read_before, ArchiveInStore(node.store)):
+        problems = [fault["problem"] for fault in verified(archive)["faults"]]
+        assert ["notes" in each for each in problems] == ([True] * 4 if notes else [])
