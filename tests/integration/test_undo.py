@@ -381,6 +381,28 @@ def triggers_that_keep_copies(shop: Shop) -> None:
     shop.undo(shop.mistake("UPDATE t SET b = 1"), "--run-triggers", refused="there twice")
 
 
+def online_schema_changes(shop: Shop) -> None:
+    shop.run("CREATE TABLE o (id INT KEY, n INT); INSERT o VALUES (1, 1), (2, 2), (3, 3)")
+    before = shop.run("SELECT * FROM o")
+    for shadow in ("_o_new", "by_hand", "_o_gho"):
+        shop.run(f"CREATE TABLE {shadow} LIKE o; ALTER TABLE {shadow} ADD UNIQUE u (n)")
+        write = f"REPLACE INTO {shadow} VALUES (NEW.id, NEW.n)"
+        remove = f"DELETE IGNORE FROM {shadow} WHERE id <=> OLD.id"
+        if shadow != "_o_gho":
+            for kind, body in ("INSERT", write), ("UPDATE", write), ("DELETE", remove):
+                shop.run(f"CREATE TRIGGER on_{kind} AFTER {kind} ON o FOR EACH ROW {body}")
+        gtid = shop.mistake("UPDATE o SET n = -n WHERE id > 1")
+        chunk = shop.mistake(f"INSERT IGNORE {shadow} SELECT * FROM o")
+        shop.undo(gtid, "--run-triggers", refused="new unique key (n)")
+        shop.run(f"ALTER TABLE {shadow} DROP KEY u")
+        shop.undo(chunk, "--apply", refused="online schema change of shop.o")
+        shop.undo(gtid, chunk, "--run-triggers", "--apply")
+        if shadow == "_o_gho":
+            shop.run("UPDATE _o_gho JOIN o USING (id) SET _o_gho.n = o.n")
+        shop.run(f"RENAME TABLE o TO _o_old, {shadow} TO o; DROP TABLE _o_old")
+        assert shop.run("SELECT * FROM o") == before
+
+
 def triggers_that_write_elsewhere(shop: Shop) -> None:
     shop.run(
         "CREATE TABLE pay (id INT KEY, at TIMESTAMP NULL, n INT);"
@@ -614,6 +636,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             lists_of_partitions,
             triggers_that_keep_copies,
             triggers_that_write_elsewhere,
+            online_schema_changes,
             rows_that_a_cascade_has_moved,
             children_of_a_row_with_anothers_key,
             a_row_and_its_successor,

@@ -7,6 +7,7 @@
 | `shapes` | the server's tables |
 | `added_columns` | the columns that they have got since |
 | `triggers` | the order that their triggers call for, and what these write |
+| `shadow_tables` | the copies that online schema changes make of them |
 | `rights` | the privileges that it needs |
 | `plans`, `preparation` | its options, and what it reads before it compares rows |
 | `checks`, `hazards`, `errors` | what forbids an undo |

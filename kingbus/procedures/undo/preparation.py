@@ -28,6 +28,7 @@ from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.session import Session
+from kingbus.procedures.undo.shadow_tables import ShadowTables
 from kingbus.procedures.undo.shapes import Catalogue, Shape
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.rows.definitions import Definition
@@ -65,6 +66,7 @@ class Preparation:
         self._check_rows(found, mistake)
         # Read before the search for DDL, and again under lock, so that no change slips between.
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
+        report.warnings += ShadowTables(mistake, catalogue, session.ask).leave_out({})
         shapes = self._shapes(catalogue, list(mistake.uses))
         journals = triggers.journals(shapes, mistake.uses)
         report.warnings += [

@@ -39,6 +39,9 @@ class Trigger:
         """Likewise whether it inserts there."""
         return self._names_after(r"(INSERT|REPLACE)\s+((IGNORE|INTO)\s+)*", table)
 
+    def updates(self, table: Table) -> bool:
+        return self._names_after(r"UPDATE\s+(IGNORE\s+)?", table)
+
     def removes_from(self, table: Table) -> bool:
         return self._names_after(r"(DELETE\b[^;]*?\bFROM|REPLACE(\s+INTO)?)\s+", table)
 
@@ -129,7 +132,7 @@ class Catalogue:
             key=unique.get(key_index, ()),
             key_index=key_index,
             unique=tuple(unique.values()),
-            triggers=self._triggers(table),
+            triggers=self.triggers(table),
             shows_triggers=self.grants.allow("TRIGGER", table),
             parents=tuple(key for key in self.foreign_keys if key.child == table),
             children=tuple(key for key in self.foreign_keys if key.parent == table),
@@ -169,7 +172,7 @@ class Catalogue:
         for table in listed:
             if not self.grants.allow("TRIGGER", table):
                 return f"whose triggers this user cannot see without TRIGGER ON {in_sql(table)}"
-            for trigger in self._triggers(table):
+            for trigger in self.triggers(table):
                 if trigger.may_write:
                     return f"whose trigger {trigger.name} may change other tables"
         return ""
@@ -194,7 +197,7 @@ class Catalogue:
             at, fired = ahead.pop()
             if not self.grants.allow("TRIGGER", at):
                 return f"this user cannot see the triggers of {at} without TRIGGER ON {in_sql(at)}"
-            for trigger in self._triggers(at):
+            for trigger in self.triggers(at):
                 if trigger.kind not in fired or not trigger.may_write:
                     continue
                 used = tables_used(trigger.body, at.schema)
@@ -253,7 +256,7 @@ class Catalogue:
             tables |= more
         return tuple(key for key in self.foreign_keys if key.parent in tables)
 
-    def _triggers(self, table: Table) -> tuple[Trigger, ...]:
+    def triggers(self, table: Table) -> tuple[Trigger, ...]:
         found = self._ask(
             "SELECT trigger_name, event_manipulation, action_statement, sql_mode LIKE '%%ORACLE%%'"
             " FROM information_schema.triggers"

@@ -9,6 +9,7 @@ No session can switch triggers off, so an undo corrects what they do to the mist
 | sets something else in an updated row | deletes and inserts it, if no trigger on those may write |
 | keeps a copy or a sum elsewhere | changes its table first, then what still differs in the other |
 | adds opposite lines to a ledger | leaves the ledger out, and warns |
+| fills the shadow of an online schema change | leaves that out: see `shadow_tables` |
 | orphans a row, sets something else in a key, or makes copies under new keys | refuses |
 """
 
@@ -19,6 +20,7 @@ from typing import Final
 from kingbus.procedures.undo.log.mistakes import Use
 from kingbus.procedures.undo.shapes import Shape, Trigger
 from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 
 _OPPOSITE: Final = {INSERT: DELETE, UPDATE: UPDATE, DELETE: INSERT}
@@ -58,6 +60,38 @@ def journals(shapes: Sequence[Shape], uses: Mapping[Table, Use]) -> set[Table]:
         return uses[table].kinds == {INSERT} and bool(opposites) and opposites <= adding
 
     return set(filter(is_journal, (shape.table for shape in shapes)))
+
+
+def copies(table: Table, own: Sequence[Trigger], known: Iterable[Table]) -> set[Table]:
+    """The tables in which a table's triggers repeat its changes row by row.
+
+    A body that does not tell all of its tables is searched for the `known` ones.
+    """
+
+    def is_copy(other: Table) -> bool:
+        inserting, updating, deleting = (
+            [each for each in own if each.kind == kind and each.may_write_to(other)]
+            for kind in (INSERT, UPDATE, DELETE)
+        )
+        appends = any(
+            each.adds_to(other)
+            and not (each.removes_from(other) or each.updates(other))
+            and not _OVERWRITES.search(each.body)
+            for each in updating
+        )
+        return (
+            any(each.adds_to(other) for each in inserting)
+            and bool(updating and not appends)
+            and not any(each.adds_to(other) or each.updates(other) for each in deleting)
+        )
+
+    return {
+        other
+        for each in own
+        if each.kind == DELETE
+        for other in tables_used(each.body, table.schema) or known
+        if other != table and each.removes_from(other) and is_copy(other)
+    }
 
 
 def endangered(keys: Iterable[ForeignKey], fired: Sequence[Trigger]) -> list[ForeignKey]:

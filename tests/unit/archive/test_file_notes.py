@@ -54,7 +54,8 @@ async def test_only_files_that_can_match_are_fetched(is_noted: bool, size: int) 
 @pytest.mark.parametrize("notes", [None, "not base64!", "AAAA"])
 async def test_a_file_without_usable_notes_is_read(notes: str | None) -> None:
     node = await archive_of(is_noted=True)
-    assert not verified(read_before := ArchiveInStore(node.store))["faults"]
+    read_before = ArchiveInStore(node.store)
+    assert not verified(read_before)["faults"]
     for key in node.store.names(CATALOGUE):
         fields = json.loads(node.store.objects[key])
         del fields["notes"]

@@ -1,0 +1,153 @@
+"""Keeps an undo out of the shadow table that an online schema change fills and then swaps in.
+
+Triggers or a reader of the binary log repeat every change there, so they repeat the undo too.
+Undoing the shadow's own row events would remove rows that the copy has passed for good.
+"""
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.procedures.undo import triggers
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.shapes import Ask, Catalogue, in_sql
+from kingbus.rows.layout import ROW_EVENTS
+from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
+
+_NAME: Final = re.compile(r"(_+.+)_(?:new|gho|ghc)|lhmn(_.+)")
+"""Of pt-online-schema-change, which adds underscores until it is free, gh-ost, and LHM."""
+_PROGRESS: Final = "_ghc"
+
+
+class ShadowTables:
+    """The shadows of a mistake's tables, and those among its tables. Raises RefusedError."""
+
+    def __init__(self, mistake: Mistake, catalogue: Catalogue, ask: Ask) -> None:
+        self._mistake = mistake
+        self._uses = mistake.uses
+        self._catalogue = catalogue
+        schemas = tuple({table.schema for table in self._uses})
+
+        def listed(query: str) -> set[Table]:
+            return {Table(schema, name) for schema, name in ask(query, (schemas,))}
+
+        self._present = listed(
+            "SELECT table_schema, table_name FROM information_schema.tables"
+            " WHERE table_schema IN %s"
+        )
+        self._with_triggers = listed(
+            "SELECT event_object_schema, event_object_table FROM information_schema.triggers"
+            " WHERE event_object_schema IN %s AND event_manipulation = 'DELETE'"
+        )
+
+    def leave_out(self, former: Mapping[Table, Table]) -> list[str]:
+        """Take them out of the mistake, and return warnings.
+
+        `former` has the shadows that were swapped in or dropped since, each with its table.
+        """
+        shadows = {**dict(self._by_triggers()), **dict(self._by_name()), **former}
+        for shadow, table in shadows.items():
+            self._check_unique_keys(shadow, table)
+        left = {shadow: shadows[shadow] for shadow in self._uses if shadow in shadows}
+        if len(left) == len(self._uses):
+            shadow, table = left.popitem()
+            raise RefusedError(
+                f"these transactions only fill {shadow} for an online schema change of {table}",
+                hint=f"name the transactions that have changed {table} itself",
+            )
+        for shadow in left:
+            del self._uses[shadow]
+        self._check_hidden_triggers()
+        return [
+            f"{shadow} is left out of the undo, since it only follows the changes of {table}"
+            for shadow, table in left.items()
+        ]
+
+    def _by_name(self) -> Iterator[tuple[Table, Table]]:
+        known = self._present | self._uses.keys()
+        for shadow in known:
+            found = _NAME.fullmatch(shadow.name)
+            name = (found[1] or found[2]) if found else ""
+            while name.startswith("_"):
+                name = name[1:]
+                if (table := Table(shadow.schema, name)) in known:
+                    if not self._is_namesake(shadow, table):
+                        yield shadow, table
+                    break
+
+    def _is_namesake(self, shadow: Table, table: Table) -> bool:
+        """Whether the application writes to both: a transaction did, and there is no trigger."""
+        return (
+            {shadow, table} <= self._present
+            and table not in self._with_triggers
+            and self._catalogue.grants.allow("TRIGGER", table)
+            and self._are_changed_together(shadow, table)
+        )
+
+    def _by_triggers(self) -> Iterator[tuple[Table, Table]]:
+        """A copy may be a permanent one with columns of its own, so it is undone if it can be."""
+        for table in self._with_triggers:
+            own = self._catalogue.triggers(table)
+            for copy in triggers.copies(table, own, self._uses):
+                if overwrites := any(t.kind == UPDATE and t.adds_to(copy) for t in own):
+                    self._check_unique_keys(copy, table)
+                apart = self._kinds_apart(copy, table)
+                if apart == {INSERT} or (overwrites and UPDATE in self._kinds(table)):
+                    if apart - {INSERT}:
+                        raise RefusedError(
+                            f"{copy} was changed both directly and by the triggers of {table}",
+                            hint="undo these transactions separately, the newest first",
+                        )
+                    yield copy, table
+
+    def _kinds(self, table: Table) -> set[str]:
+        return self._uses[table].kinds if table in self._uses else set()
+
+    def _gtids(self, table: Table) -> set[str]:
+        return set(self._uses[table].gtids) if table in self._uses else set()
+
+    def _are_changed_together(self, one: Table, other: Table) -> bool:
+        return not self._gtids(one).isdisjoint(self._gtids(other))
+
+    def _kinds_apart(self, copy: Table, table: Table) -> set[str]:
+        """How transactions have changed the copy without changing its table."""
+        if self._gtids(copy) <= self._gtids(table):
+            return set()
+        turns = {run.turn for run in self._mistake.runs(table)} if table in self._uses else set()
+        apart = (run for run in self._mistake.runs(copy) if run.turn not in turns)
+        return {ROW_EVENTS[event[EVENT_TYPE_AT]] for run in apart for event in run.events}
+
+    def _check_unique_keys(self, shadow: Table, table: Table) -> None:
+        """The tools write with REPLACE and INSERT IGNORE, which drop duplicates silently."""
+        if not self._kinds(table) & {DELETE, UPDATE} or shadow.name.endswith(_PROGRESS):
+            return
+        if not {shadow, table} <= self._present:
+            return
+        old, new = map(self._catalogue.any_shape, (table, shadow))
+        for key in new.unique:
+            if not any(set(unique) <= set(key) for unique in old.unique):
+                raise RefusedError(
+                    f"{table} is being copied to {shadow}, whose new unique key "
+                    f"({', '.join(key)}) could silently drop rows after an undo",
+                    hint="repeat the command when the schema change has finished, or when you "
+                    f"have stopped it and removed its triggers and {shadow}",
+                )
+
+    def _check_hidden_triggers(self) -> None:
+        """Without the triggers, a table with like columns that has got rows may be a shadow."""
+        tables = [table for table in self._uses if table in self._present]
+        for table in tables:
+            if UPDATE not in self._kinds(table) or self._catalogue.grants.allow("TRIGGER", table):
+                continue
+            columns = {column.name for column in self._catalogue.columns(table)}
+            for other in tables:
+                if other == table or INSERT not in self._kinds(other):
+                    continue
+                shared = columns.intersection(c.name for c in self._catalogue.columns(other))
+                if 2 * len(shared) >= len(columns) and self._are_changed_together(other, table):
+                    raise RefusedError(
+                        f"this user cannot see whether triggers copy {table} to {other}",
+                        hint=f"that takes GRANT TRIGGER ON {in_sql(table)}",
+                    )
