@@ -1,0 +1,227 @@
+"""What a statement does to the columns and rows of its table, as far as its text tells."""
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus.statements.column_specs import ColumnSpec, clause_keys, read_column, take_charset
+from kingbus.statements.parser import Effect, Parser
+from kingbus.statements.reader import (
+    UTF8,
+    Dialect,
+    RefusedStatementError,
+    StatementReader,
+    dialects,
+    unreadable,
+)
+from kingbus.statements.statement import Statement, Table
+
+UNREADABLE: Final = "kingbus cannot read it"
+_CONVERTS: Final = "it converts the character set of all text columns"
+
+_CONSTRAINTS: Final = frozenset({"CONSTRAINT", "PRIMARY", "UNIQUE", "FOREIGN", "CHECK"})
+_NO_COLUMNS: Final = _CONSTRAINTS | {"INDEX", "KEY", "FULLTEXT", "SPATIAL", "PARTITION"}
+_NO_COLUMN_PAIRS: Final = frozenset(
+    {("PERIOD", "FOR"), ("SYSTEM", "VERSIONING"), ("VECTOR", "INDEX"), ("VECTOR", "KEY")}
+)
+_ENGINES: Final = frozenset({b"INNODB", b"MYISAM", b"ARIA", b"ROCKSDB", b"TOKUDB"})
+_OF_PARTITIONS: Final = frozenset({"ANALYZE", "CHECK", "OPTIMIZE", "REBUILD", "COALESCE"})
+_HARMLESS: Final = frozenset(
+    {"ALGORITHM", "LOCK", "FORCE", "ENABLE", "DISABLE", "WITH", "WITHOUT", "PARTITION", "REMOVE"}
+    | {"COMMENT", "ENGINE", "AUTO_INCREMENT", "ROW_FORMAT", "KEY_BLOCK_SIZE", "TABLESPACE"}
+    | {"DEFAULT", "CHARACTER", "CHAR", "CHARSET", "COLLATE", "COMPRESSION", "ENCRYPTION"}
+    | {"STATS_AUTO_RECALC", "STATS_PERSISTENT", "STATS_SAMPLE_PAGES", "AUTOEXTEND_SIZE"}
+    | {"AVG_ROW_LENGTH", "MAX_ROWS", "MIN_ROWS", "PACK_KEYS", "CHECKSUM", "DELAY_KEY_WRITE"}
+    | {"ENCRYPTED", "ENCRYPTION_KEY_ID", "PAGE_COMPRESSED", "PAGE_COMPRESSION_LEVEL"}
+    | {"PAGE_CHECKSUM", "TRANSACTIONAL", "ENGINE_ATTRIBUTE", "SECONDARY_ENGINE", "UPGRADE"}
+)
+"""The first words of options and clauses that leave all columns and rows as they are."""
+
+
+@dataclass(frozen=True, slots=True)
+class ColumnChange:
+    """`old` is empty for an added column, and `new` for a dropped one."""
+
+    old: str
+    new: str
+    spec: ColumnSpec | None = None
+    is_conditional: bool = False
+    """MariaDB logs IF EXISTS and IF NOT EXISTS whether or not they applied."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Alteration:
+    """A CREATE TABLE adds all of its columns, unless it has a `model` or a query."""
+
+    doubt: str = ""
+    """Why rows may not have come through unchanged. New types are judged by `rows.column_map`."""
+    columns: list[ColumnChange] = field(default_factory=list)
+    adds_constraint: bool = False
+    """Whether other rows could have made it fail: a unique or foreign key, or a check."""
+    changes_key: bool = False
+    """Whether it adds or drops the primary key."""
+    reorganizes: bool = False
+    """It gives partitions other lists, which drops the rows that fit none."""
+    charset: str = ""
+    """The table's new default."""
+    model: Table | None = None
+    """The table after LIKE."""
+
+    @property
+    def hides_columns(self) -> bool:
+        """Whether it may change columns that it does not name."""
+        return self.doubt in {UNREADABLE, _CONVERTS}
+
+
+def alteration_of(statement: Statement) -> Alteration:
+    """Read a statement that has its text."""
+    verb = statement.verb
+    if statement.is_unreadable:
+        return Alteration(doubt=UNREADABLE)
+    if statement.object == "TABLE" and verb in {"CREATE", "ALTER"}:
+        data = statement.text.encode(errors="replace")
+        try:
+            found, *others = (
+                _Clauses(StatementReader(data, statement.schema, dialect)).read()
+                for dialect in dialects(data, Dialect(sql_mode=statement.sql_mode, charset=UTF8))
+            )
+        except RefusedStatementError:
+            return Alteration(doubt=UNREADABLE)
+        return found if all(each == found for each in others) else Alteration(doubt=UNREADABLE)
+    if statement.effect in {Effect.EMPTIES, Effect.ALTERS} and verb != "RENAME":
+        return Alteration(doubt="it may remove rows" if verb == "REPAIR" else "it removes all rows")
+    return Alteration(
+        adds_constraint="UNIQUE" in statement.options,
+        changes_key=statement.object == "INDEX" and "`PRIMARY`" in statement.text.upper(),
+    )
+
+
+class _Clauses:
+    def __init__(self, reader: StatementReader) -> None:
+        self._reader = reader
+        self._found = Alteration()
+        self._defaults: set[str] = set()
+
+    def read(self) -> Alteration:
+        reader, found, head = self._reader, self._found, Parser(self._reader)
+        if head.effect() is Effect.UNREADABLE or not head.names:
+            raise unreadable()
+        reader.index = head.names[0].end
+        if head.verb == "CREATE":
+            self._creation()
+            found.doubt = "it removes all rows" if "REPLACE" in head.options else ""
+            return found
+        reader.skip_wait()
+        while reader.has_more:
+            self._clause()
+            list(clause_keys(reader))
+            if reader.has_more:
+                reader.expect(",")
+        for change in found.columns:
+            if change.spec and change.new.lower() in self._defaults:
+                change.spec.default = None
+        if "IGNORE" in head.options and (found.adds_constraint or found.columns):
+            found.doubt = "IGNORE deletes or changes the rows that do not fit"
+        return found
+
+    def _creation(self) -> None:
+        reader = self._reader
+        if reader.take("LIKE") or reader.take_all("(", "LIKE"):
+            name = reader.name()
+            self._found.model = Table(name.db, name.table)
+        elif reader.key() == "(" and reader.key(1) not in {"SELECT", "WITH", "("}:
+            self._add()
+            start = reader.index
+            self._options()
+            reader.index = start
+            while reader.has_more:
+                if reader.advance() in {"SELECT", "TABLE"}:
+                    self._found.columns.clear()
+
+    def _clause(self) -> None:
+        reader, found = self._reader, self._found
+        if reader.key(1) == "PARTITION" and reader.key() not in {"ADD", "FORCE"}:
+            self._partitions()
+        elif reader.key() in _HARMLESS:
+            self._options()
+        elif reader.take("ADD"):
+            self._add()
+        elif verb := reader.take("DROP", "MODIFY", "CHANGE"):
+            self._change(verb)
+        elif reader.take_all("RENAME", "COLUMN"):
+            is_conditional, old = reader.condition(), reader.identifier()
+            reader.expect("TO")
+            found.columns.append(ColumnChange(old, reader.identifier(), None, is_conditional))
+        elif reader.take("ALTER"):
+            found.adds_constraint |= reader.key() in _CONSTRAINTS
+            reader.take("COLUMN")
+            reader.condition()
+            self._defaults.add(reader.identifier().lower())
+        elif reader.take_all("CONVERT", "TO"):
+            found.doubt = _CONVERTS
+        elif reader.take("ORDER"):
+            reader.finish()
+        elif not reader.take("RENAME"):
+            found.doubt = f"{reader.key() or 'a clause'} may change rows"
+
+    def _partitions(self) -> None:
+        reader = self._reader
+        if (verb := reader.advance()) == "REORGANIZE":
+            while reader.has_more:  # new ranges must cover the old ones, but new lists need not
+                self._found.reorganizes |= reader.advance() == "IN"
+        elif verb not in _OF_PARTITIONS:
+            self._found.doubt = f"{verb} PARTITION removes or replaces rows"
+        reader.finish()
+
+    def _options(self) -> None:
+        reader, found = self._reader, self._found
+        for key in clause_keys(reader):
+            found.charset = take_charset(reader, key) or found.charset
+            if key == "ENGINE":
+                reader.take("=")
+                reader.advance()
+                engine = reader.text(reader.index - 1, reader.index).strip(b"`'\"")
+                if engine.upper() not in _ENGINES:
+                    found.doubt = "the new engine may not keep rows"
+            elif key in {"VERSIONING", "UNION", "SEQUENCE"}:
+                found.doubt = f"{key} may change rows"
+
+    def _takes_other(self) -> bool:
+        """Take the next element unless it is a column."""
+        reader = self._reader
+        if reader.key() not in _NO_COLUMNS and (
+            (reader.key(), reader.key(1)) not in _NO_COLUMN_PAIRS
+        ):
+            return False
+        if reader.key() == "SYSTEM":
+            self._found.doubt = "it changes system versioning"
+        self._found.changes_key |= "PRIMARY" in list(clause_keys(reader))
+        return True
+
+    def _add(self) -> None:
+        reader = self._reader
+        reader.take("COLUMN")
+        is_conditional, is_list = reader.condition(), reader.take("(")
+        while True:
+            self._found.adds_constraint |= reader.key() in _CONSTRAINTS
+            if not self._takes_other():
+                spec = self._column()
+                self._found.columns.append(ColumnChange("", spec.name, spec, is_conditional))
+            if not is_list or reader.advance() != ",":
+                return
+
+    def _change(self, verb: str) -> None:
+        reader = self._reader
+        if verb == "DROP" and self._takes_other():
+            return
+        reader.take("COLUMN")
+        is_conditional = reader.condition()
+        old = "" if verb == "MODIFY" else reader.name().table
+        spec = None if verb == "DROP" else self._column()
+        new = spec.name if spec else ""
+        self._found.columns.append(ColumnChange(old or new, new, spec, is_conditional))
+
+    def _column(self) -> ColumnSpec:
+        spec = read_column(self._reader)
+        self._found.adds_constraint |= bool(spec.constraints)
+        self._found.changes_key |= "PRIMARY" in spec.constraints
+        return spec

@@ -1,0 +1,161 @@
+"""Reads the definition of one column in a CREATE TABLE or an ALTER TABLE."""
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, StatementReader
+
+_SYNONYMS: Final = {
+    **dict.fromkeys(("bool", "boolean", "int1"), "tinyint"),
+    **dict.fromkeys(("int3", "middleint"), "mediumint"),
+    **dict.fromkeys(("integer", "int4"), "int"),
+    **dict.fromkeys(("int8", "serial"), "bigint"),
+    **dict.fromkeys(("dec", "numeric", "fixed"), "decimal"),
+    **dict.fromkeys(("real", "float8"), "double"),
+    **dict.fromkeys(("character", "nchar"), "char"),
+    "int2": "smallint",
+    "float4": "float",
+    "nvarchar": "varchar",
+}
+_CONSTANT: Final = re.compile(
+    r"(?i)NULL|TRUE|FALSE|[-+]? ?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|0[xb][\da-f]+|[xb]'[\da-f]*'"
+)
+_PREFIXES: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4")
+_ESCAPES: Final = dict(zip("0bnrtZ%_", [*"\0\b\n\r\t\x1a", r"\%", r"\_"], strict=True))
+_PLAIN: Final = re.compile(r"[\w .,:/@+-]*", re.ASCII)
+
+
+@dataclass(slots=True, kw_only=True)
+class ColumnSpec:
+    """A column as a statement defines it. `type` is a word as in `information_schema`."""
+
+    name: str
+    type: str
+    sizes: list[int] = field(default_factory=list)
+    members: list[str | None] = field(default_factory=list)
+    """Of an ENUM or a SET; None for one that is not written as a string."""
+    is_unsigned: bool = False
+    is_nullable: bool | None = None
+    charset: str = ""
+    """Empty for the table's."""
+    default: str | None = ""
+    """A constant in SQL; empty without a default, and None for one that is computed."""
+    is_generated: bool = False
+    is_numbered: bool = False
+    """AUTO_INCREMENT."""
+    constraints: set[str] = field(default_factory=set)
+    """Of PRIMARY, UNIQUE, CHECK and REFERENCES."""
+    after: str | None = None
+    """The column that it is put after; empty for FIRST."""
+
+
+def clause_keys(reader: StatementReader) -> Iterator[str]:
+    """Take the rest of a list's element, and yield its keys outside of parentheses."""
+    while reader.has_more and reader.key() not in {",", ")"}:
+        if (key := reader.advance()) == "(":
+            reader.skip_past(")")
+        else:
+            yield key
+
+
+def read_column(reader: StatementReader) -> ColumnSpec:
+    """Take a name and its definition. Raises RefusedStatementError."""
+    spec = _read_type(reader, reader.name().table)
+    for key in clause_keys(reader):
+        match key:
+            case "UNSIGNED" | "ZEROFILL":
+                spec.is_unsigned = True
+            case "NULL" if reader.key(-2) != "SET":
+                spec.is_nullable = reader.key(-2) != "NOT"
+            case "DEFAULT" if reader.key(-2) != "SET":
+                spec.default = _take_constant(reader)
+            case "AS":
+                spec.is_generated = True
+            case "AUTO_INCREMENT" | "SERIAL":
+                spec.is_numbered = True
+            case "PRIMARY" | "KEY" | "UNIQUE" | "CHECK" | "REFERENCES":
+                spec.constraints.add("PRIMARY" if key == "KEY" else key)
+                if key == "REFERENCES":
+                    reader.name()
+                reader.take("KEY")
+            case "FIRST" | "AFTER":
+                spec.after = reader.identifier() if key == "AFTER" else ""
+            case _:
+                spec.charset = take_charset(reader, key) or spec.charset
+    return spec
+
+
+def take_charset(reader: StatementReader, key: str) -> str:
+    """Take the character set that this word introduces; empty if it introduces none."""
+    if key in {"CHARSET", "COLLATE"} or (key in {"CHARACTER", "CHAR"} and reader.take("SET")):
+        reader.take("=")
+        name = (_take_string(reader) or reader.identifier()).lower().partition("_")[0]
+        return {"utf8": "utf8mb3", "uca1400": "", "default": ""}.get(name, name)
+    return {"ASCII": "latin1", "UNICODE": "ucs2", "BYTE": "binary"}.get(key, "")
+
+
+def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
+    is_national = bool(reader.take("NATIONAL"))
+    word = reader.advance().lower()
+    spec = ColumnSpec(name=name, type=_SYNONYMS.get(word, word))
+    spec.is_unsigned = spec.is_numbered = word == "serial"
+    if is_national or word in {"nchar", "nvarchar"}:
+        spec.charset = "utf8mb3"
+    if word == "long":
+        spec.type = "mediumblob" if reader.take("VARBINARY") else "mediumtext"
+    elif reader.take("VARYING", "VARCHAR", "PRECISION") and spec.type == "char":
+        spec.type = "varchar"
+    has_more = bool(reader.take("("))
+    while has_more:
+        if reader.key().isdecimal():
+            spec.sizes.append(int(reader.advance()))
+        else:
+            member = _take_string(reader)
+            spec.members.append(member and member.rstrip(" "))
+        list(clause_keys(reader))
+        has_more = reader.advance() == ","
+    return spec
+
+
+def _next_text(reader: StatementReader) -> str:
+    if not reader.has_more:
+        return ""
+    return reader.text(reader.index, reader.index + 1).decode(errors="replace")
+
+
+def _take_string(reader: StatementReader) -> str | None:
+    """Take strings that stand side by side, which make one."""
+    parts = []
+    while (text := _next_text(reader)).startswith(("'", '"')):
+        reader.advance()
+        pattern = f"{text[0]}({text[0]})"
+        if not reader.dialect.sql_mode & NO_BACKSLASH_ESCAPES:
+            pattern += r"|\\([\s\S])"
+        parts.append(re.sub(pattern, lambda it: it[1] or _ESCAPES.get(it[2]) or it[2], text[1:-1]))
+    return "".join(parts) if parts else None
+
+
+def _take_constant(reader: StatementReader) -> str | None:
+    """Take a default. The result means the same in any character set and `sql_mode`."""
+    if reader.take("("):
+        is_name = _next_text(reader).startswith('"')  # with ANSI_QUOTES
+        inner = None if is_name or reader.key() == "(" else _take_constant(reader)
+        is_all = reader.key() == ")"
+        reader.skip_past(")")
+        return inner if is_all else None
+    start = reader.index
+    reader.take(*_PREFIXES)
+    if (text := _take_string(reader)) is not None:
+        if "\ufffd" in text:
+            return None
+        return f"'{text}'" if _PLAIN.fullmatch(text) else f"_utf8mb4 X'{text.encode().hex()}'"
+    reader.index = start
+    reader.take("-", "+")
+    if reader.key() != "(" and reader.advance() in {"X", "B"}:
+        _take_string(reader)
+    text = reader.text(start, reader.index).decode(errors="replace")
+    if not _CONSTANT.fullmatch(text):
+        return None
+    return text.upper() if text.isalpha() else text

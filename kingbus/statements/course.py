@@ -1,0 +1,147 @@
+"""What happened to one table, and to each of its columns, between two points of the log."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+
+from kingbus.statements.alterations import Alteration, ColumnChange, alteration_of
+from kingbus.statements.column_specs import ColumnSpec
+from kingbus.statements.statement import Statement, Table
+from kingbus.texts import plain
+
+
+@dataclass(frozen=True)
+class Step:
+    """A statement in a history. `point` is the one before it."""
+
+    point: int
+    label: str
+    statement: Statement
+
+    def __str__(self) -> str:
+        return ": ".join(filter(None, (self.label, plain(self.statement.text, 120))))
+
+    @cached_property
+    def alteration(self) -> Alteration:
+        return alteration_of(self.statement)
+
+    def doubt(self, reason: str) -> str:
+        """The text to follow the table's name."""
+        how = "may have been" if self.statement.is_unreadable else "was"
+        return f"{how} altered since, by {self} ({reason})"
+
+
+@dataclass(slots=True, eq=False)
+class Lineage:
+    """One column. `old` is empty if it was added, and `new` if it was dropped."""
+
+    old: str
+    new: str
+    specs: list[tuple[Step, ColumnSpec]] = field(default_factory=list)
+    displaced_by: Step | None = None
+    """The step that moved or dropped it."""
+
+
+def lineages(
+    steps: Iterable[Step], names: Sequence[str] | None = None, guesses: Iterable[bool] = ()
+) -> list[Lineage]:
+    """Follow columns through these steps. The result is in the table's order, dropped ones last.
+
+    Without the `names` at the start, it has only the columns that the steps change, in no order.
+    Then `guesses` say which of the conditions applied that nothing decides; by default all did.
+    """
+    columns, dropped = [Lineage(name, name) for name in names or ()], list[Lineage]()
+    seen, guess = set[str](), iter(guesses)
+    for step in steps:
+        # All clauses of a statement refer to the names before it.
+        before = {each.new.lower(): each for each in columns}
+        placed: list[tuple[Lineage, str | None]] = []
+        for change in _applied(step, before, seen if names is None else None, guess):
+            column = before.get(change.old.lower()) or next(
+                (each for each, _ in placed if each.new.lower() == change.old.lower()), None
+            )
+            if column is None:
+                columns.append(column := Lineage(change.old, change.new))
+            column.new = change.new
+            if change.spec:
+                column.specs.append((step, change.spec))
+            after = change.spec.after if change.spec else None
+            if after is not None or not change.new:
+                column.displaced_by = step
+            if after is not None or not change.old:
+                placed.append((column, after))
+            seen |= {change.old.lower(), change.new.lower()}
+        for column, after in placed:
+            columns.remove(column)
+            places = {"": 0} | {it.new.lower(): at for at, it in enumerate(columns, 1) if it.new}
+            end = len(columns)
+            columns.insert(end if after is None else places.get(after.lower(), end), column)
+        dropped += [each for each in columns if not each.new]
+        columns = [each for each in columns if each.new]
+    return columns + dropped
+
+
+def _applied(
+    step: Step, before: Mapping[str, Lineage], seen: set[str] | None, guess: Iterator[bool]
+) -> Iterator[ColumnChange]:
+    for change in step.alteration.columns:
+        name = (change.old or change.new).lower()
+        if not change.is_conditional:
+            yield change
+        elif seen is None or name in seen:
+            if (name in before) == bool(change.old):
+                yield change
+        elif next(guess, True):
+            yield change
+
+
+def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
+    """The columns that these steps define, with their last names."""
+    charsets, charset = {}, ""
+    for step in steps:
+        charset = charsets[step.point] = step.alteration.charset or charset
+    return [
+        replace(spec, name=column.new, charset=spec.charset or charsets[step.point])
+        for column in lineages(steps, () if is_whole else None)
+        for step, spec in column.specs[-1:]
+        if column.new
+    ]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Course:
+    """`table` is its name at the end, and None if it was dropped."""
+
+    table: Table | None
+    names: tuple[Table, ...] = ()
+    shadows: tuple[Table, ...] = ()
+    """The copies of online schema changes that took its place. Their steps count as its own."""
+    steps: tuple[Step, ...] = ()
+    doubts: tuple[str, ...] = ()
+    """Each is a text to follow the table's name."""
+    assumed: tuple[str, ...] = ()
+    """Warnings."""
+    needs_earlier: bool = False
+    """Whether statements from before the history's start might settle something."""
+    former: tuple[ColumnSpec, ...] | None = None
+    """All columns at the start, if the history has the CREATE TABLE."""
+    known: Mapping[str, ColumnSpec] = field(default_factory=dict)
+    """The columns at the start that any statement defines, by their names in lower case."""
+
+    @property
+    def changes_columns(self) -> bool:
+        return any(step.alteration.columns for step in self.steps)
+
+    @property
+    def keeps_places(self) -> bool:
+        """Whether all columns certainly have the numbers that they had at the start."""
+        return not any(each.displaced_by for each in lineages(self.steps))
+
+    def column(self, name: str) -> str | None:
+        """A column's name at the end; None if it was dropped."""
+        found = (each.new for each in lineages(self.steps) if each.old.lower() == name.lower())
+        return next(found, name) or None
+
+    def columns(self, names: Sequence[str]) -> list[str]:
+        """The names of all columns at the end, from those at the start."""
+        return [each.new for each in lineages(self.steps, names) if each.new]

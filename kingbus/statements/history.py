@@ -1,0 +1,313 @@
+"""Follows tables through the logged DDL: renames, alterations and online schema changes.
+
+A point is the number of statements that a history had at some moment. A table that no statement
+creates is taken to have been there from the start.
+"""
+
+import re
+from bisect import bisect_right
+from collections import defaultdict
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus.statements.column_specs import ColumnSpec
+from kingbus.statements.course import Course, Step, lineages, specs_after
+from kingbus.statements.parser import Effect
+from kingbus.statements.statement import Statement, Table, read_statement
+
+_NAME_CHARS_MAX: Final = 64
+_MIRROR: Final = re.compile(
+    r"(?is)\bAFTER\s+INSERT\s+ON\b.*?\b((?:REPLACE|INSERT)\s[^(]+)(?:\(([^)]*)\)\s*VALUES\s*)?"
+    r"\(((?:\s*NEW\.(?:`[^`]+`|\w+)\s*,?)+)\)"
+)
+"""A trigger that copies each new row unchanged."""
+
+
+@dataclass(eq=False)
+class _Life:
+    """One stored table, from its creation until it is dropped."""
+
+    names: list[tuple[int, Table | None]] = field(default_factory=list)
+    """Each from that point on."""
+    steps: list[Step] = field(default_factory=list)
+    created: Step | None = None
+    model: "_Life | None" = None
+    mirrors: "list[_Life]" = field(default_factory=list)
+    successor: "tuple[Step, _Life] | None" = None
+    """The swap of an online schema change, and the copy that it put in this table's place."""
+    predecessor: "tuple[Step, _Life] | None" = None
+    rivals: "list[tuple[Step, _Life]]" = field(default_factory=list)
+    """The other tables that were renamed to a name that this one had left."""
+
+    def name_at(self, point: int) -> Table | None:
+        return next((name for start, name in reversed(self.names) if start <= point), None)
+
+    def between(self, since: int, until: int) -> list[Step]:
+        return [step for step in self.steps if since <= step.point < until]
+
+
+def is_shadow_name(shadow: Table, table: Table) -> bool:
+    """Whether pt-online-schema-change, gh-ost, Spirit or LHM names its copy of a table so."""
+    forms = [f"_{table.name}_gho", f"lhmn_{table.name}"]
+    forms += [f"{'_' * count}{table.name}_new" for count in range(1, 11)]
+    return shadow.schema == table.schema and any(
+        shadow.name == form[:_NAME_CHARS_MAX] for form in forms
+    )
+
+
+class TableHistory:
+    """Takes all DDL of a stretch of the log, in order."""
+
+    def __init__(self, *, ignores_case: bool = False) -> None:
+        self.now = 0
+        self._ignores_case = ignores_case
+        self._holders: dict[Table, list[tuple[int, _Life | None]]] = {}
+        self._unreadable: list[Step] = []
+        self._dropped_schemas: dict[str, list[Step]] = defaultdict(list)
+
+    # -- statements -------------------------------------------------------------------------
+
+    def add(self, statement: Statement, label: str = "") -> None:
+        """`label` names the statement in messages, such as by its GTID."""
+        step = Step(self.now, label, statement)
+        self.now += 1
+        if statement.is_unreadable:
+            self._unreadable.append(step)
+        elif statement.effect is not Effect.WRITES and "TEMPORARY" not in statement.options:
+            for table in statement.tables if not statement.renames else ():
+                self._change(self._key(table), step)
+            # Of several RENAME clauses in an ALTER TABLE, the last one counts.
+            for old, new in statement.renames[-1 if statement.verb == "ALTER" else 0 :]:
+                pair = self._key(Table(old.db, old.table)), self._key(Table(new.db, new.table))
+                self._rename(*pair, step)
+
+    def _change(self, table: Table, step: Step) -> None:
+        statement = step.statement
+        if statement.object == "DATABASE":
+            for each in [each for each in self._holders if each.schema == table.schema]:
+                self._drop(each, step)
+            self._dropped_schemas[table.schema].append(step)
+        elif statement.verb == "DROP" and statement.object in {"TABLE", "SEQUENCE"}:
+            self._drop(table, step)
+        elif (statement.verb, statement.object) == ("CREATE", "TABLE"):
+            self._create(table, step)
+        else:
+            life = self._existing(table, step)
+            life.steps.append(step)
+            if statement.object == "TRIGGER" and (found := _MIRROR.search(statement.text)):
+                columns, values = (
+                    re.sub(r"new\.|[`\s]", "", (found[number] or found[3]).lower())
+                    for number in (2, 3)
+                )
+                copies = read_statement(found[1], table.schema).tables if columns == values else ()
+                life.mirrors += [self._existing(self._key(each), step) for each in copies]
+
+    def _create(self, table: Table, step: Step) -> None:
+        if "EXISTS" in step.statement.options and self._holder(table, self.now):
+            return
+        if table in self._holders or "REPLACE" in step.statement.options:
+            self._drop(table, step)
+        life = _Life(created=step)
+        if "LIKE" in step.statement.text.upper() and (model := step.alteration.model):
+            life.model = self._existing(self._key(model), step)
+        self._name(life, table, self.now)
+
+    def _drop(self, table: Table, step: Step) -> None:
+        if life := self._holder(table, step.point):
+            life.steps.append(step)
+            life.names.append((step.point + 1, None))
+            self._holders[table].append((step.point + 1, None))
+
+    def _rename(self, old: Table, new: Table, step: Step) -> None:
+        if "EXISTS" in step.statement.options and not self._holder(old, self.now):
+            return
+        life = self._existing(old, step)
+        if not life.steps or life.steps[-1] is not step:
+            life.steps.append(step)
+        last = next((each for _, each in reversed(self._holders.get(new, ())) if each), life)
+        self._holders[old].append((self.now, None))
+        self._name(life, new, self.now)
+        if last is life:
+            return
+        is_copy = is_shadow_name(old, new) or life in last.mirrors
+        if is_copy and not (last.successor or life.successor or life.predecessor):
+            last.successor, life.predecessor = (step, life), (step, last)
+        else:
+            last.rivals.append((step, life))
+
+    def _key(self, table: Table) -> Table:
+        return Table(table.schema.lower(), table.name.lower()) if self._ignores_case else table
+
+    def _name(self, life: _Life, table: Table, point: int) -> _Life:
+        life.names.append((point, table))
+        self._holders.setdefault(table, []).append((point, life))
+        return life
+
+    def _holder(self, table: Table, point: int) -> _Life | None:
+        if table not in self._holders:
+            self._name(_Life(), table, 0)
+            for step in self._dropped_schemas.get(table.schema, ()):
+                self._drop(table, step)
+        holders = self._holders[table]
+        count = bisect_right(holders, point, key=lambda each: each[0])
+        return holders[count - 1][1] if count else None
+
+    def _existing(self, table: Table, step: Step) -> _Life:
+        """The table that a statement names, even if its creation was not logged."""
+        life = self._holder(table, self.now)
+        return life or self._name(_Life(), table, min(self._holders[table][-1][0], step.point + 1))
+
+    # -- questions --------------------------------------------------------------------------
+
+    def _asked(self, table: Table, point: int) -> _Life | None:
+        """Like `_holder`, but a question must not make a table exist for later statements."""
+        table = self._key(table)
+        is_known = table in self._holders
+        life = self._holder(table, point)
+        if not is_known:
+            del self._holders[table]
+        return life
+
+    def name_at(self, table: Table, at: int, point: int) -> Table | None:
+        """What the table with this name at `at` is called at an earlier or later point."""
+        life = self._asked(table, at)
+        while life and life.successor and at <= life.successor[0].point < point:
+            life = life.successor[1]
+        while life and life.predecessor and point <= life.predecessor[0].point < at:
+            life = life.predecessor[1]
+        return life.name_at(point) if life else None
+
+    def names(self, table: Table) -> set[Table]:
+        """All names of the tables that ever had this name, but those of copies."""
+        return {name for name, _, _ in self.spans(table)} | {self._key(table)}
+
+    def spans(self, table: Table) -> list[tuple[Table, int, int | None]]:
+        """The same, each with its first point and the point at which it no longer applied."""
+        lives = [life for _, life in self._holders.get(self._key(table), ()) if life]
+        found: list[tuple[Table, int, int | None]] = []
+        for life in lives:
+            links = [each[1] for each in (life.successor, life.predecessor) if each]
+            lives += [each for each in links if each not in lives]
+            names = [each for each in life.names if self._is_in_service(life, each[0])]
+            for start, name in names:
+                end = next((point for point, _ in life.names if point > start), None)
+                if name and name == life.name_at(start):
+                    found.append((name, start, end))
+        return found
+
+    @staticmethod
+    def _is_in_service(life: _Life, point: int) -> bool:
+        if life.predecessor and point <= life.predecessor[0].point:
+            return False
+        if not life.successor:
+            return True
+        swap, copy = life.successor
+        name = copy.name_at(swap.point + 1)
+        return any(point <= start <= swap.point and each == name for start, each in life.names)
+
+    def shadows(self, table: Table, at: int) -> set[Table]:
+        """The copies that online schema changes of a table have at this point."""
+        life, table = self._asked(table, at), self._key(table)
+        copies = [self._holder(each, at) for each in self._holders if is_shadow_name(each, table)]
+        copies += life.mirrors if life else ()
+        return {name for each in copies if each and (name := each.name_at(at))}
+
+    def follow(self, table: Table, since: int, until: int | None = None) -> Course:
+        """What became of the table that had this name at `since`."""
+        until = self.now if until is None else until
+        life = self._asked(table, since) or self._unlogged(self._key(table), since)
+        specs, is_whole = self._specs(life, since)
+        steps = [each for each in self._unreadable if since <= each.point < until]
+        names, shadows, doubts = [life.name_at(since)], list[Table | None](), list[str]()
+        start, lacks_copy = since, False
+        while life.successor and start <= life.successor[0].point < until:
+            swap, copy = life.successor
+            own = life.between(start, swap.point)
+            steps += [each for each in own if life.name_at(each.point + 1)]
+            names += [life.name_at(each.point) for each in own]
+            shadows.append(copy.name_at(swap.point))
+            if not is_whole and copy.created and not lineages(steps):
+                specs, is_whole = max(
+                    (specs, is_whole), self._specs(copy, copy.created.point + 1), key=lambda x: x[1]
+                )
+            if reason := self._doubt_of_swap(life, copy, swap):
+                doubts.append(swap.doubt(reason))
+            lacks_copy |= copy.created is None
+            steps += [it for it in copy.between(0, swap.point + 1) if _is_definition(it)]
+            life, start = copy, swap.point + 1
+        own = life.between(start, until)
+        steps += own
+        names += [life.name_at(point) for point in (start, *(each.point + 1 for each in own))]
+        doubts += [each.doubt(each.alteration.doubt) for each in steps if each.alteration.doubt]
+        if not doubts and not life.name_at(until):
+            doubts.append(own[-1].doubt("it replaces the table"))
+        assumed = []
+        for step, rival in life.rivals:
+            if not start <= step.point < until or life.name_at(until) == life.name_at(start):
+                continue
+            if rival.model is life or (life.predecessor and life.predecessor[1] is rival):
+                doubts.append(step.doubt("a table that may be a copy of it took its name"))
+            lacks_copy |= rival.created is None
+            assumed.append(f"{table} is now {life.name_at(until)}; {step} gave its name to another")
+        hides = any(it.old and (it.specs or it.displaced_by) for it in lineages(steps))
+        return Course(
+            table=life.name_at(until),
+            names=tuple(dict.fromkeys(filter(None, names))),
+            shadows=tuple(dict.fromkeys(filter(None, shadows))),
+            steps=tuple(steps),
+            doubts=tuple(doubts),
+            assumed=tuple(assumed),
+            needs_earlier=lacks_copy or (hides and not is_whole),
+            former=tuple(specs) if is_whole else None,
+            known={each.name.lower(): each for each in specs},
+        )
+
+    def _unlogged(self, table: Table, since: int) -> _Life:
+        """A table that the caller has seen although the statements say that there was none."""
+        life = _Life(names=[(since, table)])
+        for point, other in self._holders.get(table, ()):
+            if point > since and other:
+                life.names.append((point, None))
+                life.steps += other.between(point - 1, point) or filter(None, [other.created])
+                break
+        return life if life.steps else _Life(names=[(since, table)])
+
+    def _specs(self, life: _Life, point: int) -> tuple[list[ColumnSpec], bool]:
+        """The columns that earlier statements define, and whether these are all, in order."""
+        steps, end = life.between(0, point), point
+        while life.created and life.model:
+            end, life = life.created.point, life.model
+            steps = life.between(0, end) + steps
+        is_whole = bool(life.created and life.created.alteration.columns)
+        steps = [life.created, *steps] if life.created else steps
+        blind = [it.point for it in (*self._unreadable, *steps) if it.alteration.hides_columns]
+        last = max((each for each in blind if each < point), default=-1)
+        seen = [each for each in steps if each.point > last]
+        is_whole &= len(seen) == len(steps)
+        return specs_after(seen, is_whole=is_whole), is_whole
+
+    def _doubt_of_swap(self, life: _Life, copy: _Life, swap: Step) -> str:
+        """Why the copy may differ from the table by more than its ALTER TABLE says."""
+        shadow, table = copy.name_at(swap.point), copy.name_at(swap.point + 1)
+        if copy.created is None or not shadow or not table:
+            return f"the log does not show how {shadow} was created"
+        born = copy.created.point
+        if lineages(life.between(born, swap.point)):
+            return "its columns changed while it was copied"
+        if copy.model is not life:
+            (own, is_whole), (copied, _) = self._specs(life, born), self._specs(copy, born + 1)
+            is_same = [it.name.lower() for it in own] == [it.name.lower() for it in copied]
+            if not (is_same if is_whole else is_shadow_name(shadow, table)):
+                return f"{shadow} was not created like it"
+        # The tools copy by name, and know only of the renames by CHANGE.
+        columns = lineages(copy.between(0, swap.point))
+        left = {each.old.lower() for each in columns if each.old}
+        for each in columns:
+            is_renamed = each.new and each.new.lower() != each.old.lower()
+            if is_renamed and (each.new.lower() in left or not each.specs):
+                return f"the log does not show what was copied into column {each.new}"
+        return ""
+
+
+def _is_definition(step: Step) -> bool:
+    return step.statement.effect is not Effect.EMPTIES
