@@ -18,7 +18,7 @@ from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR,
 FIXED_BINARY: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
 """MariaDB's types that are logged as BINARY of this length."""
 
-_BLOBS: Final = {
+BLOBS: Final = {
     size + kind: prefix
     for prefix, size in enumerate(("tiny", "", "medium", "long"), 1)
     for kind in ("blob", "text")
@@ -27,7 +27,7 @@ _SHAPES: Final = (
     "geometry point linestring polygon multipoint multilinestring multipolygon"
     " geometrycollection geomcollection"
 )
-_LOGGED_AS: Final[dict[str, tuple[int, ...]]] = {
+LOGGED_AS: Final[dict[str, tuple[int, ...]]] = {
     "tinyint": (FIELD_TYPE.TINY,),
     "smallint": (FIELD_TYPE.SHORT,),
     "mediumint": (FIELD_TYPE.INT24,),
@@ -48,7 +48,7 @@ _LOGGED_AS: Final[dict[str, tuple[int, ...]]] = {
     "vector": (VECTOR, FIELD_TYPE.VARCHAR),
     **dict.fromkeys(("char", "binary", *FIXED_BINARY), (FIELD_TYPE.STRING,)),
     **dict.fromkeys(("varchar", "varbinary"), (FIELD_TYPE.VARCHAR, VARCHAR_COMPRESSED)),
-    **dict.fromkeys(_BLOBS, (FIELD_TYPE.BLOB, BLOB_COMPRESSED)),
+    **dict.fromkeys(BLOBS, (FIELD_TYPE.BLOB, BLOB_COMPRESSED)),
     **dict.fromkeys(_SHAPES.split(), (FIELD_TYPE.GEOMETRY,)),
 }
 _MEMBER: Final = re.compile(r"'((?:[^']|'')*)'")
@@ -68,19 +68,20 @@ def check_agreement(table: MappedTable, defined: Sequence[Definition]) -> None:
         )
     for column, now in zip(table.columns, visible, strict=False):
         # SQL shows and compares YEAR(2) without the century that it stores.
-        if now.type not in _LOGGED_AS or now.declared == "year(2)":
+        if now.type not in LOGGED_AS or now.declared == "year(2)":
             raise InexactError(
                 f"column {now.name} of {name} has the type {now.declared},"
                 " whose values cannot be written back exactly"
             )
-        if difference := _difference(column, now):
+        if difference := difference_of(column, now):
             raise AlteredError(f"{name} was altered: column {now.name} {difference}")
 
 
-def _difference(column: Column, now: Definition) -> str:
+def difference_of(column: Column, now: Definition) -> str:
+    """How a logged column differs from a definition of a supported type; empty if it does not."""
     if column.is_named and column.name.lower() != now.name.lower():
         return f"stands where {column.name} was"
-    if column.type not in _LOGGED_AS[now.type]:
+    if column.type not in LOGGED_AS[now.type]:
         return f"had another type than {now.type}"
     if column.collation is not None and column.collation not in now.collations:
         return f"had another character set than {now.charset}"
@@ -90,7 +91,7 @@ def _difference(column: Column, now: Definition) -> str:
         return "was unsigned" if column.is_unsigned else "was signed"
     if column.is_nullable != now.is_nullable:
         return "allowed NULL" if column.is_nullable else "did not allow NULL"
-    return "" if _has_same_members(column, now) else "had other members"
+    return "" if has_same_members(column, now) else "had other members"
 
 
 def _has_same_size(column: Column, now: Definition) -> bool:
@@ -108,10 +109,10 @@ def _has_same_size(column: Column, now: Definition) -> bool:
             return column.char_bytes == FIXED_BINARY.get(now.type, now.octets)
     if now.type in {"varchar", "varbinary"}:
         return column.metadata - (column.type == VARCHAR_COMPRESSED) == now.octets
-    return _BLOBS.get(now.type, low) == low
+    return BLOBS.get(now.type, low) == low
 
 
-def _has_same_members(column: Column, now: Definition) -> bool:
+def has_same_members(column: Column, now: Definition) -> bool:
     """Members added at the end leave the numbers of the others as they were."""
     members = [
         _ESCAPE.sub(lambda found: _ESCAPED[found[0]], each)

@@ -1,0 +1,140 @@
+"""A column's former types, from a table map or a statement, and whether a type holds another."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from pymysqlreplication.constants import FIELD_TYPE
+
+from kingbus.binlog import charsets
+from kingbus.rows.agreement import BLOBS, FIXED_BINARY, LOGGED_AS
+from kingbus.rows.definitions import Definition
+from kingbus.rows.table_maps import VARCHAR_COMPRESSED, Column
+from kingbus.statements.column_specs import ColumnSpec
+
+INTEGERS: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
+STRINGS: Final = frozenset({"char", "binary", "varchar", "varbinary", *BLOBS})
+LISTS: Final = frozenset({"enum", "set"})
+
+_BINARIES: Final = frozenset({"binary", "varbinary", *(it for it in BLOBS if "blob" in it)})
+_WITH_PRECISION: Final = frozenset({"bit", "time", "datetime", "timestamp"})
+_CHAR_BYTES: Final = {
+    **dict.fromkeys(("big5", "cp932", "euckr", "gb2312", "gbk", "sjis", "ucs2"), 2),
+    **dict.fromkeys(("eucjpms", "ujis", "utf8mb3", "utf8"), 3),
+    **dict.fromkeys(("gb18030", "utf16", "utf16le", "utf32", "utf8mb4"), 4),
+}
+_UTF8MB3: Final = frozenset({"utf8", "utf8mb3"})
+_FLOAT_BITS: Final = 24
+
+
+def as_logged(column: Column, like: Definition) -> Definition:
+    """The type in a table map. What the map does not say is taken from `like`."""
+    words = [word for word, types in LOGGED_AS.items() if column.type in types]
+    high, low = divmod(column.metadata, 256)
+    charset, octets, precision, scale = like.charset, 0, like.precision, like.scale
+    if column.collation is not None and column.collation not in like.collations:
+        is_shorter = charset == "utf8mb4" and charsets.codec_of(column.collation) == "utf-8"
+        charset = "utf8mb3" if is_shorter else "unknown"
+    if "blob" in words:
+        words, octets = [word for word in words if BLOBS[word] == low], 256**low - 1
+    elif "varchar" in words:
+        octets = column.metadata - (column.type == VARCHAR_COMPRESSED)
+    elif "char" in words:
+        octets = column.char_bytes
+    elif "decimal" in words:
+        precision, scale = low, high
+    elif "bit" in words:
+        precision = 8 * high + low
+    elif column.type in {FIELD_TYPE.TIME2, FIELD_TYPE.DATETIME2, FIELD_TYPE.TIMESTAMP2}:
+        precision = low
+    strings = [it for it in words if it in STRINGS and (it in _BINARIES) == (charset == "binary")]
+    word = like.type if like.type in words else next(iter(strings + words), "")
+    declared = like.declared if word == like.type else word
+    if word in {*INTEGERS, "decimal", "float", "double"}:
+        is_unsigned = like.is_unsigned if column.is_unsigned is None else column.is_unsigned
+        declared = f"{word} unsigned" if is_unsigned else word
+    return replace(
+        like,
+        type=word,
+        declared=declared,
+        is_nullable=column.is_nullable,
+        charset=charset,
+        collations=like.collations | {column.collation} if column.collation else like.collations,
+        octets=octets,
+        precision=precision,
+        scale=scale,
+    )
+
+
+def as_specified(spec: ColumnSpec, now: Definition) -> Definition:
+    """The type in a statement. Unless it names a character set, today's is taken."""
+    word, charset = spec.type, spec.charset or now.charset
+    if word == "json" and not now.mysql_version:
+        word, charset = "longtext", "utf8mb4"
+    if word in _BINARIES or word not in STRINGS | LISTS:
+        charset = "binary"
+    size = next(iter(spec.sizes), {"decimal": 10, "bit": 1, "char": 1, "binary": 1}.get(word, 0))
+    scale = next(iter(spec.sizes[1:]), 0 if word == "decimal" else None)
+    if word == "float" and scale is None and size > _FLOAT_BITS:
+        word = "double"
+    octets = size * _CHAR_BYTES.get(charset, 1)
+    return replace(
+        now,
+        type=word,
+        declared=f"{word} unsigned" if spec.is_unsigned else word,
+        charset=charset,
+        octets=octets or FIXED_BINARY.get(word) or 256 ** BLOBS.get(word, 0) - 1,
+        precision=size,
+        scale=scale,
+    )
+
+
+def with_logged_width(specified: Definition, column: Column) -> Definition:
+    """Correct the assumed character set of a CHAR or VARCHAR by its logged size in bytes."""
+    is_alike = as_logged(column, specified).octets == specified.octets
+    return specified if is_alike else replace(specified, charset="unknown")
+
+
+def loss(old: Definition, new: Definition) -> str:
+    """Why a value may not have come through a change of type unchanged; empty if all did."""
+    if new.is_unsigned and not old.is_unsigned:
+        return "was made unsigned"
+    if old.type in STRINGS and new.type in STRINGS:
+        return _loss_of_text(old, new)
+    if old.type in INTEGERS and new.type in INTEGERS:
+        growth = INTEGERS.index(new.type) - INTEGERS.index(old.type)
+        if not growth and old.is_unsigned != new.is_unsigned:
+            return "was made signed"
+        fits = growth >= 0
+    elif old.type != new.type and (old.type, new.type) != ("float", "double"):
+        return f"was converted from {old.type} to {new.type}"
+    elif old.type == "decimal":
+        fits = 0 <= (new.scale or 0) - (old.scale or 0) <= new.precision - old.precision
+    elif old.type in {"float", "double"}:
+        fits = new.scale is None or (old.type, old.scale) == (new.type, new.scale)
+    elif old.type in FIXED_BINARY:
+        fits = old.octets in {0, FIXED_BINARY[new.type]}
+    else:
+        fits = old.type not in _WITH_PRECISION or new.precision >= old.precision
+    return "" if fits else "was narrowed"
+
+
+def _loss_of_text(old: Definition, new: Definition) -> str:
+    is_wider = old.charset in _UTF8MB3 and new.charset in {*_UTF8MB3, "utf8mb4"}
+    width = 1 if old.type in BLOBS else _CHAR_BYTES.get(old.charset, 1)
+    if (old.charset != new.charset and not is_wider) or old.octets % width:
+        return "got another character set"
+    # CHAR drops the spaces at the end of a value, and BINARY fills it with zeros.
+    if new.type in {"char", "binary"} and old.type != new.type:
+        return f"was converted from {old.type} to {new.type}"
+    if new.type == "binary" and new.octets > old.octets:
+        return "was padded to another length"
+    needed = old.octets
+    if new.type not in BLOBS:
+        needed = old.octets // width * _CHAR_BYTES.get(new.charset, 1)
+    return "" if new.octets >= needed else "was narrowed"
+
+
+def keeps_members(old: Sequence[str | None], new: Sequence[str | None]) -> bool:
+    """Whether each member of an ENUM or a SET has kept its number."""
+    return None not in old and old == new[: len(old)]

@@ -1,0 +1,102 @@
+"""Logged columns are matched with today's through the table's history."""
+
+from dataclasses import replace
+
+import pytest
+
+from kingbus.rows.agreement import BLOBS, LOGGED_AS
+from kingbus.rows.column_map import ColumnMap, map_columns
+from kingbus.rows.column_types import as_specified
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import AlteredError
+from kingbus.rows.table_maps import Column, MappedTable
+from kingbus.statements.history import TableHistory
+from kingbus.statements.statement import Table, read_statement
+
+T = Table("shop", "t")
+CREATE = "CREATE TABLE t (a INT, b INT, v VARCHAR(9), d DECIMAL(8,2), e ENUM('x','y'))"
+
+
+def history_of(texts: list[str]) -> TableHistory:
+    history = TableHistory()
+    for text in texts:
+        history.add(read_statement(text, "shop"))
+    return history
+
+
+def defined_by(texts: list[str]) -> list[Definition]:
+    like = Definition(name="", type="", charset="utf8mb4")
+    return [
+        replace(as_specified(spec, like), name=spec.name, is_nullable=spec.is_nullable is not False)
+        for spec in history_of(texts).follow(T, len(texts)).former or ()
+    ]
+
+
+def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
+    """Map an image without optional metadata from before these ALTER TABLE clauses."""
+    texts = [CREATE, *(f"ALTER TABLE t {each}" for each in script.split("; "))]
+    columns = [
+        Column(
+            type=LOGGED_AS[each.type][0],
+            metadata={"varchar": each.octets, "decimal": 0x208, **BLOBS}.get(each.type, 0),
+            name="",
+        )
+        for each in defined_by([CREATE])
+    ]
+    course = history_of(texts).follow(T, 1) if has_create else history_of(texts[1:]).follow(T, 0)
+    table = MappedTable(schema="shop", name="t", columns=columns)
+    return map_columns(course, table, defined_by(texts))
+
+
+@pytest.mark.parametrize("has_create", [False, True])
+@pytest.mark.parametrize(
+    ("script", "places"),
+    [
+        ("DROP v; ADD v VARCHAR(9) AFTER b", (0, 1, None, 3, 4)),
+        ("DROP a, DROP b", (None, None, 0, 1, 2)),
+        ("CHANGE d p DECIMAL(10,3) FIRST", (1, 2, 3, 0, 4)),
+        ("MODIFY a BIGINT, MODIFY v TEXT; MODIFY e ENUM('x','y','z')", (0, 1, 2, 3, 4)),
+        ("ADD IF NOT EXISTS b INT; ADD IF NOT EXISTS x INT", (0, 1, 2, 3, 4)),
+    ],
+)
+def test_places(script: str, places: tuple[int | None, ...], has_create: bool) -> None:
+    assert mapped(script, has_create=has_create).places == places
+
+
+@pytest.mark.parametrize("script", ["DROP a", "MODIFY b INT FIRST"])
+def test_neighbours_of_one_type_need_the_create_table(script: str) -> None:
+    with pytest.raises(AlteredError, match=r"where column . stood"):
+        mapped(script)
+    assert mapped(script, has_create=True).places[1] == 0
+
+
+@pytest.mark.parametrize(
+    ("script", "reason"),
+    [
+        ("MODIFY a SMALLINT; MODIFY a INT", "SMALLINT .column a was narrowed"),
+        ("MODIFY a BIGINT UNSIGNED", "a was made unsigned"),
+        ("MODIFY d DECIMAL(8,3)", "d was narrowed"),
+        ("MODIFY v VARCHAR(8)", "v was narrowed"),
+        ("MODIFY v CHAR(20)", "v was converted"),
+        ("MODIFY v VARCHAR(90) CHARSET latin1", "v got another character set"),
+        ("MODIFY e ENUM('y','x')", "e had its members"),
+    ],
+)
+def test_doubts_name_the_column(script: str, reason: str) -> None:
+    with pytest.raises(AlteredError, match=reason):
+        mapped(script, has_create=True)
+
+
+def test_what_the_log_does_not_show_is_named() -> None:
+    script = "MODIFY a BIGINT, MODIFY v TEXT, MODIFY e ENUM('x','y','z')"
+    blind, informed = mapped(script), mapped(script, has_create=True)
+    assert (set(blind.unsure), len(blind.assumed)) == ({0, 2}, 1)
+    assert (informed.unsure, informed.assumed) == ({}, ())
+
+
+def test_an_added_column_holds_its_first_default() -> None:
+    found = mapped(
+        "ADD x INT DEFAULT 1, ADD y TEXT, ADD z INT NOT NULL, ADD n DATETIME DEFAULT NOW(),"
+        " ADD s SERIAL; CHANGE x w BIGINT DEFAULT 2; ALTER z SET DEFAULT 3"
+    )
+    assert (found.added, set(found.unknown)) == ({"w": "1", "y": "NULL", "z": "0"}, {"n", "s"})

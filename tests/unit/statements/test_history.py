@@ -1,0 +1,117 @@
+"""A table is followed through renames, alterations and online schema changes."""
+
+import pytest
+
+from kingbus.statements.alterations import alteration_of
+from kingbus.statements.history import TableHistory
+from kingbus.statements.statement import Table, read_statement
+
+T = Table("shop", "t")
+GHOST = "CREATE TABLE _t_gho LIKE t; ALTER TABLE _t_gho ADD x INT"
+SWAP = "RENAME TABLE t TO _t_del, _t_gho TO t"
+
+
+def history_of(script: str) -> TableHistory:
+    history = TableHistory()
+    for text in script.split("; "):
+        history.add(read_statement(text, "shop"))
+    return history
+
+
+@pytest.mark.parametrize(
+    ("script", "name"),
+    [
+        ("RENAME TABLE t TO u; ALTER TABLE u ADD KEY (a), RENAME TO old.v", "old.v"),
+        ("RENAME TABLE t TO tmp, u TO t, tmp TO u", "shop.u"),
+        ("RENAME TABLE t TO u; CREATE TABLE t LIKE u; TRUNCATE t; DROP TABLE t", "shop.u"),
+        ("CREATE TABLE IF NOT EXISTS t (a INT); DROP TEMPORARY TABLE t; DROP TABLE T", "shop.t"),
+        ("RENAME TABLE t TO old.t; DROP DATABASE shop", "old.t"),
+    ],
+)
+def test_names(script: str, name: str) -> None:
+    history = history_of(script)
+    course = history.follow(T, 0)
+    assert (str(course.table), course.doubts) == (name, ())
+    assert history.name_at(Table(*name.split(".")), history.now, 0) == T
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"{GHOST}; {SWAP}; DROP TABLE _t_del",
+        f"{GHOST}; ALTER TABLE t RENAME _t_del; ALTER TABLE _t_gho RENAME t",
+        f"{GHOST}; DROP TABLE IF EXISTS t; RENAME TABLE _t_gho TO t",
+        (
+            "CREATE TABLE c LIKE t; ALTER TABLE c ADD x INT; CREATE TRIGGER g AFTER INSERT ON t"
+            " FOR EACH ROW REPLACE INTO c (`a`) VALUES (NEW.`a`); RENAME TABLE t TO u, c TO t"
+        ),
+    ],
+)
+def test_a_swap_continues_the_table(script: str) -> None:
+    history = history_of(script)
+    for since in (0, 2):
+        course = history.follow(T, since)
+        assert (course.table, course.doubts, course.columns(["a"])) == (T, (), ["a", "x"])
+    assert history.name_at(T, history.now, 0) == T
+    assert history.names(T) == {T}
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "DROP TABLE t; CREATE TABLE t (a INT)",
+        "CREATE TABLE t (a INT)",
+        "CREATE OR REPLACE TABLE t (a INT)",
+        "DROP DATABASE shop",
+        "RENAME TABLE u TO t",
+        "RENAME TABLE t TO u; TRUNCATE u",
+        "ALTER IGNORE TABLE t ADD UNIQUE (a)",
+        "ALTER TABLE t DROP PARTITION a, b",
+        "ALTER TABLE u EXCHANGE PARTITION p WITH TABLE t",
+        "ALTER TABLE t COMMENT 'x' ENGINE = BLACKHOLE",
+        "ALTER TABLE t CONVERT TO CHARACTER SET latin1",
+        "ALTER TABLE t DISCARD TABLESPACE",
+        "ALTER TABLE t ADD KEY (a) /*M! , DROP b */",
+        "CREATE TABLE u LIKE t; RENAME TABLE t TO v, u TO t",
+        SWAP,
+        f"{GHOST}, DROP a, ADD a INT; {SWAP}",
+        f"{GHOST}; ALTER TABLE t ADD y INT; {SWAP}",
+        f"{GHOST}; TRUNCATE t; {SWAP}",
+        f"{GHOST}; {SWAP}; RENAME TABLE t TO _t_gho, _t_del TO t",
+    ],
+)
+def test_doubts(script: str) -> None:
+    assert history_of(script).follow(T, 0).doubts
+
+
+@pytest.mark.parametrize(
+    ("clauses", "names"),
+    [
+        ("RENAME COLUMN a TO b, RENAME COLUMN b TO a", "b a c"),
+        ("ADD (x INT, KEY (x), y DECIMAL(3,1)), DROP b", "a c x y"),
+        ("CHANGE a z INT AFTER c, ADD x INT AFTER z, ADD y INT FIRST", "y b c z x"),
+        ("DROP a, ADD a INT COMMENT 'FIRST', ADD IF NOT EXISTS b INT, DROP IF EXISTS x", "b c a"),
+        ("ALTER a SET DEFAULT 1, RENAME KEY a TO x, DROP CHECK b, ORDER BY a, b", "a b c"),
+        ("ENGINE=InnoDB PARTITION BY HASH (a) PARTITIONS 2", "a b c"),
+    ],
+)
+def test_columns(clauses: str, names: str) -> None:
+    course = history_of(f"ALTER TABLE t {clauses}").follow(T, 0)
+    assert (course.columns(["a", "b", "c"]), course.doubts) == (names.split(), ())
+
+
+@pytest.mark.parametrize(
+    ("text", "default"),
+    [
+        ("-1.5 NOT NULL", "-1.5"),
+        ("b'01'", "b'01'"),
+        ("('a' 'b')", "'ab'"),
+        (r"'é\n'''", "_utf8mb4 X'c3a90a27'"),
+        ("(1 + a)", None),
+        ("NOW(3)", None),
+    ],
+)
+def test_defaults(text: str, default: str | None) -> None:
+    (change,) = alteration_of(read_statement(f"ALTER TABLE t ADD x INT DEFAULT {text}", "")).columns
+    assert change.spec
+    assert change.spec.default == default
