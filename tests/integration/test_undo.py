@@ -29,10 +29,7 @@ TABLE = (
 CHILD = (
     "CREATE TABLE c (id INT PRIMARY KEY, t INT, CONSTRAINT k FOREIGN KEY (t) REFERENCES t (id) {})"
 )
-LATE_REFUSALS = {
-    *("lacks privileges", "referred to", "row that is gone", "Duplicate entry"),
-    *("see trigger", "there twice", "--run-triggers", "error 1644"),
-}
+LATE_REFUSALS = {"lacks privileges", "referred to", "row that is gone", "Duplicate entry"}
 
 
 class Shop:
@@ -67,7 +64,7 @@ class Shop:
         return [sorted(self.run(f"SELECT * FROM {t}"), key=str) for (t,) in self.run("SHOW TABLES")]
 
     def undo(self, *words: str, refused: str = "") -> dict[str, Any]:
-        """What the changes or their verification refuse, the dry run must refuse too."""
+        """What keys and privileges refuse, the dry run must refuse too."""
         if "--apply" in words and refused in LATE_REFUSALS:
             self.command(*(word for word in words if word != "--apply"), refused=refused)
         return self.command(*words, refused=refused)
@@ -378,7 +375,9 @@ def triggers_that_keep_copies(shop: Shop) -> None:
 
     shop.run("CREATE TABLE edits (n INT); INSERT edits VALUES (0)")
     shop.run("CREATE TRIGGER e AFTER UPDATE ON t FOR EACH ROW UPDATE edits SET n = n + 1")
-    shop.undo(shop.mistake("UPDATE t SET b = 1"), "--run-triggers", refused="there twice")
+    shop.undo(
+        shop.mistake("UPDATE t SET b = 1"), "--run-triggers", "--apply", refused="there twice"
+    )
 
 
 def online_schema_changes(shop: Shop) -> None:
@@ -424,13 +423,13 @@ def triggers_that_write_elsewhere(shop: Shop) -> None:
         "SET GLOBAL time_zone = DEFAULT; SET time_zone = DEFAULT; DROP TRIGGER lOLD;"
         "BEGIN; DELETE FROM lines_; DELETE FROM pay; COMMIT"
     )
-    shop.undo(gtid, "--run-triggers", refused="there twice")
+    shop.undo(gtid, "--run-triggers", "--apply", refused="there twice")
 
     gtid = shop.mistake(
         f"{CHILD.format('')}; INSERT c VALUES (1, 1); INSERT daily VALUES (20260306, 1)"
     )
     shop.run("CREATE TRIGGER x AFTER DELETE ON daily FOR EACH ROW DELETE FROM t WHERE id = OLD.n")
-    shop.undo(gtid, "--run-triggers", refused="without their parent")
+    shop.undo(gtid, "--run-triggers", "--apply", refused="without their parent")
 
 
 def rows_that_a_cascade_has_moved(shop: Shop) -> None:
@@ -482,10 +481,63 @@ def a_dry_run_leaves_nothing_behind(shop: Shop) -> None:
         "CREATE TABLE m (id INT) ENGINE=MyISAM;"
         "CREATE TRIGGER m AFTER INSERT ON t FOR EACH ROW INSERT m VALUES (NEW.id)"
     )
-    shop.undo(gtid, "--run-triggers", refused="shop.m" if shop.is_mariadb else "error 1785")
+    assert shop.undo(gtid, "--run-triggers")["unchecked"] == ["what the triggers of shop.t do: m"]
     gtid = shop.mistake("DROP TRIGGER m; UPDATE t SET b = 5; DELETE FROM t")
     shop.run("CREATE UNIQUE INDEX b ON t (b)")
     shop.undo(gtid, "--apply", "--assume-unaltered", refused="Duplicate entry")
+
+
+def a_dry_run_waits_for_no_row(shop: Shop) -> None:
+    shop.run(
+        CHILD.format("") + "; ALTER TABLE c ADD up INT, ADD FOREIGN KEY (up) REFERENCES c (id)"
+    )
+    shop.run("CREATE TABLE n (a INT); INSERT n VALUES (1), (2), (3)")
+    shop.run("INSERT c VALUES (1, 1, NULL), " + ",".join(f"({n}, 1, 1)" for n in range(2, 2101)))
+    plain = shop.mistake("DELETE FROM c ORDER BY id DESC")
+    mixed = shop.mistake(
+        "BEGIN; DELETE FROM t WHERE id = 2; UPDATE t SET u = u + 5; INSERT t (id) VALUES (3);"
+        "INSERT c VALUES (0, 3, 0); DELETE FROM n LIMIT 1; COMMIT"
+    )
+    with contextlib.closing(shop.source.connect(autocommit=False)) as other:
+        for table in "tcn":
+            other.cursor().execute(f"SELECT * FROM shop.{table} FOR UPDATE")
+        assert shop.undo(plain)["rows_to_lock"] == 2100
+        assert shop.undo(mixed)["rows_to_lock"] == 8
+    shop.run("DELETE FROM t WHERE id = 1")
+    assert shop.undo(plain, refused="row that is gone")["tables"][0]["changed"] == 2100
+
+
+def unusual_tables(shop: Shop) -> None:
+    tables = [
+        "w VARCHAR(65523) CHARSET latin1 DEFAULT 'w '",
+        ",".join(f"w{n} CHAR(252) CHARSET latin1 NOT NULL DEFAULT 'w'" for n in range(32))
+        + ", x BINARY(30)",
+        "w VARCHAR(9) DEFAULT 'w', FULLTEXT (w), z INT(4) ZEROFILL DEFAULT 7",
+        "e ENUM('\N{CAT}', '\N{DOG}') CHARSET utf8mb4 NOT NULL, d DATE NOT NULL DEFAULT 0",
+    ]
+    if shop.is_mariadb or shop.run("SELECT @@version >= '8'")[0][0]:
+        tables += [
+            "b INT NOT NULL DEFAULT (a + 1) CHECK (b > 0), h INT INVISIBLE DEFAULT (a)",
+            "e ENUM('x', 'y') NOT NULL DEFAULT (IF(a, 'y', 'x')), s SET('1', '2') DEFAULT (id)",
+            "g POINT NOT NULL DEFAULT (POINT(a, a)), SPATIAL (g), j JSON DEFAULT (JSON_ARRAY(a))",
+        ]
+    if shop.is_mariadb:
+        tables += ["z TEXT COMPRESSED DEFAULT 'z', i INET6 DEFAULT '::1', u UUID DEFAULT UUID()"]
+    for number, columns in enumerate(tables):
+        name = f"u{number}"
+        shop.run(f"CREATE TABLE {name} (id INT KEY, a INT, {columns})")
+        shop.run(f"INSERT {name} (id, a) VALUES (1, 1), (2, 2)")
+        before = shop.rows()
+        gtid = shop.mistake(f"BEGIN; DELETE FROM {name} LIMIT 1; UPDATE {name} SET a = 5; COMMIT")
+        assert shop.undo(gtid)["tables"] == shop.undo(gtid, "--apply")["tables"]
+        assert shop.rows() == before, columns
+    for type_ in ("TIMESTAMP(6)", "BIGINT UNSIGNED") if shop.is_mariadb else ():
+        gtid = shop.mistake(
+            f"CREATE OR REPLACE TABLE v (id INT KEY, s {type_} AS ROW START, e {type_} AS ROW END,"
+            " PERIOD FOR SYSTEM_TIME (s, e)) WITH SYSTEM VERSIONING;"
+            "INSERT v (id) VALUES (1); DELETE FROM v"
+        )
+        shop.undo(gtid, refused="system-versioned")
 
 
 def ordinary_later_life(shop: Shop) -> None:
@@ -618,6 +670,8 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
     with contextlib.closing(shop.connection):
         for case in (
             privileges_are_granted_as_advised,
+            unusual_tables,
+            a_dry_run_waits_for_no_row,
             chains_and_swaps,
             a_chain_is_undone_whole_or_not_at_all,
             later_changes,

@@ -109,7 +109,7 @@ def undo(
     """Take back the row changes of transactions on the running source.
 
     It takes those that `binlog find` lists for the same GTIDs, times, tables and connection.
-    Without --apply it rolls its work back. Exit code 1, and nothing changed, if it refuses.
+    Without --apply it only reads. Exit code 1, and nothing changed, if it refuses.
     """
     _, user, address = server_url(
         target, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
@@ -225,6 +225,9 @@ def _show(report: UndoReport) -> None:
     if report.applied:
         say(f"Undone: {rows}{skipped}.")
     elif report.planned:
+        say(*(f"Not checked without --apply: {each}" for each in report.unchecked))
+        locked = rows_text(report.rows_to_lock or 0)
+        say(f"--apply will lock {locked} until it commits, and any rows that they refer to.")
         say(f"Would undo {rows}{skipped}. Nothing was changed: add --apply to do it.")
     else:
         say(f"Nothing to do{skipped or ': all rows are as before the mistake'}.")

@@ -11,6 +11,7 @@
 | `rights` | the privileges that it needs |
 | `plans`, `preparation` | its options, and what it reads before it compares rows |
 | `checks`, `hazards`, `errors` | what forbids an undo |
-| `stages`, `table_work` | the SQL for one table, and its execution |
+| `preview` | what a dry run foresees by reading |
+| `stages`, `stage_tables`, `table_work` | the SQL for one table, and its execution |
 | `runner`, `reports`, `skipped_rows` | joins all in one transaction; the result |
 """

@@ -140,11 +140,6 @@ class Checks:
         _refuse([hazard for hazard in found if hazard.option not in options.accepted])
         texts = [hazard.text for hazard in found]
         if doubt := self.doubt_of_rollback():
-            if not options.applies:
-                raise KingbusError(
-                    f"a dry run could leave changes behind: {doubt}",
-                    hint="--apply makes the remaining checks before it commits",
-                )
             texts.append(f"what triggers write may stay even if the undo is refused: {doubt}")
         warnings += [text for text in texts if text not in warnings]
 

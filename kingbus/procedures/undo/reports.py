@@ -38,6 +38,10 @@ class UndoReport:
     triggers: list[str] = field(default_factory=list)
     cascades: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    unchecked: list[str] = field(default_factory=list)
+    """What a dry run could not check."""
+    rows_to_lock: int | None = None
+    """After a dry run: how many rows of the mistake's tables the real run locks."""
     refused: str | None = None
     instead: str | None = None
     skipped_file: str | None = None

@@ -1,6 +1,6 @@
 """The course of an undo: read, check, compare, change, verify, and commit once.
 
-A dry run does the same and rolls back, since only the server knows all that it would refuse.
+A dry run compares without locks, and foresees the rest by reading.
 """
 
 from collections.abc import Iterable, Sequence
@@ -10,15 +10,14 @@ from typing import IO, Final
 from kingbus.procedures.progress import Update, phase
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.checks import Checks
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.history import (
-    History,
-)
+from kingbus.procedures.undo.errors import NoRowsError, RefusedError
+from kingbus.procedures.undo.history import History
 from kingbus.procedures.undo.log.later_log import UNDO_MARK
 from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.parent_keys import ParentKeys
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.preparation import Preparation
+from kingbus.procedures.undo.preview import Preview
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, Session
 from kingbus.procedures.undo.shapes import Catalogue, Trigger, in_sql
@@ -26,7 +25,7 @@ from kingbus.procedures.undo.skipped_rows import write_skipped
 from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, count_orphans
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.rows.sessions import LAX_MODE
-from kingbus.servers.errors import ServerError
+from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import DELETE, INSERT
 
@@ -47,16 +46,25 @@ class Undo:
         self._is_changed = False
 
     def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
-        self._preparation.prepare(history, file, bar)
+        try:
+            self._preparation.prepare(history, file, bar)
+        except NoRowsError as error:
+            # MariaDB logs statements for tables that are versioned by transaction, in any format.
+            catalogue = self._read_catalogue()
+            for table in error.tables:
+                catalogue.check_unversioned(table)
+            raise
 
     def prepare_last(self, mistake: Mistake) -> None:
         self._preparation.prepare_last(mistake)
 
     def run(self, bar: Update) -> None:
-        """Undo, and without `applies` roll that back."""
+        """Undo, or without `applies` report what that would do."""
         session, report, options = self._session, self._report, self._options
-        session.run("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
-        if self._insert_directly(bar):
+        # At READ COMMITTED, INSERT ... SELECT reads a snapshot and locks nothing of it.
+        level = "REPEATABLE READ" if options.applies else "READ COMMITTED"
+        session.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
+        if options.applies and self._insert_directly(bar):
             self._end()
             return
         advance = phase(bar, "sending rows", self._plan.size)
@@ -66,14 +74,15 @@ class Undo:
             work.written_children = [key for key in keys if self._plan.is_written_since(key.child)]
         if session.has_lax_values:  # they are copied on, and the result is verified
             session.run(LAX_MODE)
+        if not options.applies:
+            try:
+                self._preview(bar)
+            except (RefusedError, ServerRefusedError):
+                self._check_shapes()  # which would be the true reason
+                raise
+            self._check_shapes()
+            return
         warnings = list(report.warnings)
-        if not options.applies:  # most refusals need no lock
-            # At READ COMMITTED, INSERT ... SELECT locks nothing of what it reads.
-            session.run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN")
-            self._compare(bar, locks=False)
-            session.run("ROLLBACK")
-            if not report.planned:
-                return
         for attempts_left in reversed(range(_ATTEMPTS_MAX)):
             report.tables, report.warnings, report.applied = [], list(warnings), False
             try:
@@ -92,6 +101,27 @@ class Undo:
     def _parents(self) -> list[ParentKeys]:
         return [parent for work in self._plan.tables for parent in work.logged.parents]
 
+    def _preview(self, bar: Update) -> None:
+        """It begins no transaction, which would hold the tables' metadata locks until its end."""
+        report, tables = self._report, self._plan.tables
+        warnings = list(report.warnings)
+        for generation in range(_GENERATIONS_MAX):
+            report.tables, report.warnings = [], list(warnings)
+            self._compare(bar, locks=False)
+            preview = Preview(self._session, tables, generation)
+            if not preview.keep_tied():
+                break
+        else:
+            raise RefusedError("a long chain of foreign keys leads to rows that have changed since")
+        preview.check()
+        report.unchecked = preview.unchecked
+        report.rows_to_lock = sum(
+            found.insert + found.delete + found.update + found.changed + found.undone
+            if work.shape.key
+            else found.insert + work.count_rows()
+            for work, found in zip(tables, report.tables, strict=True)
+        )
+
     def _attempt(self, bar: Update) -> None:
         report = self._report
         warnings = list(report.warnings)
@@ -107,7 +137,7 @@ class Undo:
                 if not (generations_left and self._keep_tied()):
                     raise
         # Before the commit, so that no undo is left without its file.
-        if self._options.applies and any(found.changed for found in report.tables):
+        if any(found.changed for found in report.tables):
             rows = chain.from_iterable(work.skipped_rows() for work in self._plan.tables)
             report.skipped_file = write_skipped(rows)
         if report.planned:
@@ -194,7 +224,14 @@ class Undo:
         session.run("BEGIN")
         for work in self._plan.tables:
             session.ask(f"SELECT 1 FROM {in_sql(work.shape.table)} LIMIT 0 FOR UPDATE")  # noqa: S608
-        catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
+        self._check_shapes()
+
+    def _read_catalogue(self) -> Catalogue:
+        session = self._session
+        return Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
+
+    def _check_shapes(self) -> None:
+        catalogue = self._read_catalogue()
         for work in self._plan.tables:
             if catalogue.shape(work.shape.table) != work.shape:
                 raise RefusedError(f"{work.shape.table} was altered a moment ago")
@@ -230,9 +267,6 @@ class Undo:
         return False
 
     def _end(self) -> None:
-        if not self._options.applies:
-            self._session.run("ROLLBACK")
-            return
         self._session.run(*self._options.along, f"SAVEPOINT `{UNDO_MARK}`")
         self._report.applied = None
         self._session.run("COMMIT")

@@ -20,6 +20,7 @@ from kingbus.statements.statement import Table
 
 DUPLICATE: Final = frozenset((1022, 1062, 1586))
 NO_PARENT: Final = frozenset((1216, 1452))
+ROW_TOO_LARGE: Final = 1118
 DEADLOCK: Final = 1213
 _HINTS: Final = {
     **dict.fromkeys(

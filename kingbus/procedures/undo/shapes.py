@@ -65,6 +65,8 @@ class Shape:
     """The first unique key without NULL, if there is one."""
     key_index: str = ""
     unique: tuple[tuple[str, ...], ...] = ()
+    computed_unique: tuple[str, ...] = ()
+    """The names of unique keys over prefixes, expressions or generated columns."""
     triggers: tuple[Trigger, ...] = ()
     shows_triggers: bool = True
     parents: tuple[ForeignKey, ...] = ()
@@ -98,40 +100,48 @@ class Catalogue:
         type_, engine, transactions = found[0]
         if type_ == "SEQUENCE":
             return None
-        if type_ == "SYSTEM VERSIONED":
-            raise RefusedError(
-                f"{table} is system-versioned, and its history cannot be rewritten",
-                hint="a query with FOR SYSTEM_TIME ALL shows its former rows",
-            )
+        self.check_unversioned(table)
         if transactions != "YES":
             raise RefusedError(
                 f"{table} ({engine or type_}) has no transactions, so an undo could stop halfway"
             )
         return self.any_shape(table)
 
+    def check_unversioned(self, table: Table) -> None:
+        """Raises RefusedError."""
+        if self._is_mariadb and "SYSTEM VERSIONED" in self._listed(table).values():
+            raise RefusedError(
+                f"{table} is system-versioned, and its history cannot be rewritten",
+                hint="a query with FOR SYSTEM_TIME ALL shows its former rows",
+            )
+
     def any_shape(self, table: Table) -> Shape:
         """That of a table that exists, whatever its engine. Raises InexactError."""
         names = (table.schema, table.name)
         parts = self._ask(
-            "SELECT index_name, column_name, nullable FROM information_schema.statistics"
+            "SELECT index_name, column_name, nullable, sub_part FROM information_schema.statistics"
             " WHERE table_schema = %s AND table_name = %s AND non_unique = 0"
             " ORDER BY index_name <> 'PRIMARY', index_name, seq_in_index",
             names,
         )
         indexes = [list(index) for _, index in groupby(parts, lambda part: part[0])]
         unique = {
-            index[0][0]: tuple(name.lower() for _, name, _ in index)
+            index[0][0]: tuple(name.lower() for _, name, *_ in index)
             for index in indexes
-            if all(name for _, name, _ in index)  # an expression has none
+            if all(name for _, name, *_ in index)  # an expression has none
         }
-        with_null = {index for index, _, null in parts if null}
+        with_null = {index for index, _, null, _ in parts if null}
         key_index = next((index for index in unique if index not in with_null), "")
+        columns = self.columns(table)
+        stored = {each.name for each in columns if not each.is_generated}
+        computed = {index for index, name, _, prefix in parts if prefix or name not in stored}
         return Shape(
             table=table,
-            columns=self.columns(table),
+            columns=columns,
             key=unique.get(key_index, ()),
             key_index=key_index,
             unique=tuple(unique.values()),
+            computed_unique=tuple(sorted(computed)),
             triggers=self.triggers(table),
             shows_triggers=self.grants.allow("TRIGGER", table),
             parents=tuple(key for key in self.foreign_keys if key.child == table),

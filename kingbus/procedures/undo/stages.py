@@ -19,6 +19,7 @@ from typing import Final
 from kingbus.procedures.undo.log.changes import Change, Fate, compared
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.shapes import in_sql, quoted
+from kingbus.procedures.undo.stage_tables import create_stage
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
@@ -31,6 +32,9 @@ TIMES: Final = frozenset({"datetime", "timestamp", "date"})
 SERVERS_ZONE: Final = "SET time_zone = @@GLOBAL.time_zone"
 """For what the server computes as it does for applications. Literals and comparisons need UTC."""
 UTC_ZONE: Final = "SET time_zone = '+00:00'"
+_PART: Final = "p.n >= 0"
+"""Stands in the statements that `in_parts` can divide."""
+_PART_ROWS: Final = 2000
 _BINARY: Final = ("binary", "blob", "bit", "geom", "point", "line", "polygon", "vector")
 
 
@@ -61,19 +65,20 @@ class Staging:
         self._written = [at for at in self._all if not self._columns[at].is_generated]
         self._known = [at for at in self._written if at not in logged.added]
         self._masked: set[int] = set()
-        self._tied = 0
+        self._tied = self._count = 0
         referenced = (logged.places[c] for key in logged.shape.children for c in key.referenced)
-        self._held = sorted({*self._key, *referenced})
+        referring = logged.places.keys() & {c for key in logged.shape.parents for c in key.columns}
+        self._held = sorted({*self._key, *referenced, *(logged.places[c] for c in referring)})
         schema = logged.shape.table.schema
         self._names = {each: quoted(schema, f"#kingbus_{each}{number}") for each in "plfwhmda"}
         self._names["t"] = in_sql(logged.shape.table)
 
     # -- loading ----------------------------------------------------------------------------
 
-    def create(self) -> Iterator[str]:
-        def table(alias: str, more: str = "") -> str:
-            columns = f"n BIGINT NOT NULL PRIMARY KEY{more}"
-            return f"CREATE TEMPORARY TABLE {self._names[alias]} ({columns}) ENGINE=InnoDB"
+    def create(self, *, is_wide: bool) -> Iterator[str]:
+        def table(alias: str, more: str = "", places: Iterable[int] = ()) -> str:
+            own = f"n BIGINT NOT NULL PRIMARY KEY{more}"
+            return create_stage(self._names[alias], own, self._logged, places, is_wide=is_wide)
 
         mask = f"mask VARBINARY({len(self._all)})"
         facts = "copies BIGINT, model BIGINT, fate TINYINT, tied BOOL, written BOOL"
@@ -81,12 +86,7 @@ class Staging:
         yield table("m", ", mark TINYINT")
         yield table("d", ", digest BIGINT, KEY (digest)")
         for alias in "lfwh":
-            places = self._held if alias == "h" else self._all
-            columns = "".join(f", {self._column('t', at)} AS c{at}" for at in places)
-            yield (  # the outer join allows NULL everywhere
-                f"{table(alias)} ROW_FORMAT=DYNAMIC SELECT 0 AS n{columns}"
-                f" FROM (SELECT 1) one LEFT JOIN {self._from('t')} ON FALSE LIMIT 0"
-            )
+            yield table(alias, places=self._held if alias == "h" else self._all)
 
     def read_defaults(self) -> Iterator[str]:
         """Put into variables what ALTER TABLE has given the rows in the added columns."""
@@ -134,6 +134,7 @@ class Staging:
             former = [value or _default(at) for at, value in enumerate(former)]
             left = [value or "NULL" for value in left]
         self._tied += change.is_tied
+        self._count = number + 1
         facts = f"{change.copies},{number - change.copy},{change.fate},{change.is_tied:d}"
         yield "p", f"{number},'{kind}','{mask}',{facts},{change.is_written:d}"
         if former:
@@ -162,22 +163,25 @@ class Staging:
             yield (
                 f"INSERT IGNORE INTO {self._names['m']} SELECT DISTINCT p.n, {Mark.INHERITED}"
                 f" FROM {self._from('pl')} STRAIGHT_JOIN {in_sql(key.child)} c"
-                f" ON {_pairs('c', key.columns, own)} WHERE p.tied AND p.kind = '{UPDATE}'"
+                f" ON {pairs('c', key.columns, own)} WHERE p.tied AND p.kind = '{UPDATE}'"
+                f" AND {_PART}"
             )
         yield self.drop_marked()
         if self._held:
             held = self._list("t" if self._key else "l", self._held)
             found = self._join("l") if self._key else ""
-            yield f"{self.insert('h')} SELECT p.n, {held} FROM {self._from('pl')} {found}"
+            yield (
+                f"{self.insert('h')} SELECT p.n, {held}"
+                f" FROM {self._from('pl')} {found} WHERE {_PART}"
+            )
         if self._masked:
             yield (
                 f"{self.insert('w')} SELECT p.n, {self._list('t', self._all)}"
-                f" FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{UPDATE}'"
+                f" FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{UPDATE}' AND {_PART}"
             )
         for at in sorted(self._masked):
-            still = "".join(f", w.c{c} = w.c{c}" for c in self._self_updating() - {at})
             yield (
-                f"UPDATE {self._from('pflw')} SET w.c{at} = f.c{at}{still}"
+                f"UPDATE {self._from('pflw')} SET w.c{at} = f.c{at}"
                 f" WHERE {_mask(at)} <> '{_KEPT}' AND {self._same('w', 'l', [at])}"
             )
 
@@ -185,14 +189,14 @@ class Staging:
         mark, absent = f"REPLACE INTO {self._names['m']} SELECT p.n,", self._absent("t")
         yield (
             f"{mark} {Mark.UNDONE} FROM {self._from('pw')} {self._join('w')}"
-            f" WHERE {self._same('t', 'w', self._known)}{lock}"
+            f" WHERE {_PART} AND {self._same('t', 'w', self._known)}{lock}"
         )
         # Unless the log shows its deletion, a cascade or trigger may have given a row another key.
         unexplained = Mark.GONE if self._logged.is_followed else Mark.UNDONE
         yield (
             f"{mark} IF({absent}, IF(p.fate, {Mark.UNDONE}, {unexplained}), {Mark.CHANGED})"
             f" FROM {self._from('pl')} {self._join('l', 'LEFT JOIN')}"
-            f" WHERE p.kind = '{DELETE}' AND ({absent}"
+            f" WHERE {_PART} AND p.kind = '{DELETE}' AND ({absent}"
             f" OR NOT {self._same('t', 'l', self._known)}){lock}"
         )
         if self._masked:
@@ -201,7 +205,7 @@ class Staging:
                 f" THEN {Mark.UNDONE} WHEN {absent} THEN {Mark.GONE} ELSE {Mark.CHANGED} END"
                 f" FROM {self._from('pfl')} {self._join('l', 'LEFT JOIN')}"
                 f" {self._join('f', 'LEFT JOIN', 'u')}"
-                f" WHERE {absent} OR NOT {self._same_in_mask('t', 'l')}{lock}"
+                f" WHERE {_PART} AND ({absent} OR NOT {self._same_in_mask('t', 'l')}){lock}"
             )
 
     def _compare_by_values(self, lock: str) -> Iterator[str]:
@@ -234,7 +238,7 @@ class Staging:
                     f" FROM {self._from('pw')} STRAIGHT_JOIN {self._from('t')}"
                     f" ON {self._equal('t', 'w', places)} LEFT JOIN {self._by_digest()}"
                     f" LEFT JOIN {self._by_number('h', 'd')} AND {self._same('t', 'h', self._key)}"
-                    f" GROUP BY p.n HAVING COUNT(h.n) = 0{lock}"
+                    f" WHERE {_PART} GROUP BY p.n HAVING COUNT(h.n) = 0{lock}"
                 )
                 # A job may have deleted a row, and then the one that was made in its place.
                 if len(self._logged.use.gtids) > 1 and not set(places) >= set(self._key):
@@ -288,6 +292,44 @@ class Staging:
 
         row = ", ".join(map(value, literals, self._logged.named))
         return f"SELECT {self._shown('l')} FROM (SELECT {row}) l"
+
+    # -- for a dry run ----------------------------------------------------------------------
+
+    def in_parts(self, statement: str) -> Iterator[str]:
+        """Short statements that do the same, since writers wait behind an ALTER that waits."""
+        if _PART not in statement:
+            yield statement
+            return
+        for first in range(0, self._count, _PART_ROWS):
+            yield statement.replace(_PART, f"p.n BETWEEN {first} AND {first + _PART_ROWS - 1}")
+
+    def named_columns(self, alias: str, names: Iterable[str]) -> list[str]:
+        return [self._column(alias, self._logged.places[name]) for name in names]
+
+    def balance(self, table: str, places: Sequence[int]) -> Iterator[str]:
+        """Fill a table with the values that the plan adds and removes."""
+        for alias, sign in ("w", 1), ("h", -1):
+            yield (
+                f"INSERT INTO {table} (sign{''.join(f', c{at}' for at in places)})"
+                f" SELECT {sign}, {self._list(alias, places)} FROM {self._from('p' + alias)}"
+            )
+
+    def copy_wanted(self, table: str) -> str:
+        return self._insert_wanted().replace(self._names["t"], table, 1)
+
+    def held_rows(self, condition: str) -> str:
+        rows = f"{self._from('phl')} WHERE {_PART} AND {condition}"
+        return f"SELECT p.n, p.kind, {self._shown('l')} FROM {rows}"
+
+    def referring_rows(self, key: ForeignKey, condition: str) -> str:
+        """Wanted rows that get a parent by this key."""
+        places = [self._logged.places[name] for name in key.columns]
+        written = " OR ".join(f"{_mask(at)} <> '{_KEPT}'" for at in places)
+        given = " AND ".join(f"w.c{at} IS NOT NULL" for at in places)
+        return (
+            f"SELECT p.n, {self._shown('w')} FROM {self._from('pw')}"
+            f" WHERE {_PART} AND ({written}) AND {given} AND {condition}"
+        )
 
     # -- changing ---------------------------------------------------------------------------
 
@@ -404,7 +446,7 @@ class Staging:
         own = [f"h.c{self._logged.places[name]}" for name in key.referenced]
         return (
             f"FROM {self._from('phl')}"
-            f" STRAIGHT_JOIN {in_sql(key.child)} c ON {_pairs('c', key.columns, own)}"
+            f" STRAIGHT_JOIN {in_sql(key.child)} c ON {pairs('c', key.columns, own)}"
             f" {_orphans(key, own, 'TRUE')}"
         )
 
@@ -524,14 +566,14 @@ def _among(numbers: Sequence[int]) -> str:
     return f"p.n IN ({', '.join(map(str, numbers))})" if numbers else "TRUE"
 
 
-def _pairs(alias: str, names: Sequence[str], values: Sequence[str]) -> str:
-    pairs = zip(names, values, strict=True)
-    return " AND ".join(f"{alias}.{quoted(name)} = {value}" for name, value in pairs)
+def pairs(alias: str, names: Sequence[str], values: Sequence[str]) -> str:
+    both = zip(names, values, strict=True)
+    return " AND ".join(f"{alias}.{quoted(name)} = {value}" for name, value in both)
 
 
 def _orphans(key: ForeignKey, values: Sequence[str], condition: str) -> str:
     given = " AND ".join(f"{value} IS NOT NULL" for value in values)
     return (
-        f"LEFT JOIN {in_sql(key.parent)} r ON {_pairs('r', key.referenced, values)}"
+        f"LEFT JOIN {in_sql(key.parent)} r ON {pairs('r', key.referenced, values)}"
         f" WHERE ({condition}) AND {given} AND r.{quoted(key.referenced[0])} <=> NULL"
     )

@@ -1,6 +1,6 @@
 """Performs the statements of an undo for one table."""
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
@@ -8,9 +8,10 @@ from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.hazards import moved_keys
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.reports import TableReport
-from kingbus.procedures.undo.session import DUPLICATE, Session
+from kingbus.procedures.undo.session import DUPLICATE, ROW_TOO_LARGE, Session
 from kingbus.procedures.undo.shapes import quoted
 from kingbus.procedures.undo.stages import TIMES, Mark, Staging
+from kingbus.rows.sessions import LAX_MODE, STRICT_MODE
 from kingbus.servers.errors import ServerError
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
@@ -55,10 +56,11 @@ class TableWork:
         self.written_children: list[ForeignKey] = []
         """Then: the keys of those children that others have written to since."""
         self._permit = permit
+        self._is_compared = False
         self._marked: dict[int, int] = {}
         self._new_keys: list[str] = []
         self._session = session
-        self._stage = Staging(logged, number)
+        self.stage = Staging(logged, number)
 
     @property
     def is_plain_delete(self) -> bool:
@@ -101,7 +103,7 @@ class TableWork:
 
     def name_new_rows(self) -> None:
         """After the later log was followed, and before any row is locked."""
-        queries = map(self._stage.name_values, self.logged.new_rows.first)
+        queries = map(self.stage.name_values, self.logged.new_rows.first)
         self._new_keys = [self._session.ask(query)[0][0] for query in queries]
 
     def _new_report(self, **found: Any) -> TableReport:
@@ -114,7 +116,7 @@ class TableWork:
 
     def insert_directly(self, advance: Callable[[int], None]) -> TableReport:
         rows = (("t", ",".join(before)) for before, _ in self.logged.steps(advance))
-        count = self._session.load({"t": self._stage.insert("t")}, rows)
+        count = self._session.load({"t": self.stage.insert("t")}, rows)
         return self._new_report(insert=count)
 
     def load(self, advance: Callable[[int], None]) -> None:
@@ -123,24 +125,41 @@ class TableWork:
         def rows() -> Iterator[tuple[str, str]]:
             for number, change in enumerate(self.logged.changes(advance)):
                 self.has_replaced_rows |= change.is_replaced
-                yield from self._stage.values(number, change)
+                yield from self.stage.values(number, change)
 
-        self._session.run(f"USE {quoted(self.shape.table.schema)}", *self._stage.create())
+        self._session.run(f"USE {quoted(self.shape.table.schema)}")
+        try:  # strict mode refuses some definitions, such as an ENUM with a value twice
+            self._session.run(LAX_MODE, *self.stage.create(is_wide=False), STRICT_MODE)
+        except ServerError as error:
+            if error.code != ROW_TOO_LARGE:
+                raise
+            self._session.run(*self.stage.create(is_wide=True), STRICT_MODE)
         if DELETE in self.logged.use.kinds:
-            self._session.run(*self._stage.read_defaults())
-        self._session.load({alias: self._stage.insert(alias) for alias in "plfwm"}, rows())
+            self._session.run(*self.stage.read_defaults())
+        self._session.load({alias: self.stage.insert(alias) for alias in "plfwm"}, rows())
         self.name_new_rows()
 
     def compare(self, *, locks: bool, limit: int) -> TableReport:
-        session, stage, lock = self._session, self._stage, " FOR UPDATE" * locks
-        session.run(*stage.compare(lock, self.written_children))
+        """Without `locks` nothing is rolled back, so a later call goes on from the earlier one."""
+        session, stage, lock = self._session, self.stage, " FOR UPDATE" if locks else ""
+
+        def run(statements: Iterable[str]) -> None:
+            for statement in statements:
+                for part in [statement] if locks else stage.in_parts(statement):
+                    session.run(part)
+
+        if locks or not self._is_compared:
+            run(stage.compare(lock, self.written_children))
+        else:
+            session.run(stage.drop_marked())
+        self._is_compared = True
         # A row that stays keeps its unique values, which the next one may have needed.
         for _ in range(_ROUNDS_MAX):
             self.planned = {kind.decode(): n for kind, n in session.ask(stage.count_planned())}
             marking = list(stage.mark_taken(lock, inserts=INSERT in self.planned))
             if not marking:
                 break
-            session.run(*stage.index_held(), *marking)
+            run([*stage.index_held(), *marking])
             if not session.run(stage.drop_marked()):
                 break
         else:
@@ -179,7 +198,7 @@ class TableWork:
                     f"{table} has no usable key, and its rows are ambiguous: it looks undone "
                     "already, but equal rows or later changes would look the same"
                 )
-        if self.logged.rows.is_entangled and self._session.ask(self._stage.parts_tied())[0][0]:
+        if self.logged.rows.is_entangled and self._session.ask(self.stage.parts_tied())[0][0]:
             raise RefusedError(
                 f"rows of {table} have taken each other's keys, and some have changed since"
             )
@@ -207,15 +226,20 @@ class TableWork:
             return set()
         if mark == Mark.NEEDED:
             keys = self.shape.children if DELETE in self.planned else ()
-            queries = map(self._stage.all_with_orphans, keys)
+            queries = map(self.stage.all_with_orphans, keys)
         else:
-            queries = map(self._stage.all_without_parent, self.shape.parents)
+            queries = map(self.stage.all_without_parent, self.shape.parents)
         return {number for query in queries for (number,) in self._session.ask(query)}
+
+    def read(self, query: str) -> Iterator[tuple[Any, ...]]:
+        """The rows of a dry run's query."""
+        for part in self.stage.in_parts(query):
+            yield from self._session.ask(part)
 
     def keep(self, numbers: Collection[int], mark: Mark) -> None:
         """Between two transactions: take rows out of the plan."""
         rows = (("m", f"{number},{mark}") for number in numbers)
-        self._session.load({"m": self._stage.insert("m")}, rows)
+        self._session.load({"m": self.stage.insert("m")}, rows)
 
     def skipped_rows(self) -> Iterator[dict[str, object]]:
         """Read from the log again, since the server has only the columns that count."""
@@ -225,7 +249,7 @@ class TableWork:
         def values(image: Sequence[str]) -> dict[str, str] | None:
             return {name: each for name, each in zip(names, image, strict=False) if each} or None
 
-        for page in self._session.pages(self._stage.skipped(), "m.n"):
+        for page in self._session.pages(self.stage.skipped(), "m.n"):
             for number, mark in page:
                 change = next(each for at, each in changes if at == number)
                 yield {
@@ -236,7 +260,7 @@ class TableWork:
                 }
 
     def count_rows(self) -> int:
-        return int(self._session.ask(self._stage.count_rows())[0][0])
+        return int(self._session.ask(self.stage.count_rows())[0][0])
 
     def apply(self, *, is_disturbed: bool) -> None:
         """In the order that frees unique values before they are needed.
@@ -244,7 +268,7 @@ class TableWork:
         If it `is_disturbed`, triggers may have done some of this already.
         """
         if DELETE in self.planned:
-            count = self._session.run(self._stage.delete_rows(DELETE))
+            count = self._session.run(self.stage.delete_rows(DELETE))
             if count > self.planned[DELETE]:
                 raise RefusedError(f"more rows of {self.shape.table} would go than were added")
         if UPDATE in self.planned:
@@ -257,7 +281,7 @@ class TableWork:
 
         No session can switch triggers off, so this tries one way around them after the other.
         """
-        session, stage = self._session, self._stage
+        session, stage = self._session, self.stage
         if not (self.planned and self.shape.key):
             return
 
@@ -309,7 +333,7 @@ class TableWork:
             self._permit()
 
     def _insert(self, *, is_disturbed: bool) -> None:
-        session, stage = self._session, self._stage
+        session, stage = self._session, self.stage
         has_key = bool(self.shape.key)
         if is_disturbed and not has_key and not self._may_write(DELETE):
             session.run(stage.delete_wanted())
@@ -339,7 +363,7 @@ class TableWork:
         return bool(moved_keys(self.shape, self.logged.use.cascading, self.logged.updated))
 
     def _update(self) -> None:
-        session, stage = self._session, self._stage
+        session, stage = self._session, self.stage
         if self._cascades():
             checks = "SET foreign_key_checks = "
             session.run(f"{checks}1", stage.update_rows(), f"{checks}0")
@@ -358,7 +382,7 @@ class TableWork:
         """Read the result back, and check the foreign keys, which were not in force."""
         if not self.planned:
             return
-        stage, shape = self._stage, self.shape
+        stage, shape = self.stage, self.shape
         triggers = ", ".join(trigger.name for trigger in shape.triggers)
         cause = f"; see trigger {triggers}" if triggers else ""
         checks = [(stage.wrong_rows(), f"would not have its former values{cause}")]
@@ -366,7 +390,7 @@ class TableWork:
             checks.append((stage.unremoved_rows(), "would be put there again by a trigger"))
         elif self.computes_local_times and DELETE in self.planned:
             checks.append((stage.unremoved_rows(), "would not be removed"))
-        checks += [(query, "has a value that SQL cannot assign") for query in stage.wrong_copies()]
+        self.verify_copies()
         checks += [
             (stage.without_parent(key), f"would refer to a row that is gone: {key}")
             for key in shape.parents
@@ -376,6 +400,13 @@ class TableWork:
             for key in shape.children
             if DELETE in self.planned or stage.moves(key.referenced)
         ]
+        self._refuse_any(checks)
+
+    def verify_copies(self) -> None:
+        what = "has a value that SQL cannot assign"
+        self._refuse_any((query, what) for query in self.stage.wrong_copies())
+
+    def _refuse_any(self, checks: Iterable[tuple[str, str]]) -> None:
         for query, what in checks:
             if wrong := self._session.ask(query):
-                raise RefusedError(f"a row of {shape.table} ({wrong[0][0]}) {what}")
+                raise RefusedError(f"a row of {self.shape.table} ({wrong[0][0]}) {what}")

@@ -8,7 +8,7 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.binlog.table_map import BODY_AT
-from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.errors import NoRowsError, RefusedError
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.log.spools import Run, Spool
 from kingbus.rows.layout import ROW_EVENTS
@@ -106,8 +106,9 @@ class Mistake:
                 if kind == DDL and statement.effect is not Effect.CALLS
                 else "was logged in statement format"
             )
-            raise RefusedError(
-                f"{self._gtid} {what}, so the log lacks the former values: {plain(text, 120)}"
+            raise NoRowsError(
+                f"{self._gtid} {what}, so the log lacks the former values: {plain(text, 120)}",
+                () if kind == DDL else statement.tables,
             )
         savepoint = statement.savepoint
         if savepoint is not None and statement.verb == "SAVEPOINT":

@@ -1,0 +1,162 @@
+"""Finds by reading what the real run finds by changing rows: broken keys and constraints.
+
+After an undo a table has its present rows, less those that the plan holds, plus the wanted ones.
+A temporary table, the balance, has that difference for the columns of a foreign key.
+"""
+
+# ruff: noqa: S608 - names are quoted
+
+from collections.abc import Iterator, Sequence
+
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.hazards import moved_keys
+from kingbus.procedures.undo.session import Session
+from kingbus.procedures.undo.shapes import in_sql, quoted
+from kingbus.procedures.undo.stage_tables import create_stage
+from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, pairs
+from kingbus.procedures.undo.table_work import TableWork
+from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
+
+
+class Preview:
+    """For compared tables, until their plans change. It writes only to temporary tables."""
+
+    def __init__(self, session: Session, tables: Sequence[TableWork], generation: int) -> None:
+        self.unchecked: list[str] = []
+        """What only the real run can tell; known after `check`."""
+        self._session = session
+        self._generation = generation
+        self._works = {work.shape.table: work for work in tables if work.planned}
+        self._fired = [t for work in tables for t in work.shape.triggers if t.kind in work.fired]
+        self._balances: dict[tuple[Table, Sequence[str], bool], str] = {}
+        self._broken = ""
+
+    def keep_tied(self) -> bool:
+        """Count rows as changed that have got children or lost their parent; False if none."""
+        # A parent that is kept leaves no orphan.
+        for mark, find in (Mark.NEEDED, self._needed), (Mark.ORPHANED, self._orphaned):
+            tied = {work: set(find(work)) for work in self._works.values()}
+            if any(tied.values()):
+                for work, numbers in tied.items():
+                    work.keep(numbers, mark)
+                return True
+        return False
+
+    def check(self) -> None:
+        """After `keep_tied` has found nothing. Raises RefusedError."""
+        if self._broken:
+            raise RefusedError(self._broken)
+        for table, work in self._works.items():
+            shape = work.shape
+            if names := dict.fromkeys(t.name for t in shape.triggers if t.kind in work.fired):
+                self.unchecked.append(f"what the triggers of {table} do: {', '.join(names)}")
+            elif not shape.shows_triggers:
+                self.unchecked.append(f"what the triggers of {table} do, if it has any")
+            if work.planned.keys() & {INSERT, UPDATE}:
+                self._try_rows(work)
+                self.unchecked += [
+                    f"whether other rows of {table} have the same values in unique key {name}"
+                    for name in shape.computed_unique
+                ]
+                if shape.unique and not shape.key:
+                    self.unchecked.append(f"whether unique values of {table} are taken")
+
+    def _try_rows(self, work: TableWork) -> None:
+        """Let the server judge the wanted rows, in an empty copy of their table."""
+        session, table = self._session, work.shape.table
+        work.verify_copies()
+        name = f"#kingbus_e{list(self._works).index(table)}"
+        copy = quoted(table.schema, name)
+        try:
+            session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {in_sql(table)}")
+        except ServerRefusedError:  # it has partitions or a FULLTEXT index, for example
+            self.unchecked.append(f"whether the rows fit the constraints and partitions of {table}")
+            return
+        try:
+            session.run(SERVERS_ZONE, work.stage.copy_wanted(copy), UTC_ZONE)
+        except ServerRefusedError as error:
+            reason = str(error).replace(name, table.name)
+            raise RefusedError(f"{table} would not take its former rows: {reason}") from error
+
+    def _needed(self, work: TableWork) -> Iterator[int]:
+        cascading = moved_keys(work.shape, work.logged.use.cascading, work.logged.updated)
+        for key in work.shape.children:
+            if not (DELETE in work.planned or work.stage.moves(key.referenced)):
+                continue
+            # A trigger may delete the children, or give them another parent.
+            is_mended = any(
+                t.removes_from(key.child)
+                or (t.may_write_to(key.child) and not t.adds_to(key.child))
+                for t in self._fired
+            )
+            if not self._can_follow(key, is_mended=is_mended):
+                continue
+            values = work.stage.named_columns("h", key.referenced)
+            condition = f"{self._parents(key, values)} < 1 AND {self._children(key, values)} > 0"
+            if key in cascading:
+                condition += f" AND p.kind = '{DELETE}'"
+            for number, kind, row in work.read(work.stage.held_rows(condition)):
+                if work.shape.key and kind.decode() == DELETE:
+                    yield number
+                else:
+                    self._note(key.parent, row, f"is referred to by rows that stay: {key}")
+
+    def _orphaned(self, work: TableWork) -> Iterator[int]:
+        for key in work.shape.parents:
+            is_mended = any(t.adds_to(key.parent) for t in self._fired) or any(
+                key.parent == link.child
+                for other in self._works.values()
+                for link in moved_keys(
+                    other.shape, other.logged.use.cascading, other.logged.updated
+                )
+            )
+            if not self._can_follow(key, is_mended=is_mended):
+                continue
+            parents = self._parents(key, work.stage.named_columns("w", key.columns))
+            for number, row in work.read(work.stage.referring_rows(key, f"{parents} < 1")):
+                if work.shape.key:
+                    yield number
+                else:
+                    self._note(key.child, row, f"would refer to a row that is gone: {key}")
+
+    def _note(self, table: Table, row: str, what: str) -> None:
+        self._broken = self._broken or f"a row of {table} ({row}) {what}"
+
+    def _can_follow(self, key: ForeignKey, *, is_mended: bool) -> bool:
+        """Not if triggers or cascades may satisfy the key, or the server computes its values."""
+        child = self._works.get(key.child)
+        if not is_mended and (child is None or child.logged.places.keys() >= set(key.columns)):
+            return True
+        if str(key) not in self.unchecked:
+            self.unchecked.append(str(key))
+        return False
+
+    def _parents(self, key: ForeignKey, values: Sequence[str]) -> str:
+        return self._count(key.parent, key.referenced, values, is_parent=True)
+
+    def _children(self, key: ForeignKey, values: Sequence[str]) -> str:
+        return self._count(key.child, key.columns, values, is_parent=False)
+
+    def _count(
+        self, table: Table, names: Sequence[str], values: Sequence[str], *, is_parent: bool
+    ) -> str:
+        """An expression for the number of rows that would have these values after the undo."""
+        now = f"(SELECT COUNT(*) FROM {in_sql(table)} r WHERE {pairs('r', names, values)})"
+        if (work := self._works.get(table)) is None:
+            return now
+        places = [work.logged.places[name] for name in names]
+        columns = [f"c{at}" for at in places]
+        side = table, names, is_parent  # a query can open a temporary table only once
+        if side not in self._balances:
+            name = quoted(table.schema, f"#kingbus_b{self._generation}_{len(self._balances)}")
+            own = f"n BIGINT AUTO_INCREMENT PRIMARY KEY, sign INT, KEY k ({', '.join(columns)})"
+            self._session.run(
+                create_stage(name, own, work.logged, places), *work.stage.balance(name, places)
+            )
+            self._balances[side] = name
+        return (
+            f"{now} + (SELECT IFNULL(SUM(b.sign), 0) FROM {self._balances[side]} b"
+            f" FORCE INDEX (k) WHERE {pairs('b', columns, values)})"
+        )
