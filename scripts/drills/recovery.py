@@ -11,6 +11,8 @@ recover run` then recovers a server that was restored from a backup. The seed dr
 * flavor: MySQL (a quarter of the seeds); MariaDB with `ROW` or `MIXED`
 * mistake: `DROP`, `TRUNCATE`, `DELETE`, `UPDATE` or `ALTER`, of a table with or without a primary
   key
+* migrations before and after it, in four seeds of five: harmless ones, renames and conversions;
+  some by the real pt-online-schema-change or by gh-ost's statements
 * later transactions: on other tables only, also on other rows of that table, or also on the
   mistake's rows
 * backup: a dump that is sound, cut off, or without GTIDs; a dump by default options, given the GTID
@@ -19,7 +21,9 @@ recover run` then recovers a server that was restored from a backup. The seed dr
   logs what it applies or does not, by a dump, CLONE or mariadb-backup. The source goes on writing
   during snapshots, backups of replicas and most sound dumps
 * stored log: one of the forms; the long runs lie on both sides of the mistake
-* end: `--before`, `--after` or `--until`; `--without`, alone or with one of these
+* end: `--before`, `--after` or `--until`; `--without`, alone or with one of these. With an end,
+  the application goes on writing while the command runs
+* all tables, or `--only` the mistake's, by any of its names
 
 The application names its rows by key and only touches rows that exist at the source, because a
 statement that finds no row is in no log. The drill does what each hint says: it adds the options,
@@ -29,6 +33,7 @@ Where a hint offers two ways, the seed picks one. Each run is judged, and these 
 * Exit 0 without a warning, while a table's checksum differs from that on a reference server which
   ran the same workload to that end, without what was left out. For a backup of another moment,
   a table without a key does not count, nor one whose DDL the backup already has.
+* Such a difference after a warning, if the backup is sound and nothing depends on what is left out.
 * Rows of a sound backup are said to differ from the log.
 * A refusal or a warning although all is sound: a whole dump with GTIDs, an end that is not a
   time, and no later transaction that depends on what is left out. A snapshot may be refused for
@@ -59,7 +64,11 @@ from scripts.runner import environment, seeds
 from tests.recovery import data_drills, drills
 from tests.recovery.databases import Pool
 from tests.recovery.incidents import Incident
-from tests.recovery.judges import SOUND_REFUSED, WRONG_REFUSED
+from tests.recovery.judges import SOUND_REFUSED, WRONG_REFUSED, NeedlessRefusalError
+from tests.recovery.sites import WrongDataError
+
+_WRONG, _ERRORS = "wrong with exit 0", "application errors"
+_NEEDLESS, _DEFINED = "refused although well defined", "well defined"
 
 
 def begin(job: seeds.Job) -> seeds.Perform:
@@ -72,6 +81,14 @@ def begin(job: seeds.Job) -> seeds.Perform:
         counts.update(f"hint {name}" for name in outcome.followed)
         counts.update(filter(None, [f"drawn {incident.backup_kind}", outcome.verdict]))
         counts["taken amid writes"] += outcome.was_overtaken
+        reached = incident.transactions[: incident.last]
+        counts.update(f"migrations by {each.tool or 'DDL'}" for each in reached if each.migration)
+        counts[_WRONG] = int(isinstance(outcome.error, WrongDataError))
+        counts[_ERRORS] = outcome.application_errors
+        counts[_DEFINED] = int(not incident.has_dependents)
+        is_blamed = bool({"--accept-dependent", "--without"}.intersection(outcome.followed))
+        is_needless = is_blamed or isinstance(outcome.error, NeedlessRefusalError)
+        counts[_NEEDLESS] = int(is_needless and not incident.has_dependents)
         return seeds.Result(f"{incident}: {outcome}", bool(outcome.violation), counts)
 
     return perform_seed
@@ -91,4 +108,6 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     if given.faults:
         environment.fetch("mysql-5.7", "mysql-8.0", "mysql-8.4")
         return seeds.run(given, lambda job: partial(perform_with_faults, job))
-    return seeds.run(given, begin, always=(SOUND_REFUSED, WRONG_REFUSED))
+    environment.fetch("percona-toolkit")
+    always = SOUND_REFUSED, WRONG_REFUSED, _WRONG, _ERRORS
+    return seeds.run(given, begin, always=always, share=(_NEEDLESS, _DEFINED))

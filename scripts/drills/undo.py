@@ -7,9 +7,15 @@
 
 Each seed draws tables, binary log settings, a mistake and an application's writes. A second server
 runs all but the mistake. A refusal must change nothing, and so must a second undo. The dry run must
-agree with --apply. `tests/undo` uses none of kingbus's decoding.
+agree with --apply, and neither wait for the application's rows nor make it wait or fail.
+`tests/undo` uses none of kingbus's decoding.
 
-Two seeds of three draw a shop: foreign keys with and without cascades, unique keys, partitions,
+Three seeds of five draw a deployment: harmless and doubtful migrations before, within and after the
+mistake. Half of them add the real pt-online-schema-change or gh-ost's statements, whose copy may
+span the mistake, the undo or both. Every row must end as on the second server. A seed's line lists
+the steps, with migrations of the other table in parentheses.
+
+One seed of five draws a shop: foreign keys with and without cascades, unique keys, partitions,
 timestamps, and triggers that stamp rows or keep copies, sums and journals. The mistake is a
 statement or a job, chosen by GTIDs, by time and table, or by connection. The application writes to
 the same rows, during the job and after it, and tables are altered. Each row that differs from the
@@ -20,7 +26,8 @@ in ten of them add a cause to refuse on purpose, and a refusal without cause is 
 
 The summary counts the mistakes that were logged as rows, and their refusals by reason. The drill
 gives --run-triggers where triggers write, and --skip-changed when a refusal advises it, which is
-counted apart. Every other refusal counts, also one that names an option.
+counted apart. Every other refusal counts, also one that names an option. A result is well defined
+unless the log lacks rows or values, or a column was narrowed or converted after the mistake.
 """
 
 import argparse
@@ -32,13 +39,18 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from scripts.runner import seeds, server_choice
+from scripts.runner import environment, seeds, server_choice
 from tests.support.installations import MARIADB, MYSQL_9
 from tests.support.world import World
-from tests.undo.drills import Course, Drill, Stage
+from tests.undo.deployments import DeploymentDrill
+from tests.undo.drills import Course, Drill, Stage, WrongResultError
 from tests.undo.jobs import JobDrill
 
 _USUAL = (MYSQL_9, MARIADB, "mysql-5.7", "mysql-8.0")
+_KINDS: tuple[type[Course], ...] = (Drill, JobDrill, *[DeploymentDrill] * 3)
+_WRONG = "wrong with exit 0"
+_ERRORS, _WAITS = "application errors in dry runs", "lock waits in dry runs"
+_NEEDLESS, _DEFINED = "refused although well defined", "well defined"
 _NOT_IN_ROWS = ("is DDL", "was logged in statement format")
 _REASONS = {
     "--accept-cascades": "cascades that the server did not log",
@@ -76,19 +88,30 @@ class Performer:
 
     def __call__(self, seed: int) -> seeds.Result:
         server = self._server_of[seed]
-        drill = (JobDrill if seed % 3 else Drill)(self._stage(server), seed)
+        drill, violation = _KINDS[seed % len(_KINDS)](self._stage(server), seed), ""
+        counts = Counter[str]()
         try:
             drill.perform()
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - what it has counted so far is kept
+            violation = f"{error!r:.2000}"
+            counts[_WRONG] = int(isinstance(error, WrongResultError))
+        counts.update({_ERRORS: len(drill.errors), _WAITS: drill.lock_waits})
+        if not violation and (drill.errors or drill.lock_waits):
+            violation = f"{drill.lock_waits} lock waits in a dry run, and the errors {drill.errors}"
+        if violation:
             self._has_violation = True
+            text = f"VIOLATION: {violation}"
+        else:
+            endings = _counts(drill)
+            counts.update([*endings, f"with {drill.tool or 'no online schema change'}"])
+            counts[_DEFINED] = int(drill.is_well_defined)
+            counts[_NEEDLESS] = int(drill.is_well_defined and bool(drill.refusal))
+            text = f"{_NEEDLESS} ({drill.refusal:.800})" if counts[_NEEDLESS] else endings[-1]
+        if violation or counts[_NEEDLESS]:
             script = self._logs / f"seed-{seed}.sql"
             script.write_text("".join(f"{statement};\n" for statement in drill.script))
-            error.add_note(f"{server}, {drill.case}; see {script}")
-            raise
-        counts = _counts(drill)
-        why = f" ({drill.refusal:.200})" * (bool(drill.refusal) and isinstance(drill, JobDrill))
-        text = f"{server}, {drill.case}: {counts[-1]}{why}"
-        return seeds.Result(text, is_violation=False, counts=Counter(counts))
+            text += f"; see {script}"
+        return seeds.Result(f"{server}, {drill.case}: {text}", bool(violation), counts)
 
     def _stage(self, server: str) -> Stage:
         if server not in self._stages:
@@ -119,4 +142,6 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     server_of = {seed: servers[seed % len(servers)] for seed in given.chosen}
     given.chosen.sort(key=server_of.get)  # so that a job starts each server once
     server_choice.fetch(set(server_of.values()))
-    return seeds.run(given, partial(Performer, server_of))
+    environment.fetch("percona-toolkit")
+    begin = partial(Performer, server_of)
+    return seeds.run(given, begin, always=(_WRONG, _ERRORS, _WAITS), share=(_NEEDLESS, _DEFINED))

@@ -64,12 +64,16 @@ def parse(
 
 
 def run(
-    given: argparse.Namespace, begin: Callable[[Job], Perform], *, always: Sequence[str] = ()
+    given: argparse.Namespace,
+    begin: Callable[[Job], Perform],
+    *,
+    always: Sequence[str] = (),
+    share: tuple[str, str] | None = None,
 ) -> int:
     """Perform the chosen seeds, print each result and the summary, and return the exit status.
 
     Each job calls `begin` once, and gets the function that performs a seed. The counts named in
-    `always` get a line of their own, even if they are 0.
+    `always` get a line of their own, even if they are 0. So does `share`, a part and its whole.
     """
     logs, total = Path(tempfile.mkdtemp(prefix="kingbus-drill-")), len(given.chosen)
     began, violated, counts = time.monotonic(), [], Counter[str]()
@@ -95,6 +99,9 @@ def run(
     print("; ".join([f"{time.monotonic() - began:.0f} s in all", *totals]))
     if always:
         print("; ".join(f"{name}: {counts[name]}" for name in always))
+    if share:
+        part, whole = (counts[name] for name in share)
+        print(f"{share[0]}: {part} of {whole} ({100 * part / max(whole, 1):.1f} %)")
     if violated:
         print("to repeat:", *(f"--seed {seed}" for seed in sorted(violated)[:20]))
     return conclude(total, "seed", len(violated))

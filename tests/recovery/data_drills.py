@@ -23,6 +23,10 @@ class Outcome:
 
     violation: str = ""
     """A drill that breaks down counts, too: nothing was shown then."""
+    error: Exception | None = None
+    """The one behind the violation."""
+    application_errors: int = 0
+    """At the source, while the command ran."""
     endings: tuple[str, ...] = ()
     """Of each run of the command."""
     followed: tuple[str, ...] = ()
@@ -43,6 +47,7 @@ class Outcome:
 def perform(incident: Incident, pool: Pool, directory: Path) -> Outcome:
     """After a violation `directory` has the logs and the backup; else it is gone."""
     begun, violation = time.monotonic(), ""
+    failure: Exception | None = None
     endings: list[str] = []
     followed: list[str] = []
     said: list[tuple[str, str]] = []
@@ -59,7 +64,7 @@ def perform(incident: Incident, pool: Pool, directory: Path) -> Outcome:
             endings.append(ending)
     except Exception as error:  # noqa: BLE001 - the other seeds are tried, too
         site.note(traceback.format_exc())
-        has_broken_down = not isinstance(error, ViolationError)
+        failure, has_broken_down = error, not isinstance(error, ViolationError)
         text = f"broke down: {error!r}" if has_broken_down else str(error)
         violation = f"{' '.join(text.split()):.1200}; logs are in {directory}"
     finally:
@@ -73,6 +78,8 @@ def perform(incident: Incident, pool: Pool, directory: Path) -> Outcome:
         pool.end()
     return Outcome(
         violation=violation,
+        error=failure,
+        application_errors=site.application_errors,
         endings=tuple(endings),
         followed=tuple(followed),
         verdict=verdict_of(incident, said),
@@ -92,6 +99,8 @@ def _runs(site: Site, operator: Operator, said: list[tuple[str, str]]) -> Iterat
         ending, words = ending_of(operator.recover())
         said += [(ending, words)] * (site.backup == first)
         judge(site, operator, ending, words)
+        if site.application_errors:
+            raise ViolationError(f"the application has failed during: {words}")
         yield ending
         if ending == WARNED and operator.heed(words):
             continue

@@ -1,6 +1,6 @@
 """What a seed stands for: a workload, a mistake, a backup, an end and a flavor. Pure.
 
-Transactions go by their numbers, from 1, which are also those of their GTIDs.
+Transactions go by their numbers, from 1. An online schema change counts as one.
 """
 
 import random
@@ -14,6 +14,7 @@ from tests.support.log_forms import (
     RUN_TRANSACTIONS,
     form_of,
 )
+from tests.support.migrations import Migrator
 from tests.support.spelling import Speller
 
 _FLAVORS = (("mysql", "ROW"), ("mariadb", "ROW"), ("mariadb", "ROW"), ("mariadb", "MIXED"))
@@ -59,6 +60,8 @@ class Incident:
     last: int
     """The last transaction up to that end."""
     leaves_out: bool
+    only: str = ""
+    """A name of the mistake's table, if no other one is recovered."""
     form: str
     """How the relay stores the transactions."""
 
@@ -75,13 +78,17 @@ class Incident:
         speller = Speller(seed)
         if flavor == "mysql" and speller.chance.random() < 0.3:
             binlog_format = "MIXED"
-        application, reach = Application(draw, speller), draw.choice(REACHES)
+        own = random.Random(f"migrations {seed}")
+        early, late = (own.choice((0, 0, 1, 3)), own.randint(1, 3)) if seed % 5 != 3 else (0, 0)
+        application, reach = Application(draw, speller, Migrator(own)), draw.choice(REACHES)
         written = application.install() + application.work(draw.randrange(10))
         backed_up = len(written)
         written += application.work(draw.randrange(12))
-        kind = draw.choice(MISTAKES)
-        written.append(application.err(kind, draw.choice(application.tables), reach))
+        kind, table = draw.choice(MISTAKES), draw.choice(application.tables)
+        written += application.deploy(table, early)
+        written.append(application.err(kind, table, reach))
         mistake = len(written)
+        written += application.deploy(table, late)
         written += application.work(draw.randrange(2, 20))
         leaves_out = draw.random() < 0.55
         end = draw.choice(("before", "after", "until", *[""] * 3 * leaves_out))
@@ -114,7 +121,10 @@ class Incident:
             form=AS_THEY_COME if (form, end) == (LARGE_ENTRIES, "until") else form,
         )
         incident = incident._among_clicks() if form == LONG_RUNS else incident
-        return incident._less_plain() if backup == "sound" else incident
+        if late and binlog_format == "ROW" and own.random() < 0.4:
+            return replace(incident, only=own.choice(incident.names))
+        # A backup of another moment need not differ in any row if only migrations lie between.
+        return incident._less_plain() if backup == "sound" and not early else incident
 
     def _while_busy(self) -> "Incident":
         """The same, perhaps with a backup under writes, which may be any kind of a replica's."""
@@ -213,13 +223,27 @@ class Incident:
         return name
 
     @property
+    def names(self) -> list[str]:
+        """All that the mistake's table has up to the end."""
+        return self.names_of(self.table)
+
+    def names_of(self, table: str) -> list[str]:
+        own = (each for each in self.transactions[: self.last] if table in each.tables)
+        return [table, *(each.migration.after.name for each in own if each.migration)]
+
+    @property
     def has_dependents(self) -> bool:
         """Whether a transaction up to the end builds on a mistake that is left out.
 
-        Row events show their rows. Of a statement, a log only shows the tables.
+        Row events show their rows. Of a statement, a log only shows the tables. An online
+        schema change copies the rows as the mistake has left them.
         """
         mistake = self.transactions[self.mistake - 1]
         later = self.transactions[self.mistake : self.last] if self.leaves_out else ()
+        if self.kind not in {"DROP", "ALTER"}:
+            later = tuple(each for each in later if not each.is_harmless)
+        if any(each.migration and each.tables & mistake.tables for each in later):
+            return True
         if mistake.is_ddl or self.binlog_format != "ROW":
             return any(each.tables & mistake.tables for each in later)
         return any(each.rows & mistake.rows for each in later)
@@ -227,7 +251,16 @@ class Incident:
     def __str__(self) -> str:
         busy = " under writes" * bool(self.during)
         options = ["--without"] * self.leaves_out + [f"--{self.end}"] * bool(self.end)
+        if self.only:
+            options.append(f"--only {self.only}")
+        steps = (
+            f"{each.tool} {each.migration.what} {each.migration.before.name}".lstrip()
+            if each.migration
+            else f"{self.kind} {self.table}"
+            for number, each in enumerate(self.transactions, start=1)
+            if number == self.mistake or (each.migration and number <= self.last)
+        )
         return (
-            f"{self.flavor} {self.binlog_format}, {self.kind} {self.table}, then {self.reach}, "
+            f"{self.flavor} {self.binlog_format}, {', '.join(steps)}, then {self.reach}, "
             f"backup {self.backup_kind}{busy}, {' '.join(options)}, {self.form}"
         )

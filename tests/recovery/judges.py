@@ -7,11 +7,15 @@ from kingbus.procedures.restore.warnings import UNCOMPARED
 from tests.recovery.hints import hint_in
 from tests.recovery.incidents import OF_REPLICA, SNAPSHOT, Incident
 from tests.recovery.operators import Operator
-from tests.recovery.sites import Site, ViolationError
+from tests.recovery.sites import Site, ViolationError, WrongDataError
 from tests.recovery.workloads import KEYLESS
 
 CLEAN, WARNED, REFUSED = "clean", "warned", "refused"
 SOUND_REFUSED, WRONG_REFUSED = "sound backups refused", "wrong backups refused"
+
+
+class NeedlessRefusalError(ViolationError):
+    """The result is well defined and the backup sound."""
 
 
 def ending_of(done: "subprocess.CompletedProcess[str]") -> tuple[str, str]:
@@ -36,21 +40,31 @@ def judge(site: Site, operator: Operator, ending: str, words: str) -> None:
     is_for_settings = incident.is_of_files and "still set up as a replica" in words
     shows_no_rows = incident.binlog_format != "ROW" and words == f"Warning: {UNCOMPARED}"
     if ending == CLEAN or shows_no_rows:
-        wanted = site.run_reference(site.incident.last, operator.left_out).server.checksums()
-        found = site.restored.server.checksums()
-        for table in _unseen(site):
-            for sums in (found, wanted):
-                sums.pop(f"shop.{table}", None)
-        if found != wanted:
-            raise ViolationError(f"wrong data: {found}, not {wanted}, after: {words}")
+        _compare(site, operator, words)
     elif "from the log" in words and _is_where_it_says(site):
         raise ViolationError(f"the rows of a sound backup are doubted: {words}")
     elif "has holes" in words and not is_for_holes:
         raise ViolationError(f"the set of a sound backup is doubted: {words}")
     elif _is_all_sound(site, operator) and not (is_for_holes or is_for_settings):
-        raise ViolationError(f"{ending} although all is sound: {words}")
+        error = NeedlessRefusalError if ending == REFUSED else ViolationError
+        raise error(f"{ending} although all is sound: {words}")
+    elif ending == WARNED and _is_where_it_says(site) and not incident.has_dependents:
+        _compare(site, operator, words)
     if ending != REFUSED and site.restored.server.replica_status():
         raise ViolationError(f"the server is still a replica after: {words}")
+
+
+def _compare(site: Site, operator: Operator, words: str) -> None:
+    wanted = site.run_reference(site.incident.last, operator.left_out).server.checksums()
+    found = site.restored.server.checksums()
+    tables = (
+        {f"shop.{name}" for name in site.incident.names}
+        if site.incident.only
+        else {*found, *wanted}
+    )
+    tables -= {f"shop.{name}" for name in _unseen(site)}
+    if any(found.get(each) != wanted.get(each) for each in tables):
+        raise WrongDataError(f"wrong data: {found}, not {wanted}, after: {words}")
 
 
 def verdict_of(incident: Incident, said: Sequence[tuple[str, str]]) -> str:
@@ -78,7 +92,7 @@ def _unseen(site: Site) -> list[str]:
     if not incident.rows_of or site.backup == site.whole_backup:
         return []
     has_ddl = incident.transactions[incident.rows_of - 1].is_ddl
-    return [KEYLESS, *[incident.table] * has_ddl]
+    return [*incident.names_of(KEYLESS), *(incident.names if has_ddl else ())]
 
 
 def _is_where_it_says(site: Site) -> bool:

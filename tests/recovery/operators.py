@@ -4,7 +4,7 @@ import random
 import re
 import subprocess
 
-from tests.recovery.hints import numbers_in, options_in, statements_in
+from tests.recovery.hints import options_in, statements_in
 from tests.recovery.incidents import OF_REPLICA
 from tests.recovery.sites import Site, ViolationError
 
@@ -22,8 +22,10 @@ class Operator:
         self._draw = random.Random(incident.seed)
         self._backup = ["--backup", str(site.named)] * incident.names_backup
         self._options = ["--without", site.gtid(incident.mistake)] * incident.leaves_out
+        if incident.only:
+            self._options += ["--only", f"shop.{incident.only}"]
         if incident.end:
-            gtid = site.gtid(incident.last + (incident.end == "before"))
+            gtid = site.gtid(incident.last, plus=int(incident.end == "before"))
             self._options += [f"--{incident.end}", site.until or gtid]
 
     @property
@@ -52,7 +54,7 @@ class Operator:
             way = self._draw.choice(consents)
             self._options += filter(None, (way, options[way]))
             if way == "--without":
-                self.left_out |= numbers_in(options[way])
+                self.left_out |= site.transactions_in(options[way])
         elif statements := statements_in(hint):
             way = "SQL"
             site.restored.run(*statements)
@@ -96,4 +98,6 @@ class Operator:
         site, applied = self._site, self._site.incident.backed_up
         while site.restored.server.has_executed(site.gtid(applied + 1)):
             applied += 1
-        site.restored.copy_table(site.incident.table, site.run_reference(applied))
+        donor = site.run_reference(applied)
+        for name in set(site.incident.names):
+            site.restored.copy_table(name, donor)

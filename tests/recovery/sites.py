@@ -5,20 +5,24 @@ import random
 import re
 import subprocess
 import time
-from collections.abc import Collection
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from threading import Event
 
+import pymysql
+
 from tests.recovery import replica_backups
 from tests.recovery.databases import Database, Databases
 from tests.recovery.hints import numbers_in
 from tests.recovery.incidents import DEFAULT_DUMP, OF_REPLICA, SNAPSHOT, Incident
+from tests.recovery.workloads import Transaction
 from tests.support import backups
 from tests.support.cluster import KingbusCluster, run_kingbus
 from tests.support.log_forms import LARGE_ENTRIES, LONG_RUNS, pace
+from tests.support.online_changes import TOOLS
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
 from tests.support.waiting import wait_for
 
@@ -27,6 +31,10 @@ _SETTINGS = {"heartbeat-interval": "50ms", "election-timeout": "300ms"}
 
 class ViolationError(Exception):
     """The recovery did not keep a promise."""
+
+
+class WrongDataError(ViolationError):
+    """It claims to be exact, and the tables are not what they should be."""
 
 
 class Site:
@@ -42,6 +50,9 @@ class Site:
         self.was_overtaken = False
         self.until = ""
         """A time between the last transaction that is wanted and the next."""
+        self.application_errors = 0
+        self._extra_gtids: dict[int, int] = {}
+        """Of each online schema change, by its number."""
         self._directory = directory
         self._files = directory / "files"
         self._draw = random.Random(incident.seed)
@@ -62,9 +73,9 @@ class Site:
             if 0 < number - incident.backed_up <= incident.during:
                 continue
             if incident.end == "until" and number == incident.last + 1:
-                self.source.commit(transaction, pause=self._let_the_end_pass)
+                self._commit(number, transaction, pause=self._let_the_end_pass)
             else:
-                self.source.commit(transaction)
+                self._commit(number, transaction)
             self.note(f"{number}: {'; '.join(transaction.statements)}")
             if incident.form == LONG_RUNS:
                 pace()
@@ -74,8 +85,8 @@ class Site:
                 self._back_up()
             if number == incident.rows_of:
                 backups.dump(self.source.server, self._directory / "other.sql", is_plain=True)
-        written = max(numbers_in(self.source.server.gtid_executed()))
-        assert written == len(incident.transactions), "each transaction has one GTID"
+        written = len(incident.transactions)
+        assert self._logged() == self._sequence(written), "each transaction has one GTID"
         if incident.form == LARGE_ENTRIES:
             pull()
         self._wait_for_relay(written)
@@ -102,8 +113,14 @@ class Site:
         with (self._directory / "drill.log").open("a") as diary:
             diary.write(f"{datetime.now(UTC):%T.%f} {text}\n")
 
-    def gtid(self, number: int) -> str:
-        server = self.source.server
+    def transactions_in(self, gtids: str) -> set[int]:
+        """The numbers of those whose last GTID is in the set."""
+        numbers, named = range(len(self.incident.transactions) + 1), numbers_in(gtids)
+        return {each for each in numbers if self._sequence(each) in named}
+
+    def gtid(self, number: int, *, plus: int = 0) -> str:
+        """The transaction's last one, or one that follows it."""
+        server, number = self.source.server, self._sequence(number) + plus
         if self.source.is_mariadb:
             return f"0-{server.server_id}-{number}"
         return f"{server.server_uuid()}:{number}"
@@ -134,10 +151,42 @@ class Site:
             "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
         }
         words = ["recover", command, "--target", target, *options]
-        done = run_kingbus(*words, environment=environment, seconds=120)
+        with ThreadPoolExecutor(1) as thread:
+            running = thread.submit(run_kingbus, *words, environment=environment, seconds=120)
+            # Without an end, these writes would be recovered too.
+            while self.incident.end and not wait([running], 0.1).done:
+                self._write_late()
+        done = running.result()
         self.note(f"$ kingbus {' '.join(words)}: exit {done.returncode}")
         self.note(f"{done.stderr}{done.stdout}".rstrip())
         return done
+
+    def _sequence(self, number: int) -> int:
+        return number + sum(extra for at, extra in self._extra_gtids.items() if at <= number)
+
+    def _logged(self) -> int:
+        return max(numbers_in(self.source.server.gtid_executed()))
+
+    def _commit(
+        self, number: int, transaction: Transaction, pause: Callable[[], None] = lambda: None
+    ) -> None:
+        if not (transaction.tool and transaction.migration):
+            self.source.commit(transaction, pause)
+            return
+        pause()
+        with TOOLS[transaction.tool](self.source.server, "shop", transaction.migration):
+            self.source.run(transaction.statements[0])
+        self._extra_gtids[number] = self._logged() - self._sequence(number)
+        self.note(f"{transaction.tool} has ended with {self.gtid(number)}")
+
+    def _write_late(self) -> None:
+        try:
+            for (table,) in self.source.server.execute("SHOW TABLES FROM shop"):
+                if table not in {"stock", "pings", "clicks"}:
+                    self.source.run(f"UPDATE shop.`{table}` SET amount = amount + 1")
+        except pymysql.err.DatabaseError as error:
+            self.note(f"the application fails: {error}")
+            self.application_errors += 1
 
     def _back_up(self) -> None:
         incident, donor = self.incident, self.source
@@ -226,7 +275,7 @@ class Site:
     def _wait_for_relay(self, number: int) -> None:
         (node,) = self.cluster.nodes
         wait_for(
-            lambda: number in numbers_in(node.status()["executed_gtid_set"]),
+            lambda: number in self.transactions_in(node.status()["executed_gtid_set"]),
             what=f"the relay to have transaction {number}",
             explain=node.receiver_status,
         )

@@ -8,6 +8,8 @@ import itertools
 import random
 from dataclasses import dataclass, replace
 
+from tests.support.migrations import KINDS, TEXT, Column, Definition, Migration, Migrator
+from tests.support.online_changes import TOOLS
 from tests.support.spelling import KEYWORDS, Speller
 
 KEYLESS = "visits"
@@ -20,24 +22,38 @@ _COLUMNS = ("state", "note", "owner")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transaction:
-    """Its statements, and the rows that they change by table and key."""
+    """Its statements, and the rows that they change by table and key.
+
+    Tables go by their first names.
+    """
 
     statements: tuple[str, ...]
     tables: frozenset[str] = frozenset()
     rows: frozenset[tuple[str, int]] = frozenset()
     is_ddl: bool = False
+    migration: Migration | None = None
+    tool: str = ""
+    """What does the migration online at the source, in many GTIDs. The first statement is then one
+    of the application, which runs in the middle of the copy."""
+
+    @property
+    def is_harmless(self) -> bool:
+        """Whether it is a migration that does the same to any rows."""
+        return self.migration is not None and not (self.migration.doubted or self.tool)
 
 
 class Application:
     """Draws one transaction after the other, and knows which rows the source has by then."""
 
-    def __init__(self, draw: random.Random, speller: Speller) -> None:
+    def __init__(self, draw: random.Random, speller: Speller, migrator: Migrator) -> None:
         self.tables = (*speller.chance.sample(("orders", *KEYWORDS), 2), KEYLESS)
         self._speller = speller
         self._draw = draw
         self._numbers = itertools.count(1)
         self._keys: dict[str, list[int]] = {}
-        self._columns: dict[str, list[str]] = {}
+        self._migrator = migrator
+        self._definitions = {name: Definition(name, ()) for name in self.tables}
+        self._never_online = {KEYLESS}
         self._tables = list(self.tables)
         self._spared: frozenset[tuple[str, int]] = frozenset()
         self._wanted: frozenset[tuple[str, int]] = frozenset()
@@ -54,6 +70,34 @@ class Application:
         """So many transactions."""
         return [self._transaction() for _ in range(count)]
 
+    def deploy(self, table: str, count: int) -> list[Transaction]:
+        """Up to so many migrations, mostly of this table, each with some work after it."""
+        chance, written = self._migrator.chance, []
+        for name in chance.choices((*self.tables, *[table] * 6), k=count):
+            if name in self._keys:
+                written += [self._migrate(name), *self.work(chance.randrange(4))]
+        return written
+
+    def _migrate(self, table: str) -> Transaction:
+        migrator, tool = self._migrator, ""
+        draw = migrator.doubtful if migrator.chance.random() < 0.12 else migrator.harmless
+        migration = draw(self._definitions[table])
+        statements: tuple[str, ...] = (migration.statement,)
+        if migration.doubted:
+            statements = "SET sql_mode = ''", *statements, "SET sql_mode = DEFAULT"
+        elif migration.clause and table not in self._never_online:
+            tool = migrator.chance.choice((*TOOLS, "", "", "", ""))
+        if tool:
+            statements = *self._insert(table).statements, *statements
+        self._definitions[table] = migration.after
+        return Transaction(
+            statements=statements,
+            tables=frozenset({table}),
+            is_ddl=True,
+            migration=migration,
+            tool=tool,
+        )
+
     def err(self, kind: str, table: str, reach: str) -> Transaction:
         """The mistake. Later transactions keep within `reach`."""
         keys = self._keys[table]
@@ -61,12 +105,16 @@ class Application:
         if kind in {"DELETE", "UPDATE"} and self._draw.random() < 0.6:
             limit = sorted(keys)[len(keys) // 2]
             hit, where = [key for key in keys if key <= limit], f" WHERE id <= {limit}"
+        column = self._definitions[table].columns[0]
+        wrong = f"{column.name} = {column.kind.value(999)}, amount = -amount"
         statement = {
             "DROP": f"DROP TABLE {self._named(table)}",
             "TRUNCATE": f"TRUNCATE TABLE {self._named(table)}",
             "DELETE": f"DELETE FROM {self._named(table)}{where}",
-            "UPDATE": f"UPDATE {self._named(table)} SET state = 'mistaken'{where}",
+            "UPDATE": f"UPDATE {self._named(table)} SET {wrong}{where}",
         }.get(kind) or self._alter(table)
+        if kind in {"DROP", "ALTER"}:  # the operator cannot repair a tool's copy
+            self._never_online.add(table)
         if kind == "DROP":
             del self._keys[table]
         elif kind in {"TRUNCATE", "DELETE"}:
@@ -86,7 +134,8 @@ class Application:
         )
 
     def _named(self, table: str) -> str:
-        return self._speller.chance.choice((table, table, f"shop.{table}", f"`{table}`"))
+        name = self._definitions[table].name
+        return self._speller.chance.choice((name, name, f"shop.{name}", f"`{name}`"))
 
     def spelled(self, transaction: Transaction) -> Transaction:
         """Add comments to its statements."""
@@ -94,13 +143,15 @@ class Application:
         return replace(transaction, statements=statements)
 
     def _alter(self, table: str) -> str:
+        definition = self._definitions[table]
         if self._draw.random() < 0.6:
-            column = self._draw.choice(_COLUMNS)
-            self._columns[table].remove(column)
-            return f"ALTER TABLE {self._named(table)} DROP COLUMN {column}"
-        self._columns[table].append("extra")
+            column = self._draw.choice(definition.columns)
+            self._definitions[table] = definition.minus(column)
+            return f"ALTER TABLE {self._named(table)} DROP COLUMN {column.name}"
+        column = Column("extra", "extra", TEXT)
+        self._definitions[table] = definition.plus(column)
         place = self._draw.choice(("", " AFTER amount"))
-        return f"ALTER TABLE {self._named(table)} ADD COLUMN extra VARCHAR(20){place}"
+        return f"ALTER TABLE {self._named(table)} ADD COLUMN {column}{place}"
 
     def _transaction(self) -> Transaction:
         tables = self._draw.choices(self._tables, k=self._draw.choice((1, 1, 1, 2, 3)))
@@ -110,9 +161,11 @@ class Application:
         return _joined([self._change(table) for table in tables])
 
     def _create(self, table: str) -> Transaction:
-        self._keys[table], self._columns[table] = [], list(_COLUMNS)
+        kinds = {name: self._migrator.chance.choice((*KINDS, *[TEXT] * 7)) for name in _COLUMNS}
+        definition = Definition.of(self._definitions[table].name, kinds)
+        self._keys[table], self._definitions[table] = [], definition
         key = "NOT NULL" if table == KEYLESS else "PRIMARY KEY"
-        texts = ", ".join(f"{name} VARCHAR(20)" for name in _COLUMNS)
+        texts = ", ".join(map(str, definition.columns))
         statement = f"CREATE TABLE {self._named(table)} (id INT {key}, amount INT, {texts})"
         return Transaction(statements=(statement,), tables=frozenset({table}), is_ddl=True)
 
@@ -125,8 +178,12 @@ class Application:
         if kind == "delete":
             self._keys[table].remove(key)
             return _on_row(table, key, f"DELETE FROM {self._named(table)} WHERE id = {key}")
-        column = self._draw.choice(self._columns[table])
-        change = f"amount = amount + {number}" if kind == "add" else f"{column} = 'v{number}'"
+        column = self._draw.choice(self._definitions[table].columns)
+        change = f"amount = amount + {number}"
+        if kind == "set":
+            assignment = f"{column.name} = {column.kind.value(number)}"
+            # Other kinds may have that value already.
+            change = assignment if column.kind is TEXT else f"{assignment}, {change}"
         return _on_row(table, key, f"UPDATE {self._named(table)} SET {change} WHERE id = {key}")
 
     def _insert(self, table: str) -> Transaction:
@@ -136,8 +193,8 @@ class Application:
         if freed and table != KEYLESS and self._draw.random() < 0.5:
             key = self._draw.choice(freed)
         self._keys[table].append(key)
-        columns = self._columns[table]
-        values = ", ".join(f"'{name}{number}'" for name in columns)
+        columns = {each.name: each.kind.value(number) for each in self._definitions[table].columns}
+        values = ", ".join(columns.values())
         return _on_row(
             table,
             key,

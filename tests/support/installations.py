@@ -296,6 +296,17 @@ def mydumper() -> tuple[str, ...]:
     return (*before, f"MARIADB_PLUGIN_DIR={plugins}", path) if before else (path,)
 
 
+def online_schema_change() -> tuple[str, ...]:
+    """The command of pt-online-schema-change: the program on PATH, or the cached one."""
+    *before, path = program("pt-online-schema-change", package="percona-toolkit")
+    if not before:
+        return (path,)
+    libraries = tool_directory("percona-toolkit") / "usr" / _LIBRARIES
+    modules = ":".join(map(str, libraries.glob("perl5/*")))
+    plugins = libraries / "libmariadb3/plugin"
+    return (*before, f"PERL5LIB={modules}", f"MARIADB_PLUGIN_DIR={plugins}", path)
+
+
 def mariadb_suite() -> str:
     """The release of Debian whose MariaDB is used: `KINGBUS_MARIADB_SUITE`, or Debian 12."""
     return os.environ.get("KINGBUS_MARIADB_SUITE") or MARIADB_SUITE

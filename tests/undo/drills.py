@@ -4,9 +4,9 @@ import contextlib
 import random
 import subprocess
 import time
-from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from typing import Any, TypeVar
 
 import pymysql
 from pymysql.constants import ER
@@ -30,8 +30,8 @@ from tests.undo.columns import Types
 from tests.undo.tables import DISPUTED, Table
 
 UNDONE, REFUSED = "undone", "refused"
-_MUST_REFUSE = ("changed", "ddl", "statement", "minimal", "altered", "called")
-_MAY_REFUSE = ("twins", "noblob", "mixed", "mixed later")
+_MUST_REFUSE = ("changed", "ddl", "statement", "minimal", "called")
+_MAY_REFUSE = ("twins", "noblob", "mixed", "mixed later", "altered")
 _KEYLESS = ("no key", "twins")
 CASES = (*["busy", "quiet"] * 7, *["no key", "changed"] * 2, *_MUST_REFUSE, *_MAY_REFUSE)
 _LOGGING = {
@@ -44,9 +44,15 @@ _ADVICE = {"changed": "--skip-changed", "called": "--values-only", "mixed later"
 _SESSION = "SET sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO', time_zone = '+00:00'"
 _MODES = "DEFAULT", "'TRADITIONAL'", "'ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH'"
 _CONCURRENT_WRITES = 40
+_PAUSE_SECONDS = 0.1
+_T = TypeVar("_T")
 
 Checksums = dict[tuple[str, int, str], list[Any]]
 """By table, id and column."""
+
+
+class WrongResultError(AssertionError):
+    """An undo has exited 0, and the rows are not what they should be."""
 
 
 class Stage:
@@ -91,6 +97,14 @@ class Course:
         """What the command said if nothing was undone in the end."""
         self.is_equal = True
         """Whether an undo has left no row that differs from the reference."""
+        self.is_well_defined = True
+        """Whether the log says what exactly the rows would hold without the mistake."""
+        self.tool = ""
+        """What has done an online schema change."""
+        self.errors: list[str] = []
+        """Those of the application during dry runs."""
+        self.lock_waits = 0
+        """How often a dry run and the application have waited for each other's rows."""
         self._stage = stage
         self._chance = random.Random(seed)
         self._form = form_of(seed)
@@ -130,6 +144,50 @@ class Course:
             self._on_source([each])
             run(self._reference, each)
 
+    def _commit_wrongly(self, statements: Sequence[str]) -> None:
+        source = self._stage.source
+        before = source.gtid_executed()
+        self._on_source([now(), "BEGIN", *statements, "COMMIT"])
+        if (executed := source.gtid_executed()) != before:
+            self._gtids.append(last_gtid(source, executed))
+            self.script.append(f"-- that was the mistake {self._gtids[-1]}")
+
+    def _while_writing(self, command: Callable[[], _T], write: Callable[[], None]) -> _T:
+        with ThreadPoolExecutor(1) as thread:
+            running = thread.submit(command)
+            write()
+            while not wait([running], _PAUSE_SECONDS).done:
+                write()
+        return running.result()
+
+    def _dry_run(
+        self,
+        command: Callable[[], _T],
+        tables: Sequence[str],
+        write: Callable[[], None] = lambda: None,
+    ) -> _T:
+        """Between its writes the application locks all rows, so that even a brief lock shows."""
+
+        def transact() -> None:
+            try:
+                run(self._source, "COMMIT")
+                write()
+                with self._source.cursor() as cursor:
+                    cursor.execute("BEGIN")
+                    for table in tables:
+                        cursor.execute(f"SELECT * FROM {table} WHERE RAND() < 0 FOR UPDATE")
+            except pymysql.err.DatabaseError as error:
+                self.errors.append(str(error))
+
+        def waits() -> int:
+            return int(run(self._source, "SHOW GLOBAL STATUS LIKE 'Innodb_row_lock_waits'")[0][1])
+
+        before = waits()
+        result = self._while_writing(command, transact)
+        run(self._source, "COMMIT")
+        self.lock_waits += waits() - before
+        return result
+
     def _command(self, *words: str) -> "subprocess.CompletedProcess[str]":
         done = self._stage.command("recover", "undo", "--target", self._stage.target, *words)
         said = " ".join(f"{done.stderr}{done.stdout}".split())
@@ -146,6 +204,7 @@ class Drill(Course):
         super().__init__(stage, seed)
         chance = self._chance
         self.case = case or chance.choice(CASES)
+        self.is_well_defined = self.case in {"busy", "quiet", "no key", "changed"}
         names = [self._speller.chance.choice(("orders", *KEYWORDS)), "`order`", "`é ``%s.x`"]
         if self.case == "called":  # MySQL cannot store the last name in a function's body
             names[-1] = "items"
@@ -192,14 +251,6 @@ class Drill(Course):
                 self._on_both([table.insert([1, 7, 8])] * 2)
         self._on_both(["SET sql_log_bin = 1"])
 
-    def _commit_wrongly(self, statements: Sequence[str]) -> None:
-        source = self._stage.source
-        before = source.gtid_executed()
-        self._on_source([now(), "BEGIN", *statements, "COMMIT"])
-        if (executed := source.gtid_executed()) != before:
-            self._gtids.append(last_gtid(source, executed))
-            self.script.append(f"-- that was the mistake {self._gtids[-1]}")
-
     def _make_mistake(self) -> None:
         chance, table = self._chance, self._tables[0]
         wrong, later = table.collision() if self.case == "changed" else ([], [])
@@ -234,7 +285,9 @@ class Drill(Course):
         """Only the first one shows in the column types of a row event."""
         changes = "ADD extra INT FIRST", "MODIFY price INT UNSIGNED NOT NULL AFTER visits"
         comment = "long " * self._speller.chance.choice((1, 300))
-        return f"ALTER TABLE {table.name} COMMENT '{comment}', {self._chance.choice(changes)}"
+        change = self._chance.choice(changes)
+        self.is_well_defined = change.startswith("ADD")
+        return f"ALTER TABLE {table.name} COMMENT '{comment}', {change}"
 
     def _call(self, table: Table) -> list[str]:
         """Change a row by a statement that does not name its table."""
@@ -263,12 +316,14 @@ class Drill(Course):
     def _expect(self, wanted: Checksums, violation: str) -> None:
         found = self._checksums(self._source)
         wrong = sorted(place for place in found | wanted if found.get(place) != wanted.get(place))
-        assert not wrong, f"{violation}: {len(wrong)} values, as {wrong[:3]}; {self._said}"
+        if wrong:
+            error = WrongResultError if " exits 0: " in self._said else AssertionError
+            raise error(f"{violation}: {len(wrong)} values, as {wrong[:3]}; {self._said}")
 
     def _judge(self) -> str:
         damaged = self._checksums(self._source)
         executed = self._stage.source.gtid_executed()
-        is_promised = self._undo()
+        is_promised = self._dry_run(self._undo, [each.name for each in self._tables])
         self._expect(damaged, "changed without --apply")
         assert self._stage.source.gtid_executed() == executed, "logged without --apply"
         writes = self._work(_CONCURRENT_WRITES if self.case == "busy" else 0)

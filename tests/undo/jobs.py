@@ -13,7 +13,7 @@ import pymysql
 from tests.support.backups import last_gtid
 from tests.support.log_forms import LARGE_ENTRIES, receiver_away
 from tests.support.waiting import wait_for
-from tests.undo.drills import REFUSED, UNDONE, Course, Stage, now, run
+from tests.undo.drills import REFUSED, UNDONE, Course, Stage, WrongResultError, now, run
 from tests.undo.shops import Shop
 
 Rows = dict[tuple[str, int], list[tuple[Any, ...]]]
@@ -117,7 +117,7 @@ class JobDrill(Course):
     def _attempt(self, damaged: Rows) -> dict[str, Any]:
         """A dry run, and the same with --apply."""
         executed = self._stage.source.gtid_executed()
-        promised = self._report(*self.advice)
+        promised = self._dry_run(lambda: self._report(*self.advice), self._shop.compared)
         assert self._rows(self._source) == damaged, f"changed without --apply; {self._said}"
         assert self._stage.source.gtid_executed() == executed, "logged without --apply"
         report = self._report(*self.advice, "--apply")
@@ -136,20 +136,25 @@ class JobDrill(Course):
             report = self._attempt(damaged)
         if report["refused"]:
             self.refusal = report["refused"]
+            self.is_well_defined = "--accept-cascades" not in self.refusal
             return REFUSED
         found, wanted = self._rows(self._source), self._rows(self._reference)
         differing = {row for row in found | wanted if found.get(row) != wanted.get(row)}
         unnamed = [(found.get(row), wanted.get(row), row) for row in differing - _named(report)]
-        assert not unnamed, f"differ, and were not named: {unnamed[:3]}; {self._said}"
+        if unnamed:
+            raise WrongResultError(f"differ, and were not named: {unnamed[:3]}; {self._said}")
         self.is_equal = not differing
         for child, column, parent in self._shop.references:
             query = f"SELECT id FROM {child} WHERE {column} NOT IN (SELECT id FROM {parent})"
-            assert not run(self._source, query), f"{child} without parents; {self._said}"
+            if run(self._source, query):
+                raise WrongResultError(f"{child} without parents; {self._said}")
         self._report(*self.advice, "--apply")
-        assert self._rows(self._source) == found, f"changed by the second undo; {self._said}"
+        if self._rows(self._source) != found:
+            raise WrongResultError(f"changed by the second undo; {self._said}")
         if self._shop.has_ledger:
             sums = {run(self._source, f"SELECT SUM(amount) FROM {t}")[0] for t in _BALANCED}
-            assert len(sums) == 1, f"the ledger does not add up: {sums}; {self._said}"
+            if len(sums) != 1:
+                raise WrongResultError(f"the ledger does not add up: {sums}; {self._said}")
         return UNDONE
 
 

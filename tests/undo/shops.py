@@ -41,6 +41,12 @@ _PARTITIONS = (
     ),
 )
 """The key of the payments, their partitions, and how these change later."""
+_ALTERATIONS = (
+    "FORCE",
+    "MODIFY note VARCHAR(300)",
+    "ADD COLUMN second INT DEFAULT 2 AFTER id",
+    "ALTER COLUMN note SET DEFAULT 'none', COMMENT 'migrated'",
+)
 _CLOCKS = ("", "server", "application", "trigger")
 """Who keeps `updated_at`."""
 
@@ -155,6 +161,8 @@ class Shop:
             statements += [f"ALTER TABLE {table} ADD COLUMN extra {column}"]
         if self._chance.random() < 0.15:
             statements += [f"CREATE INDEX by_note ON {table} (note)"]
+        if self._chance.random() < 0.5:
+            statements += [f"ALTER TABLE {table} {self._chance.choice(_ALTERATIONS)}"]
         return statements
 
     # -- rows -------------------------------------------------------------------------------
