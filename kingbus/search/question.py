@@ -167,7 +167,7 @@ async def answer(log: Readable, question: Question, report: Report) -> Answered:
             for ended in await with_outcomes(log, [found] if found else []):
                 await report([{"found": {**found_as_json(ended), "side": side}}])
         return Answered(is_cut=False, is_empty=False, limits=await outside(log, question))
-    search = Search(log, question.criteria, limit=question.limit)
+    search = Search(log, question.criteria, limit=question.limit, follows_renames=True)
     results = _Results(log, question.criteria, report)
     reported_at = trio.current_time()
     while (part := await search.step()) is not None:

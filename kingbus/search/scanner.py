@@ -6,7 +6,7 @@ it ends or is known to match.
 
 import time
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -52,7 +52,15 @@ class _Begun:
 class FileScanner:
     """The search in one file. `tables` is shared by all files of a search."""
 
-    def __init__(self, file: FileRow, criteria: Criteria, tables: Tables) -> None:
+    def __init__(
+        self,
+        file: FileRow,
+        criteria: Criteria,
+        tables: Tables,
+        criteria_at: Callable[[int, int], Criteria] | None = None,
+    ) -> None:
+        """`criteria_at` narrows the criteria for a file's ordinal and a position in it."""
+        self._criteria_at = criteria_at or (lambda _ordinal, _position: criteria)
         self._file = file
         self._criteria = criteria
         self._tables = tables
@@ -161,11 +169,12 @@ class FileScanner:
 
     def _begin(self, batch: ServedBatch, start: int, gtid: str, committed: int) -> _Begun:
         """The transaction that starts with this packet."""
+        position = batch.position_of(start)
         return _Begun(
             gtid=gtid,
             time=committed,
-            position=batch.position_of(start),
-            description=Description(self._tables, self._criteria),
+            position=position,
+            description=Description(self._tables, self._criteria_at(self._file.ordinal, position)),
         )
 
     def _go_on(self, begun: _Begun, part: _Part) -> None:

@@ -22,13 +22,18 @@ from kingbus.search.ends import before_all
 from kingbus.search.file_scan import FileScan
 from kingbus.search.moments import Moments
 from kingbus.search.prefilter import may_match
+from kingbus.search.renames import Renames
 from kingbus.search.scanner import FileScanner
+from kingbus.state.contents import copy_of
+from kingbus.statements.statement import ALL_TABLES
 
 
 class Search:
     """One search up to the visible end at its start. Finds at most `limit` transactions."""
 
-    def __init__(self, log: Readable, criteria: Criteria, *, limit: int) -> None:
+    def __init__(
+        self, log: Readable, criteria: Criteria, *, limit: int, follows_renames: bool = False
+    ) -> None:
         self.left = limit
         self.unnamed = 0
         """Transactions that might match, if the log named their connection."""
@@ -36,6 +41,9 @@ class Search:
         self._criteria = criteria
         self._end = log.state.visible.file, log.state.visible.position
         self._tables = Tables()
+        self._follows = follows_renames and any(it.name != ALL_TABLES for it in criteria.tables)
+        self._renames: Renames | None = None
+        self._range: tuple[Sequence[FileRow], int] | None = None
         self._steps: Steps | None = None
         self._scanner: tuple[FileRow, FileScanner] | None = None
 
@@ -52,10 +60,27 @@ class Search:
         found: Sequence[Found] | None = None
         with self._log.reading():
             self._steps = self._steps or await self._begin()
-            found = await self._step(self._steps)
+            found = await self._step(self._steps) if self._steps else ()
         return found  # noqa: RET504 - `reading` may end the block early, and then raises
 
-    async def _begin(self) -> Steps:
+    async def _begin(self) -> Steps | None:
+        """None while the tables' other names are still looked for."""
+        files, first = self._range = self._range or await self._choose_files()
+        if self._follows and files:
+            start = files[0].ordinal
+            if self._renames is None:
+                rest = [each for each in self._log.state.files if each.ordinal > start]
+                walk = partial(Steps, self._log, [files[0], *rest], end=self._end, first=first)
+                self._renames = Renames(self._log, self._criteria, walk)
+            if await self._renames.step():
+                return None
+            self._criteria = self._renames.criteria
+            files = [each for each in files if self._renames.may_match(each.ordinal)]
+            first = first if self._renames.may_match(start) else 0
+        return Steps(self._log, files, self._needs, end=self._end, first=first)
+
+    async def _choose_files(self) -> tuple[Sequence[FileRow], int]:
+        """The files that GTIDs and times allow, and the entry to begin with."""
         moments, criteria = Moments(self._log), self._criteria
         files, first = moments.files, 0
         if criteria.gtids is not None:
@@ -68,7 +93,8 @@ class Search:
             files = [each for each in files if each.ordinal in left]
             if files:
                 first = await moments.near(files[0], criteria.since - 1)
-        return Steps(self._log, files, self._needs, end=self._end, first=first)
+        # The open file may be cut while renames are looked for, which its walk must notice.
+        return [*files[:-1], *map(copy_of, files[-1:])], first
 
     async def _with_gtids(self, files: Sequence[FileRow], gtids: GtidSet) -> list[FileRow]:
         """The files that have transactions of this set.
@@ -107,7 +133,8 @@ class Search:
         if step is None or not step.parts:
             return None if step is None else ()
         if self._scanner is None or self._scanner[0] is not step.file:
-            self._scanner = step.file, FileScanner(step.file, self._criteria, self._tables)
+            at = self._renames.criteria_at if self._renames else None
+            self._scanner = step.file, FileScanner(step.file, self._criteria, self._tables, at)
         scanner = self._scanner[1]
         found = await self._log.in_thread(partial(_scan, scanner, step.parts, self.left))
         self.left -= len(found)

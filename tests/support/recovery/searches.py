@@ -10,7 +10,7 @@ from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 
 
 async def found(log: Readable, limit: int = 1000, **conditions: object) -> list[Found]:
-    looking = Search(log, Criteria(**conditions), limit=limit)  # type: ignore[arg-type]
+    looking = Search(log, Criteria(**conditions), limit=limit, follows_renames=True)  # type: ignore[arg-type]
     every: list[Found] = []
     while (part := await looking.step()) is not None:
         every += part

@@ -53,6 +53,41 @@ async def test_who_dropped_the_table() -> None:
     assert (dropped.position, dropped.size) == (events[0].start, events[1].end - events[0].start)
 
 
+@pytest.mark.parametrize(
+    ("name", "since", "wanted"),
+    [
+        ("c", None, [1, 2, 3, 6, 7, 8, 9]),
+        ("b", START, [1, 2, 3, 6, 7, 8, 9]),
+        ("a", None, [1, 2, 3, 4, 5, 6, 7, 8, 9]),
+        ("a", START, [1, 2, 3, 4, 5]),
+        ("quiet", None, [10]),
+    ],
+)
+async def test_a_table_is_found_by_any_of_its_names(
+    name: str, since: int | None, wanted: list[int]
+) -> None:
+    """A name that is used again is another table's."""
+    node, old, new = RelayNode(), new_file(1, 0), new_file(2, 5)
+    run(old, 1, "CREATE TABLE a (id INT)")
+    change(old, 2, [("delete", "shop.a", 1)])
+    run(old, 3, "RENAME TABLE a TO b")
+    run(old, 4, "CREATE TABLE a (id INT)")
+    change(old, 5, [("insert", "shop.a", 1)])
+    old.rotate("binlog.000002")
+    change(new, 6, [("insert", "shop.b", 1)])
+    run(new, 7, "ALTER TABLE b RENAME TO c")
+    change(new, 8, [("insert", "shop.c", 1)])
+    run(new, 9, "DROP TABLE c")
+    change(new, 10, [("insert", "shop.quiet", 1)])
+    node.hold(old, new, size=3)
+    archived = ArchivedNode(node)
+    await archived.archive_all()
+    archived.purge(1)
+    log = await whole_log(node.relay, archived.archiver)
+    answer = await found(log, tables=(Table("shop", name),), since=since and since * 1_000_000)
+    assert numbers(answer) == wanted
+
+
 async def test_rows_that_were_loaded_by_a_statement() -> None:
     """Whatever the schema is called."""
     node, file = RelayNode(), new_file(1, 0)

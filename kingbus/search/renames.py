@@ -1,0 +1,140 @@
+"""Finds the other names of the tables in a search, before the search itself reads the log.
+
+A first pass looks for renames. Only if one leads to the tables does a second pass read the DDL of
+all those names, from which `TableHistory` tells when each name meant one of the tables.
+"""
+
+from bisect import bisect_left
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.errors import MalformedEventError
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import is_key
+from kingbus.relay.contents import Contents
+from kingbus.relay.served_rows import Readable
+from kingbus.relay.walk import Needs, Step, Steps
+from kingbus.search.criteria import Criteria
+from kingbus.search.prefilter import Relevant, may_match
+from kingbus.search.scanner import events_in
+from kingbus.statements.history import TableHistory
+from kingbus.statements.statement import DDL, Statement, Table, statement_of
+
+STATEMENTS_MAX: Final = 50_000
+"""The newest so many are kept in each pass."""
+
+_RENAMES: Final = Criteria(kind=DDL, text="rename")
+_Place = tuple[int, int]
+"""A file's ordinal, and a position."""
+
+
+class Renames:
+    """The passes for one search. `walk` goes from where the search begins to the log's end."""
+
+    def __init__(self, log: Readable, criteria: Criteria, walk: Callable[[Needs], Steps]) -> None:
+        self._log = log
+        self._criteria = criteria
+        self._walk = walk
+        self._wanted = _RENAMES
+        self._steps = walk(self._needs)
+        self._read: deque[tuple[_Place, Statement]] = deque(maxlen=STATEMENTS_MAX)
+        self._places: list[_Place] = []
+        self._by_point = [criteria]
+        self._has_match = False
+        self._files: set[int] = set()
+        self.criteria = criteria
+        """With all names, once the passes are over."""
+
+    def may_match(self, ordinal: int) -> bool:
+        """Whether the search needs a file. This spares it a second look at the notes."""
+        return ordinal in self._files or self.criteria != self._criteria
+
+    def criteria_at(self, ordinal: int, position: int) -> Criteria:
+        """With the names that apply to the transaction that begins there."""
+        return self._by_point[bisect_left(self._places, (ordinal, position))]
+
+    async def step(self) -> bool:
+        """Read a part of the log; False after the last one. Raises what reading raises."""
+        self._has_match = False
+        if (step := await self._steps.next()) is not None:
+            if self._has_match or step.parts:
+                self._files.add(step.file.ordinal)
+            if step.parts:
+                await self._log.in_thread(partial(self._read.extend, self._statements(step)))
+            return True
+        if self._wanted is not _RENAMES:
+            await self._log.in_thread(self._follow)
+        elif self._read and (names := await self._log.in_thread(self._linked)):
+            self._wanted, self._steps = Criteria(tables=names, kind=DDL), self._walk(self._needs)
+            self._read.clear()
+            return True
+        return False
+
+    def _needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
+        self._has_match = self._has_match or may_match(self._criteria, contents)
+        if contents is None:
+            return True
+        # Only MariaDB compresses DDL.
+        if contents.has_compressed and (not gtids or any(map(is_key, gtids.uuids()))):
+            return True
+        return contents.statements != 0 and may_match(
+            self._wanted, Contents(statements=contents.statements)
+        )
+
+    def _statements(self, step: Step) -> Iterator[tuple[_Place, Statement]]:
+        crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
+        relevant, word = Relevant(self._wanted, crc_bytes=crc_bytes), self._wanted.text.encode()
+        for row, batch in step.parts:
+            for packet in relevant.statements(batch, row.row.packets).tolist():
+                event, _, _ = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
+                if event[4] == EventType.QUERY and word not in event.lower():
+                    continue
+                with suppress(MalformedEventError):
+                    found = statement_of(event)
+                    if (found.renames or found.verb in {"CREATE", "DROP"}) and any(
+                        self._wanted.allows(each, DDL) for each in found.tables
+                    ):
+                        text = found.text if found.object == "TRIGGER" else ""
+                        place = step.file.ordinal, batch.position_of(packet)
+                        yield place, replace(found, text=text)
+
+    def _linked(self) -> tuple[Table, ...]:
+        """The names that a chain of renames connects with the tables, at whatever time."""
+        links: dict[Table, set[Table]] = defaultdict(set)
+        for _, statement in self._read:
+            for pair in statement.renames:
+                old, new = (Table(each.db.lower(), each.table.lower()) for each in pair)
+                links[old].add(new)
+                links[new].add(old)
+        names = [Table(each.schema.lower(), each.name.lower()) for each in self._criteria.tables]
+        found: set[Table] = set()
+        while names:
+            others = links.pop(names.pop(), set())
+            found |= others
+            names += others
+        return tuple(found)
+
+    def _follow(self) -> None:
+        history, criteria = TableHistory(ignores_case=True), self._criteria
+        for place, statement in self._read:
+            history.add(statement)
+            self._places.append(place)
+        # Jobs are undone by period and table, so there a name in use means its table alone.
+        has_period = criteria.since is not None or criteria.until is not None
+        names = [dict.fromkeys(criteria.tables) for _ in range(history.now + 1)]
+        for table in criteria.tables:
+            for name, start, end in history.spans(table):
+                # The statement that creates a table comes before its first point.
+                is_new = start > 0 and not history.name_at(name, start - 1, start - 1)
+                for point in range(start - is_new, end or len(names)):
+                    if not (has_period and history.name_at(table, point, point)):
+                        names[point][name] = None
+        self._by_point = [replace(criteria, tables=tuple(each)) for each in names]
+        every = dict.fromkeys(name for each in names for name in each)
+        self.criteria = replace(criteria, tables=tuple(every))
