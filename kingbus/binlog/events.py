@@ -301,6 +301,7 @@ _COUNTED_NAMES = 12
 _NAMES_OMITTED = 254
 _STATUS_BYTES = {
     0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3, 16: 1, 17: 8, 18: 2, 19: 1, 20: 1,
+    128: 3,
 }  # fmt: skip
 """The length of each status variable of a QUERY event, by its number."""
 _STATUS_STRINGS = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}

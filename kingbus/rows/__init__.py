@@ -6,5 +6,5 @@
 * Matched with the columns of today: `column_map`, with `column_places` and `column_types`.
 * For display (`binlog events --rows`): `decoded_rows`, `row_values`.
 * As exact SQL (`recover undo`): `exact_rows`, which rests on `definitions`, `agreement`,
-  `literals`, `time_literals`, `json_literals`, `comparisons`, `sessions` and `errors`.
+  `literals`, `time_literals`, `json_literals`, `widening`, `comparisons`, `sessions` and `errors`.
 """

@@ -112,12 +112,15 @@ def _has_same_size(column: Column, now: Definition) -> bool:
     return BLOBS.get(now.type, low) == low
 
 
+def members_of(column: Definition) -> list[str]:
+    """Those of an ENUM or a SET."""
+    found = _MEMBER.findall(column.declared)
+    return [_ESCAPE.sub(lambda escape: _ESCAPED[escape[0]], each) for each in found]
+
+
 def has_same_members(column: Column, now: Definition) -> bool:
     """Members added at the end leave the numbers of the others as they were."""
-    members = [
-        _ESCAPE.sub(lambda found: _ESCAPED[found[0]], each)
-        for each in _MEMBER.findall(now.declared)
-    ]
+    members = members_of(now)
     if len(members) < len(column.members):
         return False
     is_unicode = now.charset.startswith(("utf", "ucs", "latin1"))

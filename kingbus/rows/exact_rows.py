@@ -15,14 +15,17 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.header import BytesLike
 from kingbus.binlog.table_map import TRUNCATED
 from kingbus.rows.agreement import check_agreement
+from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Definition
-from kingbus.rows.errors import InexactError
+from kingbus.rows.errors import AlteredError, InexactError
 from kingbus.rows.json_literals import json_literal
 from kingbus.rows.layout import PARTIAL_JSON
 from kingbus.rows.literals import VALUE_BYTES_MAX, format_of
 from kingbus.rows.rows_events import RowsEvent, decode_rows_event
+from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import MappedTable
+from kingbus.rows.widening import widener
 
 ABSENT: Final = ""
 Image = list[str]
@@ -41,16 +44,42 @@ class Rows:
 
 
 class ExactTable:
-    """A table whose map agrees with its definition."""
+    """Decodes the rows of a table map into images of the columns that are `defined` now."""
 
-    def __init__(self, table: MappedTable, defined: Sequence[Definition]) -> None:
-        """Raises AlteredError or InexactError."""
-        check_agreement(table, defined)
+    def __init__(
+        self, table: MappedTable, defined: Sequence[Definition], mapping: ColumnMap | None = None
+    ) -> None:
+        """Without a `mapping` the two must agree. Raises AlteredError or InexactError."""
+        if mapping is None:
+            check_agreement(table, defined)
         self.columns = [ExactColumn(each) for each in defined if not each.is_hidden]
+        present = range(len(self.columns))
+        places = mapping.places if mapping else present
+        self._sources = {place: at for at, place in enumerate(places) if place in present}
+        self.added = set(present).difference(self._sources)
+        """The columns that the table has got since, which are ABSENT in all images."""
+        self.assumed = list(mapping.assumed) if mapping else []
+        """Warnings; the values that are decoded may add some."""
+        self._mapping = mapping
+        self._unsure = dict(mapping.unsure) if mapping else {}
         self._name = f"{table.schema}.{table.name}"
-        self._defined = defined
-        self._formats = list(map(format_of, table.columns, defined))
+        self._defined = mapping.then if mapping else defined
+        self._wideners = {
+            at: widener(self._defined[at], defined[place])
+            for place in present
+            if (at := self._sources.get(place)) is not None
+        }
+        self._formats = list(map(format_of, table.columns, self._defined))
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
+
+    def default(self, place: int) -> str:
+        """The SQL for what rows got in an added column. Raises AlteredError."""
+        assert self._mapping is not None
+        name = self.columns[place].name
+        if name not in self._mapping.added:
+            generated = f"{self._name} was altered since: its key has the new column {name}"
+            raise AlteredError(self._mapping.unknown.get(name, generated))
+        return self._mapping.added[name]
 
     def decode_all(self, events: Sequence[BytesLike]) -> list[Rows]:
         """Events without their checksums; small ones are several times faster together.
@@ -87,17 +116,17 @@ class ExactTable:
             count, sides, partial = self._cut(rows, ends)
         except IndexError:
             raise MalformedEventError(TRUNCATED) from None
-        width = len(self.columns)
+        sources = [self._sources.get(place, -1) for place in range(len(self.columns))]
         patched = self._take_patched(sides[0], sides[-1], partial)
         images = []
         for side in sides:
             columns = [
-                self._literals(at, side[at]) if at in side else [ABSENT] * count
-                for at in range(width)
+                self._literals(at, side[at]) if at in side else [ABSENT] * count for at in sources
             ]
             images.append(list(map(list, zip(*columns, strict=True))))
         for row, at, literal in patched:
-            images[-1][row][at] = literal
+            if at in sources:
+                images[-1][row][sources.index(at)] = literal
         has_before, has_after = rows.kind != "insert", rows.kind != "delete"
         return Rows(
             kind=rows.kind,
@@ -176,9 +205,17 @@ class ExactTable:
 
     def _literals(self, at: int, values: _Values) -> list[str]:
         try:
-            return self._formats[at].write_all(values)
+            literals = self._formats[at].write_all(values)
         except InexactError as error:
             raise self._inexact(at, str(error)) from error
+        if at in self._unsure:
+            # Without a high bit, a value is the same for either sign and in any character set.
+            part = slice(None) if self._formats[at].prefix else slice(-1, None)
+            if not all(raw[part].isascii() for raw in values if raw):
+                self.assumed.append(self._unsure.pop(at))
+        if widen := self._wideners[at]:
+            return [each if each == NULL else widen(each) for each in literals]
+        return literals
 
     def _inexact(self, at: int, what: str) -> InexactError:
         return InexactError(f"column {self._defined[at].name} of {self._name} has {what}")

@@ -22,6 +22,7 @@ _SYNONYMS: Final = {
 _CONSTANT: Final = re.compile(
     r"(?i)NULL|TRUE|FALSE|[-+]? ?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|0[xb][\da-f]+|[xb]'[\da-f]*'"
 )
+_NOW: Final = ("CURRENT_TIMESTAMP", "NOW", "LOCALTIME", "LOCALTIMESTAMP")
 _PREFIXES: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4")
 _ESCAPES: Final = dict(zip("0bnrtZ%_", [*"\0\b\n\r\t\x1a", r"\%", r"\_"], strict=True))
 _PLAIN: Final = re.compile(r"[\w .,:/@+-]*", re.ASCII)
@@ -42,6 +43,8 @@ class ColumnSpec:
     """Empty for the table's."""
     default: str | None = ""
     """A constant in SQL; empty without a default, and None for one that is computed."""
+    is_stamped: bool = False
+    """Its default is NOW()."""
     is_generated: bool = False
     is_numbered: bool = False
     """AUTO_INCREMENT."""
@@ -70,6 +73,7 @@ def read_column(reader: StatementReader) -> ColumnSpec:
             case "NULL" if reader.key(-2) != "SET":
                 spec.is_nullable = reader.key(-2) != "NOT"
             case "DEFAULT" if reader.key(-2) != "SET":
+                spec.is_stamped = reader.key() in _NOW
                 spec.default = _take_constant(reader)
             case "AS":
                 spec.is_generated = True

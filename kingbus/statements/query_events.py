@@ -24,6 +24,7 @@ from kingbus.mysql.versions import version_of
 
 TEXT_BYTES_MAX: Final = 16 << 20
 _SQL_MODE, _CHARSETS, _INVOKER, _DATABASES = 1, 4, 11, 12
+_TIME_ZONE, _MICROSECONDS, _MICROSECONDS_MARIADB = 5, 13, 128
 _CHARSETS_BYTES: Final = 6
 _ANY_DATABASE: Final = bytes((_DATABASES, 254))
 """In place of a list of databases: a parallel replica applies the statement alone."""
@@ -95,6 +96,17 @@ class Query:
     def charset(self) -> int:
         """The number of the client's collation; 0 if unknown."""
         return self._number(_CHARSETS, 2)
+
+    @property
+    def time_zone(self) -> bytes:
+        """The session's; empty unless the statement has used it."""
+        at = status_places(self.status).get(_TIME_ZONE)
+        return b"" if at is None else self.status[at + 1 : at + 1 + self.status[at]]
+
+    @property
+    def microseconds(self) -> int:
+        """Those of NOW(); 0 unless the statement has used them."""
+        return self._number(_MICROSECONDS, 3) or self._number(_MICROSECONDS_MARIADB, 3)
 
     def was_not_run(self, server_version: str) -> bool:
         """For a change: whether MySQL 5 has only logged it, as it does to empty a MEMORY table.

@@ -193,7 +193,7 @@ def one_mistake_after_the_other(shop: Shop) -> None:
     gtids = [shop.mistake(each) for each in ("UPDATE t SET b = 7", "DELETE FROM t")]
     shop.run("ALTER TABLE t ADD INDEX (b), ALGORITHM = INPLACE")
     for gtid in reversed(gtids):
-        shop.undo(gtid, "--apply", "--assume-unaltered")  # in case the ALTER was slow
+        shop.undo(gtid, "--apply")
     assert shop.rows() == before
 
 
@@ -232,6 +232,8 @@ def reused_parents(shop: Shop) -> None:
     deleted = shop.mistake("DELETE FROM c WHERE id = 4")
     shop.run("INSERT t (id) VALUES (5); ALTER TABLE t ADD more INT FIRST")
     shop.undo(moved, "--apply")  # it keeps its parent
+    shop.undo(deleted)
+    shop.run("ALTER TABLE t MODIFY u SMALLINT")
     shop.undo(deleted, "--apply", refused="shop.t cannot be followed")
 
 
@@ -254,7 +256,7 @@ def other_holders_of_a_parents_key(shop: Shop) -> None:
 
     gtid = shop.mistake("INSERT c VALUES (3, 0); DELETE FROM c")
     shop.run("DELETE FROM t; INSERT t (id) VALUES (0); RENAME TABLE t TO renamed")
-    shop.undo(gtid, "--apply", refused="shop.renamed cannot be followed")
+    shop.undo(gtid, "--apply", refused="changed since")
 
 
 def parents_with_more_fraction_digits(shop: Shop) -> None:
@@ -558,7 +560,7 @@ def ordinary_later_life(shop: Shop) -> None:
         "UPDATE o SET n = 7, updated_at = 20210101 WHERE id = 2;"
         "UPDATE o SET due = 20210101 WHERE id = 4"
     )
-    gtids = first, shop.mistake("UPDATE o SET n = 8 WHERE id = 3"), "--assume-unaltered"
+    gtids = first, shop.mistake("UPDATE o SET n = 8 WHERE id = 3")
     report = shop.undo(*gtids, "--apply", "--skip-changed")
     assert report["tables"][0]["written_keys"] == ["id=2"]
     assert shop.run("SELECT id, v, YEAR(updated_at), e, n FROM o ORDER BY id") == [
@@ -571,7 +573,62 @@ def ordinary_later_life(shop: Shop) -> None:
     if shop.is_mariadb or shop.run("SELECT @@version >= '8'")[0][0]:
         gtid = shop.mistake("DELETE FROM o")
         shop.run("ALTER TABLE o ADD w INT DEFAULT (v + 1)")
-        shop.undo(gtid, "--assume-unaltered", refused="default that is computed")
+        shop.undo(gtid, refused="column w")
+
+
+def migrations_within_a_job(shop: Shop) -> None:
+    """A twin gets everything but the mistakes, which begin with `!`."""
+    script = (
+        "CREATE TABLE {t} (id INT {key}, x INT, n INT, d DECIMAL(5,1), at TIME)",
+        "INSERT {t} SELECT id, 9, -id, 1.5, 1 FROM t UNION SELECT 3, 3, 3, 3, 3",
+        "!DELETE FROM {t} WHERE id = 0",
+        "!UPDATE {t} SET d = 0, at = 2 WHERE id < 3",
+        "ALTER TABLE {t} DROP x, MODIFY d DECIMAL(9,3), MODIFY at TIME(2), CHANGE n m BIGINT",
+        "!INSERT {t} (id) VALUES (7)",
+        "ALTER TABLE {t} ADD e ENUM('x', 'y') DEFAULT 'y' FIRST, ADD f DECIMAL(4,2) DEFAULT 1",
+        "ALTER TABLE {t} ALTER f SET DEFAULT 2",
+        "CREATE TABLE _{t}_new LIKE {t}; ALTER TABLE _{t}_new MODIFY m BIGINT FIRST",
+        "INSERT _{t}_new SELECT m, e, id, d, at, f FROM {t}",
+        "RENAME TABLE {t} TO _{t}_old, _{t}_new TO {t}; DROP TABLE _{t}_old",
+        "!UPDATE {t} SET d = 7 WHERE id = 1",
+        "RENAME TABLE {t} TO {t}2; CREATE TABLE {t} (id INT KEY); INSERT {t} VALUES (1)",
+        "!DELETE FROM {t}2 WHERE id = 2",
+        "UPDATE {t}2 SET m = 5 WHERE id = 3",
+    )
+    for name, key in ("keyed", "KEY"), ("bare", ""):
+        gtids = []
+        for line in script:
+            if line.startswith("!"):
+                gtids.append(shop.mistake(line[1:].format(t=name)))
+            else:
+                shop.run(";".join(line.format(t=t, key=key) for t in (name, f"twin_{name}")))
+        assert shop.undo(*gtids, "--apply")["applied"]
+        query = "SELECT * FROM {}2 ORDER BY id"
+        assert shop.run(query.format(name)) == shop.run(query.format(f"twin_{name}"))
+
+    gtid = shop.mistake("DELETE FROM keyed2 WHERE id = 1")
+    shop.run(
+        "SET time_zone = '+05:30'; ALTER TABLE keyed2 ADD a DATETIME(4) DEFAULT NOW(4),"
+        " ADD b TIMESTAMP NULL DEFAULT NOW(), ADD c TIMESTAMP NULL DEFAULT '2020-01-01';"
+        "SET time_zone = DEFAULT"
+    )
+    shop.undo(gtid, "--apply")
+    assert shop.run("SELECT COUNT(*) FROM keyed2 GROUP BY a, b, c") == [(4,)]
+
+
+def migrations_that_rows_do_not_fit(shop: Shop) -> None:
+    for migration, reason in (
+        ("ADD UNIQUE (u)", "changed since"),
+        ("ADD FOREIGN KEY (p) REFERENCES t (id)", "row that is gone"),
+        ("MODIFY at TIMESTAMP NOT NULL", "no longer allows"),
+        ("MODIFY p TINYINT", "column p was narrowed"),
+    ):
+        gtid = shop.mistake(
+            "DROP TABLE IF EXISTS o; CREATE TABLE o (id INT KEY, u INT, p INT, at TIMESTAMP NULL);"
+            "INSERT o VALUES (1, 1, 1, NOW()), (2, 1, 999, NULL); DELETE FROM o WHERE id = 2"
+        )
+        shop.run(f"ALTER TABLE o {migration}")
+        shop.undo(gtid, "--apply", refused=reason)
 
 
 def lists_of_partitions(shop: Shop) -> None:
@@ -698,6 +755,8 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             a_time_within_a_logged_second,
             a_dry_run_leaves_nothing_behind,
             ordinary_later_life,
+            migrations_within_a_job,
+            migrations_that_rows_do_not_fit,
             wrong_rows_that_have_got_children,
             refusals,
             unlogged_ddl,

@@ -73,7 +73,7 @@ class LoggedRows:
         self._shape_of = shape_of
         self._shapes: dict[Table, Shape | None] = {}
         self._columns: dict[Table, list[Definition]] = {}
-        self._decoders = Decoders(self._columns, {}, is_mariadb=is_mariadb)
+        self._decoders = Decoders(self._columns, is_mariadb=is_mariadb)
         self._earlier: dict[Table, dict[Key, LoggedRow]] = {}
         self._later: dict[Table, dict[Key, LoggedRow]] = {}
         self._hidden: set[Table] = set()

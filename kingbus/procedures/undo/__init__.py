@@ -5,7 +5,7 @@
 | `history`, `session` | ask the relay and the server |
 | `log/` | what the log says was done to the rows |
 | `shapes` | the server's tables |
-| `added_columns` | the columns that they have got since |
+| `migrations` | the DDL that has changed them since |
 | `triggers` | the order that their triggers call for, and what these write |
 | `shadow_tables` | the copies that online schema changes make of them |
 | `rights` | the privileges that it needs |

@@ -80,6 +80,7 @@ class Checks:
             if hazard.option in self._options.accepted
         )
         for work, found in zip(self._plan.tables, report.tables, strict=True):
+            yield from work.logged.warnings()
             if found.insert and (key := work.logged.rows.reused):
                 yield (
                     f"deleted rows of {found.table} come back although other rows had their keys "

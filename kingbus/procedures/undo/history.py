@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
-from itertools import groupby
+from itertools import groupby, takewhile
 from string import digits
 from typing import Any, Final, Protocol
 
@@ -19,8 +19,7 @@ from kingbus.procedures.finding import LINE_SECONDS_MAX
 from kingbus.procedures.progress import Update
 from kingbus.procedures.selection import CATCH_UP, Selection, select
 from kingbus.procedures.summary import Summary
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.log.later_ddl import LaterDdl
+from kingbus.procedures.undo.log.later_ddl import LaterDdl, LoggedDdl
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.search.limits import Code
 from kingbus.search.question import text_for_search, transactions
@@ -139,7 +138,7 @@ class History:
                 into.cutter.has_checksums = line["has_checksums"]
                 bar(description="reading the later log", completed=line["read"], total=line["size"])
 
-        names = ",".join(pattern_for(table.schema, table.name) for table in into.tables)
+        names = ",".join(pattern_for(table.schema, table.name) for table in into.names)
         self._api.get_binlog_since(
             take,
             file=first["file"],
@@ -182,12 +181,32 @@ class History:
         found, last = self._search(kind=DDL, gtid=text if len(text) < _SET_CHARS_MAX else None)
         unseen = "the log has a gap" if Code.GAP in codes_of_search(last) else ""
         return [
-            hit
-            for hit in found
-            if later.contains(transactions(hit["gtid"] or "")) and _is_after(hit, first)
+            hit for hit in found if _follows(hit, first, later)
         ], "the log has too much DDL to be searched" if last["is_cut"] else unseen
 
+    def earlier_ddl(self, first: Found, executed: GtidSet, *, reads_archive: bool) -> list[Found]:
+        """Find the DDL before a transaction, from as far back as the log has no gap."""
+        files = self._api.get_binlog_files(channel=self._channel)
+        starts = [""] if reads_archive else []
+        if own := [file for file in files if file["name"] == first["file"]]:
+            starts += [file["previous_gtids"] or "" for file in (files[0], *own)]
+        later = self._later(first, executed)
+        for start in dict.fromkeys(starts):
+            text = text_for_search(executed.subtract(GtidSet.parse(start)))
+            found, last = self._search(kind=DDL, gtid=text if len(text) < _SET_CHARS_MAX else None)
+            if not (last["is_cut"] or Code.GAP in codes_of_search(last)):
+                return list(takewhile(lambda hit: not _follows(hit, first, later), found))
+        return []
+
+    def ddl_among(self, gtids: GtidSet) -> list[Found]:
+        return self._search(kind=DDL, gtid=text_for_search(gtids))[0] if gtids else []
+
     def read_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> Ddl:
+        """Like `logged_ddl`, with each statement's transaction."""
+        hits = {hit["gtid"]: hit for hit in found}
+        return [(hits[each.gtid], each.statement) for each in self.logged_ddl(found, schemas)]
+
+    def logged_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> list[LoggedDdl]:
         """Read the whole statements of those transactions that may concern these schemas.
 
         A search does not list all tables of an unreadable statement. So only a CREATE TABLE ...
@@ -198,11 +217,12 @@ class History:
             ddl
             for ddl in found
             if not ddl["rows"]
+            or ddl["statement"].startswith("CREATE OR REPLACE")
             or any(name.casefold().startswith(prefixes) for name in ddl["tables"])
         ]
         into = LaterDdl()
         self.read(near, into, lambda _: None)
-        return [(ddl, statement) for ddl in near for statement in into.statements[ddl["gtid"]]]
+        return into.logged
 
     def _search(self, **conditions: Any) -> tuple[list[Found], Mapping[str, Any]]:
         found: list[Found] = []
@@ -213,22 +233,6 @@ class History:
             **conditions,
         )
         return found, last
-
-
-def check_unaltered(firsts: Mapping[Table, Found], ddl: Ddl) -> None:
-    """Raises RefusedError for DDL on a table after the mistake's first change of it."""
-    for table, first in firsts.items():
-        if text := alteration(table, first, ddl):
-            raise RefusedError(f"{table} {text}")
-
-
-def alteration(table: Table, since: Found, ddl: Ddl) -> str:
-    """Names the first DDL after a transaction that may have changed the table; otherwise empty."""
-    for found, statement in ddl:
-        if statement.may_alter(table) and _is_after(found, since):
-            how = "may have been" if statement.is_unreadable else "was"
-            return f"{how} altered since, by {found['gtid']}: {plain(statement.text, 120)}"
-    return ""
 
 
 def is_among(found: Found, gtids: GtidSet) -> bool:
@@ -246,7 +250,11 @@ def time_of(found: Found) -> datetime:
     return datetime.fromisoformat(found["time"] or "1970-01-02T00:00:00Z")
 
 
-def _is_after(one: Found, other: Found) -> bool:
+def _follows(hit: Found, first: Found, later: GtidSet) -> bool:
+    return later.contains(transactions(hit["gtid"] or "")) and is_after(hit, first)
+
+
+def is_after(one: Found, other: Found) -> bool:
     """Compare by place or by one server's GTIDs; otherwise either file or time suffices."""
     if one["file"] == other["file"]:
         return bool(one["position"] > other["position"])

@@ -1,30 +1,26 @@
 """Reads what an undo needs from the log and the catalogue, before any row is compared."""
 
-from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import chain
 from typing import IO
 
+from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
 from kingbus.procedures.progress import Update, phase
 from kingbus.procedures.undo import hazards, rights, triggers
-from kingbus.procedures.undo.added_columns import added_at_end, without_additions
 from kingbus.procedures.undo.checks import Checks
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.history import (
-    Ddl,
     Found,
     History,
-    alteration,
-    check_unaltered,
     time_of,
 )
 from kingbus.procedures.undo.log.decoders import Decoders
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.migrations import read_timeline
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.session import Session
@@ -48,7 +44,6 @@ class Preparation:
         self._report = report
         self._plan = plan
         self._checks = Checks(session, options, report, plan)
-        self._added: dict[Table, int] = {}
 
     def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
         """Read the transactions into `file`, and the definitions of their tables."""
@@ -59,14 +54,19 @@ class Preparation:
         found = {transaction["gtid"]: transaction for transaction in selected}
         report.gtids = list(reversed(found))
         self._checks.check_server(list(found.values()), executed)
-        mistake = Mistake(file)
+        ignores_case = bool(session.ask("SELECT @@lower_case_table_names")[0][0])
+        timeline = read_timeline(
+            history, selected, report.selection.tables, executed, ignores_case=ignores_case
+        )
+        mistake = Mistake(file, timeline)
         size = sum(transaction["size"] for transaction in found.values())
         history.read(list(found.values()), mistake, phase(bar, "reading the log", size))
         self._plan.own_size = mistake.spool.size
         self._check_rows(found, mistake)
-        # Read before the search for DDL, and again under lock, so that no change slips between.
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
         report.warnings += ShadowTables(mistake, catalogue, session.ask).leave_out({})
+        self._check_courses(mistake)
+        # Read before the last search for DDL, and again under lock, so that none slips between.
         shapes = self._shapes(catalogue, list(mistake.uses))
         journals = triggers.journals(shapes, mistake.uses)
         report.warnings += [
@@ -75,20 +75,18 @@ class Preparation:
         ]
         shapes = [shape for shape in shapes if shape.table not in journals]
         mistake.uses = {table: use for table, use in mistake.uses.items() if table not in journals}
-        executed = session.executed()
+        searched, executed = executed, session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
-        firsts = {table: found[use.gtids[0]] for table, use in mistake.uses.items()}
-        ddl, unseen = history.later_ddl(found[report.gtids[-1]], executed)
-        parents = (key.parent for shape in shapes for key in shape.parents)
-        statements = history.read_ddl(ddl, {table.schema for table in chain(firsts, parents)})
-        self._added = added_at_end(catalogue, shapes, statements)
-        statements = without_additions(statements, self._added)
-        # Rows that new lists of partitions have dropped are missed like any others, and named.
-        statements = [(found, each) for found, each in statements if not each.only_reorganizes]
-        check_unaltered(firsts, statements)
-        schemas = {t.schema for t, use in mistake.uses.items() if DELETE in use.cascading}
-        for transaction, statement in statements:
-            self._plan.of_ddl += hazards.of_later_ddl(transaction["gtid"], statement, schemas)
+        _check_quiet(history, executed.subtract(searched), shapes)
+        schemas = {
+            name.schema
+            for table, use in mistake.uses.items()
+            if DELETE in use.cascading
+            for name in (table, *use.names.values())
+        }
+        for ddl in timeline.ddl[timeline.start :]:
+            self._plan.of_ddl += hazards.of_later_ddl(ddl.gtid, ddl.statement, schemas)
+        unseen = timeline.unseen
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
             report.warnings.append(
@@ -103,15 +101,16 @@ class Preparation:
             )
             later.check_detours(catalogue)
             later.is_whole = not unseen
-            later.unread |= _altered_parents(shapes, firsts, statements)
+            later.unread |= dict(_altered_parents(shapes, mistake))
         self._plan.size = mistake.spool.size
         self._plan.is_first = later.excludes_undo
-        for table, first in firsts.items():
-            known = [
-                first,
-                *(transaction for transaction in ddl if str(table) in transaction["tables"]),
-            ]
-            if self._is_newer(table, max(map(time_of, known))):
+        for table, use in mistake.uses.items():
+            first, steps = (
+                found[use.gtids[0]],
+                timeline.course(use.names[use.point], use.point).steps,
+            )
+            known = [time_of(first).timestamp(), *(timeline.ddl[it.point].ended for it in steps)]
+            if self._is_newer(table, max(known)):
                 stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
                 self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
         self._add_tables(catalogue, shapes, mistake, later)
@@ -132,11 +131,10 @@ class Preparation:
         session, report = self._session, self._report
         self._plan.catalogue = catalogue
         decoders = Decoders(
-            _columns(catalogue, shapes, later), self._added, is_mariadb=session.is_mariadb
+            _columns(catalogue, shapes, later), mistake.timeline, is_mariadb=session.is_mariadb
         )
         for number, shape in enumerate(reversed(shapes)):
             logged = LoggedTable(mistake, later, shape, decoders, session.ask, self._options.limit)
-            report.warnings += _of_added_columns(catalogue, logged)
             self._plan.tables.append(TableWork(session, logged, number, self._checks.permit))
             report.triggers += [
                 f"trigger {trigger.name} on {trigger.kind.upper()} of {shape.table}"
@@ -148,6 +146,13 @@ class Preparation:
             report.warnings.append(
                 "foreign keys of tables that this user cannot see are not checked"
             )
+
+    def _check_courses(self, mistake: Mistake) -> None:
+        """Refuse tables whose later DDL leaves a doubt by its text alone."""
+        for use in mistake.uses.values():
+            for point, name in use.names.items():
+                if doubts := mistake.timeline.course(name, point).doubts:
+                    raise RefusedError(f"{name} {doubts[0]}")
 
     def _shapes(self, catalogue: Catalogue, tables: Sequence[Table]) -> list[Shape]:
         """Read the definitions, and check the privileges on all tables but sequences."""
@@ -168,13 +173,13 @@ class Preparation:
                 raise KingbusError(text, hint=hint)
             self._report.warnings.append(f"{text} ({hint})")
 
-    def _is_newer(self, table: Table, moment: datetime) -> bool:
+    def _is_newer(self, table: Table, moment: float) -> bool:
         """The log lacks DDL that ran with sql_log_bin off, so the server is asked too."""
         return bool(
             self._session.ask(
                 "SELECT 1 FROM information_schema.tables WHERE table_schema = %s"
                 " AND table_name = %s AND UNIX_TIMESTAMP(create_time) > %s",
-                (table.schema, table.name, moment.timestamp() + 1),
+                (table.schema, table.name, moment + 1),
             )
         )
 
@@ -195,33 +200,29 @@ class Preparation:
             self._plan.of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED, does))
 
 
-def _of_added_columns(catalogue: Catalogue, logged: LoggedTable) -> list[str]:
-    """A warning if deleted rows lack values. Raises RefusedError if no default can stand in."""
-    table = logged.shape.table
-    names = [logged.columns[at].name for at in logged.added]
-    if not names or DELETE not in logged.use.kinds:
-        return []
-    computed = catalogue.computed_defaults(table)
-    for name in names:
-        if name.lower() in computed:
-            raise RefusedError(
-                f"{table} was altered since: its new column {name} has a default that is computed"
+def _check_quiet(history: History, newest: GtidSet, shapes: Sequence[Shape]) -> None:
+    """Refuse DDL that the shapes may show although the timeline lacks it."""
+    tables = {shape.table for shape in shapes}
+    tables.update(key.parent for shape in shapes for key in shape.parents)
+    for ddl in history.logged_ddl(history.ddl_among(newest), {each.schema for each in tables}):
+        statement = ddl.statement
+        if statement.may_drop_constraint or any(map(statement.may_alter, tables)):
+            raise KingbusError(
+                f"a table was altered a moment ago: {plain(statement.text, 120)}",
+                hint="repeat the command",
             )
-    return [
-        f"rows of {table} come back with the default in what was added since: {', '.join(names)}"
-    ]
 
 
-def _altered_parents(
-    shapes: Iterable[Shape], firsts: Mapping[Table, Found], ddl: Ddl
-) -> dict[Table, str]:
-    """Their row events may have another name or other columns, or not show all of their rows."""
-    return {
-        key.parent: f"it {text}"
-        for shape in shapes
-        for key in shape.parents
-        if (text := alteration(key.parent, firsts[shape.table], ddl))
-    }
+def _altered_parents(shapes: Iterable[Shape], mistake: Mistake) -> Iterator[tuple[Table, str]]:
+    """The parents whose row events may not show all that became of their rows, and why."""
+    timeline = mistake.timeline
+    for key in (key for shape in shapes for key in shape.parents):
+        point = mistake.uses[key.child].point
+        name = timeline.former(key.parent, point)
+        if name is None:
+            yield key.parent, "it was created since"
+        elif doubts := timeline.course(name, point).doubts:
+            yield key.parent, f"it {doubts[0]}"
 
 
 def _columns(

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any, Final
+from typing import Any
 
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.rows.definitions import Definition, definitions
@@ -15,8 +15,6 @@ from kingbus.statements.statement import KINDS, Table
 from kingbus.texts import sql_name
 
 Ask = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
-_CONSTANT: Final = re.compile(r"(?is)|NULL|[-+.e\d]+|[bx]?'([^']|'')*'|current_timestamp(\(\d?\))?")
-"""A default that ALTER TABLE gives to all rows alike."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,23 +150,6 @@ class Catalogue:
     def columns(self, table: Table) -> list[Definition]:
         """Raises InexactError."""
         return definitions(self._ask, table.schema, table.name, is_mariadb=self._is_mariadb)
-
-    def computed_defaults(self, table: Table) -> set[str]:
-        """The columns whose default may differ from row to row, in lower case."""
-        found = self._ask(
-            "SELECT column_name, IFNULL(column_default, ''), extra FROM information_schema.columns"
-            " WHERE table_schema = %s AND table_name = %s",
-            (table.schema, table.name),
-        )
-        return {
-            name.lower()
-            for name, default, extra in found
-            if "auto_increment" in extra
-            or (
-                ("DEFAULT_GENERATED" in extra or self._is_mariadb)
-                and not _CONSTANT.fullmatch(str(default))
-            )
-        }
 
     def doubt_of_reading(self, name: Table) -> str:
         """Why a query of this name may change rows; empty if it cannot. It continues "NAME, "."""

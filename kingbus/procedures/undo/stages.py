@@ -7,7 +7,6 @@ real table `t`, so values are only ever copied and compared within one type.
     l  the values that the mistake left          f  the former values of updated rows
     w  whole rows as they are wanted in the end  h  the keys that the planned rows hold now
     m  marks on rows that leave the plan         d  digests, for a table without a key
-    a  the defaults of columns that were added since
 """
 
 # ruff: noqa: S608 - names are quoted, and values are literals of `kingbus.rows`
@@ -70,7 +69,7 @@ class Staging:
         referring = logged.places.keys() & {c for key in logged.shape.parents for c in key.columns}
         self._held = sorted({*self._key, *referenced, *(logged.places[c] for c in referring)})
         schema = logged.shape.table.schema
-        self._names = {each: quoted(schema, f"#kingbus_{each}{number}") for each in "plfwhmda"}
+        self._names = {each: quoted(schema, f"#kingbus_{each}{number}") for each in "plfwhmd"}
         self._names["t"] = in_sql(logged.shape.table)
 
     # -- loading ----------------------------------------------------------------------------
@@ -87,20 +86,6 @@ class Staging:
         yield table("d", ", digest BIGINT, KEY (digest)")
         for alias in "lfwh":
             yield table(alias, places=self._held if alias == "h" else self._all)
-
-    def read_defaults(self) -> Iterator[str]:
-        """Put into variables what ALTER TABLE has given the rows in the added columns."""
-        if added := [at for at in self._logged.added if at in self._written]:
-            table = self._names["a"]
-            yield (
-                f"CREATE TEMPORARY TABLE {table} ENGINE=InnoDB"
-                f" SELECT {self._list('t', added)} FROM {self._from('t')} LIMIT 0"
-            )
-            yield SERVERS_ZONE
-            yield f"INSERT IGNORE INTO {table} () VALUES ()"  # without a default it is 0 or ''
-            yield UTC_ZONE
-            variables = ", ".join(map(_default, added))
-            yield f"SELECT {self._list('t', added)} INTO {variables} FROM {table} t"
 
     def insert(self, alias: str) -> str:
         """The beginning of an INSERT of all columns."""
@@ -131,7 +116,7 @@ class Staging:
             former = [former[at] if at in sent else "NULL" for at in self._all]
             left = [left[at] if at in sent else "NULL" for at in self._all]
         if self._logged.added:
-            former = [value or _default(at) for at, value in enumerate(former)]
+            former = [value or self._logged.default(at) for at, value in enumerate(former)]
             left = [value or "NULL" for value in left]
         self._tied += change.is_tied
         self._count = number + 1
@@ -556,10 +541,6 @@ def count_orphans(key: ForeignKey) -> str:
 
 def _mask(at: int) -> str:
     return f"SUBSTRING(p.mask, {at + 1}, 1)"
-
-
-def _default(at: int) -> str:
-    return f"@kingbus_default{at}"
 
 
 def _among(numbers: Sequence[int]) -> str:

@@ -69,7 +69,7 @@ class TableWork:
             self.logged.use.kinds == {DELETE}
             and bool(self.shape.key)
             and self.shape.shows_triggers
-            and not self.logged.added
+            and not self.logged.is_migrated
             and not self.computes_local_times
             and not any(trigger.kind == INSERT for trigger in self.shape.triggers)
             and not any(column.is_generated for column in self.logged.columns)
@@ -134,8 +134,6 @@ class TableWork:
             if error.code != ROW_TOO_LARGE:
                 raise
             self._session.run(*self.stage.create(is_wide=True), STRICT_MODE)
-        if DELETE in self.logged.use.kinds:
-            self._session.run(*self.stage.read_defaults())
         self._session.load({alias: self.stage.insert(alias) for alias in "plfwm"}, rows())
         self.name_new_rows()
 

@@ -15,7 +15,6 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
 from kingbus.filtering.statements import Action, judge
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.procedures.undo.history import alteration
 from kingbus.procedures.undo.log.later_ddl import LaterDdl
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.procedures.undo.log.mistakes import Mistake, Use
@@ -115,7 +114,7 @@ def recovery_warns(table: Table, event: bytes) -> bool:
     return bool(later.dependence)
 
 
-def undo_refuses(table: Table, event: bytes) -> bool:
+def undo_heeds(table: Table, event: bytes) -> bool:
     mistake, ddl = Mistake(io.BytesIO()), LaterDdl()
     mistake.uses[table] = Use(turn=1)
     later = LaterLog(mistake, ())
@@ -123,9 +122,10 @@ def undo_refuses(table: Table, event: bytes) -> bool:
     later.cutter.take(event)
     ddl.begin("0-1-2", has_checksums=False)
     ddl.take(event)
-    first, second = ({"gtid": f"0-1-{at}", "file": "f", "position": at} for at in (1, 2))
-    statements = [(second, statement) for statement in ddl.statements["0-1-2"]]
-    return table in later.unread or bool(alteration(table, first, statements))
+    for each in ddl.logged:
+        mistake.timeline.add(each)
+    course = mistake.timeline.course(table, 0)
+    return table in later.unread or bool(course.steps)
 
 
 def spelled(template: str) -> Iterator[tuple[Table, str, int]]:
@@ -152,6 +152,6 @@ def test_all_callers_agree(template: str, matters: bool) -> None:
             "search": search_finds(table, event),
             "filter": filter_heeds(table, text, sql_mode),
             "recovery": recovery_warns(table, event),
-            "undo": undo_refuses(table, event),
+            "undo": undo_heeds(table, event),
         }
         assert answers == dict.fromkeys(answers, matters), (text, sql_mode)

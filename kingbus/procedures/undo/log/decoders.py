@@ -1,7 +1,10 @@
 """The decoders for the table maps that an undo meets."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
+from kingbus.procedures.undo.log.added_times import added_times
+from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.rows.column_map import map_columns
 from kingbus.rows.definitions import Definition
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.rows.table_maps import decode_table_map
@@ -9,26 +12,34 @@ from kingbus.statements.statement import Table
 
 
 class Decoders:
-    """`columns` are those that the server has now. A map may lack as many as were `added`."""
+    """They turn rows of any point of the timeline into images of the server's present `columns`."""
 
     def __init__(
         self,
         columns: Mapping[Table, Sequence[Definition]],
-        added: Mapping[Table, int],
+        timeline: Timeline | None = None,
         *,
         is_mariadb: bool,
     ) -> None:
-        self._added = added
+        self._timeline = timeline or Timeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
-        self._known: dict[bytes, ExactTable] = {}
+        self._known: dict[Table, dict[tuple[bytes, int], ExactTable]] = {}
 
-    def of(self, table: Table, table_map: bytes) -> ExactTable:
-        """Raises InexactError and MalformedEventError."""
-        if table_map not in self._known:
+    def of(self, table: Table, table_map: bytes, point: int = 0) -> ExactTable:
+        """`table` is the present name. Raises InexactError and MalformedEventError."""
+        known = self._known.setdefault(table, {})
+        if (table_map, point) not in known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
+            course = self._timeline.course(Table(logged.schema, logged.name), point)
             columns = self._columns[table]
-            if len(columns) - len(logged.columns) <= self._added.get(table, 0):
-                columns = columns[: len(logged.columns)]
-            self._known[table_map] = ExactTable(logged, columns)
-        return self._known[table_map]
+            mapping = map_columns(course, logged, columns) if course.steps else None
+            if mapping and mapping.unknown:
+                mapping.added.update(added_times(course, self._timeline))
+            known[table_map, point] = ExactTable(logged, columns, mapping)
+        return known[table_map, point]
+
+    def assumed(self, table: Table) -> Iterator[str]:
+        """What was taken for granted in decoding the table's rows so far."""
+        for decoder in self._known.get(table, {}).values():
+            yield from decoder.assumed

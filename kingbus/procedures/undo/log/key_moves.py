@@ -44,7 +44,7 @@ def key_moves(
     if why := later.unread.get(key.parent):
         raise InexactError(why)
     for run, mover in _runs(key, mistake, later):
-        decoder = decoders.of(key.parent, run.table_map)
+        decoder = decoders.of(key.parent, run.table_map, run.point)
         names = [each.name.lower() for each in decoder.columns]
         places = list(map(names.index, key.referenced))
         stored = [not each.is_generated for each in decoder.columns]

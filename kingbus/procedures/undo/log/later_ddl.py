@@ -1,8 +1,27 @@
-"""Reads the DDL that followed a mistake from its events. A search shows only how it begins."""
+"""Reads the DDL around a mistake from its events. A search shows only how it begins."""
 
-from kingbus.binlog.header import EVENT_TYPE_AT
+from typing import NamedTuple
+
+from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, EventHeader
 from kingbus.procedures.undo.log.event_cutter import EventCutter
+from kingbus.statements.query_events import Query
 from kingbus.statements.statement import DDL, QUERIES, Statement, statement_of
+
+
+class LoggedDdl(NamedTuple):
+    """A statement with the first event of its transaction, and its own."""
+
+    gtid: str
+    gtid_event: bytes
+    statement: Statement
+    query: Query
+
+    @property
+    def ended(self) -> int:
+        """A Unix time. The one that a search shows may be that of the statement's start."""
+        head = self.query.head
+        seconds = int.from_bytes(head[HEADER_BYTES + 4 : HEADER_BYTES + 8], "little", signed=True)
+        return EventHeader.decode(head).timestamp + seconds
 
 
 class LaterDdl:
@@ -11,11 +30,13 @@ class LaterDdl:
     def __init__(self) -> None:
         self.statements: dict[str, list[Statement]] = {}
         """By the GTIDs of their transactions."""
+        self.logged: list[LoggedDdl] = []
+        self._first = b""
         self._cutter = EventCutter(self._read)
 
     def begin(self, gtid: str, *, has_checksums: bool) -> None:
         self._cutter.name, self._cutter.has_checksums = gtid, has_checksums
-        self.statements[gtid] = []
+        self.statements[gtid], self._first = [], b""
 
     def take(self, data: bytes) -> None:
         """Take the next bytes of the transaction; they may end anywhere."""
@@ -25,5 +46,9 @@ class LaterDdl:
         self._cutter.end()
 
     def _read(self, event: bytes) -> None:
+        self._first = self._first or event
         if event[EVENT_TYPE_AT] in QUERIES and (statement := statement_of(event)).kind == DDL:
             self.statements[self._cutter.name].append(statement)
+            self.logged.append(
+                LoggedDdl(self._cutter.name, self._first, statement, Query.decode(event))
+            )

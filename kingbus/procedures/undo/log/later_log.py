@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.log.detours import Detours
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.log.mistakes import Mistake
@@ -60,6 +61,13 @@ class LaterLog:
         self._detours = Detours()
         self._turn = 1
         self._is_mistake = False
+        self._timeline = mistake.timeline
+        self._point = self._timeline.start
+
+    @property
+    def names(self) -> set[Table]:
+        """All names that the tables have had."""
+        return {*self.tables}.union(*map(self._timeline.tables.names, self.tables))
 
     @property
     def excludes_undo(self) -> bool:
@@ -88,17 +96,28 @@ class LaterLog:
             self._is_mistake = event in self._mistake.turns
             self._turn = self._mistake.turns.get(event, self._turn)
             self._begun = self._spool.size
-            self._spool.begin()
+            self._place(event)
         elif self._is_mistake:
             pass
         elif type_ == EventType.TABLE_MAP:
             self._spool.note_map(event)
         elif type_ in ROW_EVENTS:
-            if (table := self._spool.table_of(event)) and self._matters(table):
+            mapped = self._spool.map_of(event)
+            if mapped and mapped.is_present and self._matters(table := mapped.table):
                 self._spool.add(event, self._turn)
                 self._ends[table] = self._spool.size
         elif type_ in QUERIES and not is_begin(event):
             self._read_statement(statement_of(event))
+
+    def _place(self, gtid_event: bytes) -> None:
+        self._point = self._timeline.ddl_points.get(gtid_event, self._point)
+        # A search orders the transactions of different servers by their clocks.
+        if self._is_mistake and self._point != self._mistake.points[self._turn]:
+            raise RefusedError(
+                "the order of these transactions and the DDL among them is not certain",
+                hint="undo the transactions of one server at a time, the newest first",
+            )
+        self._spool.begin(self._point)
 
     def _matters(self, table: Table) -> bool:
         return self.tables.get(table, self._turn + 1) <= self._turn
@@ -110,5 +129,5 @@ class LaterLog:
         self._detours.take(statement, self._turn)
         if statement.kind not in {"", DDL} or statement.has_unknown_tables:
             for table in filter(self._matters, self.tables):
-                if statement.may_name(table):
+                if statement.may_name(self._timeline.former(table, self._point) or table):
                     self.unread[table] = "they were logged as statements"

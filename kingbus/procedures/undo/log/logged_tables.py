@@ -2,7 +2,6 @@
 
 import heapq
 import re
-from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, zip_longest
 from operator import itemgetter
@@ -34,6 +33,8 @@ from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import NULL
+from kingbus.rows.widening import logged_literal
+from kingbus.statements.course import lineages
 from kingbus.statements.statement import DELETE, INSERT, Table
 
 _NAMED_COLUMNS: Final = 4
@@ -62,7 +63,8 @@ class LoggedTable:
         self._mistake = mistake
         self._later = later
         self._decoders = decoders
-        first = decoders.of(shape.table, next(mistake.runs(shape.table)).table_map)
+        oldest = next(mistake.runs(shape.table))
+        first = self._oldest = decoders.of(shape.table, oldest.table_map, oldest.point)
         every = [ExactColumn(each) for each in shape.columns if not each.is_hidden]
         watched = [
             key
@@ -79,10 +81,17 @@ class LoggedTable:
         ]
         self.columns = [every[at] for at in self._kept]
         """Those of the images: a generated one only if rows are found by it."""
-        self.added = [at for at, place in enumerate(self._kept) if place >= len(first.columns)]
-        """Those that the table has got since the mistake began."""
+        self.added = [at for at, place in enumerate(self._kept) if place in first.added]
+        """Those that the table has got since the mistake began. Older images lack them."""
+        self._course = mistake.timeline.course(self.use.names[oldest.point], oldest.point)
+        self.is_migrated = self._course.changes_columns
         self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
         self.key = [self.places[name] for name in shape.key]
+        self._filled = {
+            at: self._logged_default(at) for at in self.added if at in self.key or not self.key
+        }
+        """Added columns by which rows are found, so every image needs their values."""
+        self.added = [at for at in self.added if at not in self._filled]
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
         self.named = self.key or stored[:_NAMED_COLUMNS]
         """The columns by which a report names a row."""
@@ -111,6 +120,31 @@ class LoggedTable:
         reasons.append((self.shape.table, self._later.unread.get(self.shape.table, "")))
         return {table: why for table, why in reasons if why}
 
+    def default(self, at: int) -> str:
+        """The value that rows got when this column was added."""
+        if self.columns[at].is_generated and at not in self.key:
+            return NULL
+        return self._oldest.default(self._kept[at])
+
+    def _logged_default(self, at: int) -> str:
+        table, constant = self.shape.table, self.default(at)
+        literal = logged_literal(constant, self.shape.columns[self._kept[at]])
+        if not literal and self._later.has_rows_of(table):
+            self._later.unread[table] = f"rows are found by its new column {self.columns[at].name}"
+        return literal or constant
+
+    def warnings(self) -> Iterator[str]:
+        """What migrations leave open about the rows read so far."""
+        table = self.shape.table
+        added = [self.columns[at] for at in (*self._filled, *self.added)]
+        names = ", ".join(each.name for each in added if not each.is_generated)
+        if names and DELETE in self.use.kinds:
+            yield f"rows of {table} come back with the default in what was added since: {names}"
+        dropped = ", ".join(it.old for it in lineages(self._course.steps) if it.old and not it.new)
+        if dropped and self.use.kinds != {INSERT}:
+            yield f"{table} has lost {dropped} since: check what a migration has copied from there"
+        yield from dict.fromkeys(self._decoders.assumed(table))
+
     def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
         """The net changes. `advance` is told the size of each event."""
         steps = self._all_steps(advance)
@@ -125,8 +159,10 @@ class LoggedTable:
             changes = self.rows.changes(steps)
         for each in changes:
             if each.is_replaced or not (each.former and each.left):
-                self._require(each.former[: len(self.columns) - len(self.added)])
-                self._require(each.left[: len(self.columns) - len(self.added)])
+                self._require(each.former, self.added)
+                self._require(each.left, self.added)
+            if self.is_migrated and not each.fate and NULL in each.former:
+                self._check_nulls(each)
             if not each.fate and any(key.has_lost_parent(each[:2]) for key in self.parents):
                 yield each._replace(fate=Fate.ADOPTED)
             else:
@@ -151,14 +187,14 @@ class LoggedTable:
 
     def _own_turns(self, advance: Callable[[int], None]) -> Iterator[Turn]:
         for runs in together(self._mistake.runs(self.shape.table)):
-            logged = len(self._decoders.of(self.shape.table, runs[0].table_map).columns)
-            width = bisect_left(self._kept, logged)
+            decoder = self._decoders.of(self.shape.table, runs[0].table_map, runs[0].point)
+            added = [at for at in self.added if self._kept[at] in decoder.added]
             turns: list[Turn] = []
             for run, before, after in self._images(runs):
                 if before and after:
                     turns.append((run.turn, list(map(self._update, before, after))))
                 else:
-                    self._require((before or after or [[""]])[0][:width])
+                    self._require((before or after or [[""]])[0], added)
                     turns.append((run.turn, list(zip_longest(before, after, fillvalue=Image()))))
             for each in self.parents:
                 each.note(turns)
@@ -190,17 +226,18 @@ class LoggedTable:
 
     def _images(self, runs: Sequence[Run]) -> Iterator[tuple[Run, list[Image], list[Image]]]:
         """The rows before and after each event, for runs with one table map."""
-        decoder = self._decoders.of(self.shape.table, runs[0].table_map)
-        lacking = [""] * (self._width - len(decoder.columns))
+        decoder = self._decoders.of(self.shape.table, runs[0].table_map, runs[0].point)
+        lacking = [at for at in self._filled if self._kept[at] in decoder.added]
         decoded = decoder.decode_all([event for run in runs for event in run.events])
         owners = (each for each in runs for _ in each.events)
         for run, rows in zip(owners, decoded, strict=True):
             before, after = rows.before, rows.after
-            if lacking:
-                before, after = ([image + lacking for image in side] for side in (before, after))
             if len(self._kept) < self._width:
                 before = [[image[at] for at in self._kept] for image in before]
                 after = [[image[at] for at in self._kept] for image in after]
+            for at in lacking:
+                for image in chain(before, after):
+                    image[at] = self._filled[at]
             yield run, before, after
 
     def _update(self, before: Image, after: Image) -> Step:
@@ -214,9 +251,21 @@ class LoggedTable:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
         return before, after
 
-    def _require(self, image: Image) -> None:
+    def _check_nulls(self, change: Change) -> None:
+        """Servers would turn some of these into a time or a number instead of refusing them."""
+        for at, column in enumerate(self.columns):
+            is_put_back = change.former[at] == NULL and change.left[at : at + 1] != [NULL]
+            if is_put_back and not column.is_nullable:
+                raise RefusedError(
+                    f"{self.shape.table} was altered since: a row had NULL in column "
+                    f"{column.name}, which it no longer allows"
+                )
+
+    def _require(self, image: Image, added: Sequence[int]) -> None:
         if "" in image:
-            raise self._lacking(image.index(""))
+            for at, value in enumerate(image):
+                if not value and at not in added:
+                    raise self._lacking(at)
 
     def _lacking(self, at: int) -> RefusedError:
         return RefusedError(

@@ -11,6 +11,7 @@ from kingbus.binlog.table_map import BODY_AT
 from kingbus.procedures.undo.errors import NoRowsError, RefusedError
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.log.spools import Run, Spool
+from kingbus.procedures.undo.log.timeline import Timeline
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, QUERIES, Statement, Table, is_begin, statement_of
@@ -31,19 +32,28 @@ class Use:
     """The kinds that foreign keys may have passed on without a trace in the log."""
     turn: int = 0
     """That of the first transaction that has changed it."""
+    names: dict[int, Table] = field(default_factory=dict)
+    """What it was called at the timeline's points at which it was changed."""
     start: int = 0
     end: int = 0
     """Its events lie between these places in the file."""
+
+    @property
+    def point(self) -> int:
+        return min(self.names, default=0)
 
 
 class Mistake:
     """Transactions, oldest first. The methods raise RefusedError and MalformedEventError."""
 
-    def __init__(self, file: IO[bytes]) -> None:
+    def __init__(self, file: IO[bytes], timeline: Timeline | None = None) -> None:
+        self.timeline = timeline or Timeline()
+        self.points = [self.timeline.start]
+        """Those of the timeline, by turn."""
         self.uses: dict[Table, Use] = {}
         self.turns: dict[bytes, int] = {}
         """The transactions' numbers from 1, by their GTID events."""
-        self.spool = Spool(file)
+        self.spool = Spool(file, self.timeline)
         self.has_xa = False
         """Whether there is an XA statement; an XA COMMIT changes rows that it does not log."""
         self._cutter = EventCutter(self._read)
@@ -55,7 +65,8 @@ class Mistake:
         self._cutter.name, self._cutter.has_checksums = gtid, has_checksums
         self._gtid, self._savepoints = gtid, {}
         self._turn += 1
-        self.spool.begin()
+        self.points.append(self.timeline.own_points.get(gtid, self.points[-1]))
+        self.spool.begin(self.points[-1])
 
     def take(self, data: bytes) -> None:
         """Take the next bytes of the transaction; they may end anywhere."""
@@ -84,13 +95,15 @@ class Mistake:
             raise RefusedError(f"{self._gtid} is an incident: the source did not log its changes")
 
     def _keep(self, event: bytes, kind: str) -> None:
-        table = self.spool.table_of(event)
-        if table is None:
+        mapped = self.spool.map_of(event)
+        if mapped is None:
             raise MalformedEventError(f"{self._gtid} has rows of a table that it does not describe")
+        table = mapped.table
         if (use := self.uses.get(table)) is None:
             use = self.uses[table] = Use(turn=self._turn, start=self.spool.size)
         if self._gtid not in use.gtids[-1:]:
             use.gtids.append(self._gtid)
+        use.names[mapped.point] = mapped.logged
         use.kinds.add(kind)
         if not event[BODY_AT - 2] & (_NO_FOREIGN_KEY_CHECKS | _CASCADES_ARE_LOGGED):
             use.cascading.add(kind)

@@ -6,6 +6,7 @@ from typing import IO, Final, NamedTuple
 
 from kingbus.binlog.events import table_id
 from kingbus.binlog.table_map import BODY_AT, table_names
+from kingbus.procedures.undo.log.timeline import Timeline
 from kingbus.statements.statement import Table
 
 _HEAD: Final = Struct("III")
@@ -19,6 +20,8 @@ class Run(NamedTuple):
     turn: int
     table_map: bytes
     events: list[bytes]
+    point: int = 0
+    """That of the timeline, which says what the table map means."""
     is_undo: bool = False
 
     @property
@@ -27,13 +30,23 @@ class Run(NamedTuple):
         return _HEAD.size * len(self.events) + sum(map(len, self.events))
 
 
+class Mapped(NamedTuple):
+    """A table map at one point. A table that is not present keeps the name that was logged."""
+
+    table: Table
+    logged: Table
+    is_present: bool
+    point: int
+    event: bytes
+
+
 def together(runs: Iterable[Run]) -> Iterator[list[Run]]:
     """Neighbours with one table map, since the small events of a job are decoded faster at once."""
     group: list[Run] = []
     room = 0
     for run in runs:
         size = sum(map(len, run.events))
-        if group and (size > room or run.table_map != group[0].table_map):
+        if group and (size > room or run.table_map is not group[0].table_map):
             yield group
             group = []
         room = (room if group else _RUN_BYTES) - size
@@ -43,29 +56,35 @@ def together(runs: Iterable[Run]) -> Iterator[list[Run]]:
 
 
 class Spool:
-    """Everything is added before anything is read."""
+    """Everything is added before anything is read. Tables go by their present names."""
 
-    def __init__(self, file: IO[bytes]) -> None:
+    def __init__(self, file: IO[bytes], timeline: Timeline) -> None:
         self.size = 0
         self._file = file
-        self._maps: list[tuple[Table, bytes]] = []
+        self._timeline = timeline
+        self._point = timeline.start
+        self._maps: list[Mapped] = []
         self._numbers: dict[bytes, int] = {}
         self._mapped: dict[int, int] = {}
 
-    def begin(self) -> None:
+    def begin(self, point: int) -> None:
         """A transaction begins, in which table ids may have another meaning."""
         self._mapped = {}
+        if point != self._point:
+            self._point, self._numbers = point, {}
 
     def note_map(self, event: bytes) -> None:
         number = self._numbers.setdefault(event[BODY_AT:], len(self._maps))
         if number == len(self._maps):
             names = (each.decode(errors="replace") for each in table_names(event)[:2])
-            self._maps.append((Table(*names), event))
+            logged = Table(*names)
+            table = self._timeline.present(logged, self._point)
+            self._maps.append(Mapped(table or logged, logged, bool(table), self._point, event))
         self._mapped[table_id(event)] = number
 
-    def table_of(self, event: bytes) -> Table | None:
+    def map_of(self, event: bytes) -> Mapped | None:
         number = self._mapped.get(table_id(event))
-        return None if number is None else self._maps[number][0]
+        return None if number is None else self._maps[number]
 
     def add(self, event: bytes, turn: int) -> None:
         self.size += self._file.write(_HEAD.pack(turn, self._mapped[table_id(event)], len(event)))
@@ -77,18 +96,18 @@ class Spool:
     def runs(self, table: Table, start: int, end: int) -> Iterator[Run]:
         """The events of a table that were added between these two sizes, oldest first."""
         run, room = Run(0, b"", []), 0
-        maps = {number: event for number, (each, event) in enumerate(self._maps) if each == table}
+        maps = {number: each for number, each in enumerate(self._maps) if each.table == table}
         while start < end:
             self._file.seek(start)
             turn, number, size = _HEAD.unpack(self._file.read(_HEAD.size))
             start += _HEAD.size + size
-            if (table_map := maps.get(number)) is None:
+            if (mapped := maps.get(number)) is None:
                 continue
             event = self._file.read(size)
-            if size > room or (turn, table_map) != run[:2]:
+            if size > room or turn != run.turn or mapped.event is not run.table_map:
                 if run.events:
                     yield run
-                run, room = Run(turn, table_map, []), _RUN_BYTES
+                run, room = Run(turn, mapped.event, [], mapped.point), _RUN_BYTES
             run.events.append(event)
             room -= size
         if run.events:

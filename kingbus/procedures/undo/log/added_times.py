@@ -1,0 +1,28 @@
+"""The times that rows got in added columns. They depend on the ALTER TABLE's clock and zone."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from kingbus.binlog.header import EventHeader
+from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.statements.course import Course, lineages
+
+
+def added_times(course: Course, timeline: Timeline) -> Iterator[tuple[str, str]]:
+    """Yield a column's present name, and SQL for its value in a session at UTC."""
+    for column in lineages(course.steps):
+        if column.old or len(column.specs) != 1:
+            continue
+        ((step, spec),) = column.specs
+        query = timeline.ddl[step.point].query
+        zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
+        # An online schema change stamps each row when it copies it.
+        is_copied = any(map(step.statement.may_name, course.shadows))
+        if spec.is_stamped and spec.type in {"datetime", "timestamp"} and not is_copied:
+            moment = datetime.fromtimestamp(EventHeader.decode(query.head).timestamp, UTC)
+            fraction = f"{query.microseconds:06d}"[: sum(spec.sizes)] or "0"
+            text = f"'{moment:%Y-%m-%d %H:%M:%S}.{fraction}'"
+            local = f"CONVERT_TZ({text}, '+00:00', {zone})"
+            yield column.new, text if spec.type == "timestamp" else local
+        elif spec.type == "timestamp" and (spec.default or "").startswith(("'1", "'2")):
+            yield column.new, f"CONVERT_TZ({spec.default}, {zone}, '+00:00')"

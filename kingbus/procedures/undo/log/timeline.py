@@ -1,0 +1,54 @@
+"""Places transactions among the logged DDL, so that their tables can be followed to the present."""
+
+from kingbus.procedures.undo.log.later_ddl import LoggedDdl
+from kingbus.statements.course import Course
+from kingbus.statements.history import TableHistory
+from kingbus.statements.statement import Table
+
+
+class Timeline:
+    """The points are those of `tables`. Without DDL, every table is what it was."""
+
+    def __init__(self, *, ignores_case: bool = False) -> None:
+        self.tables = TableHistory(ignores_case=ignores_case)
+        self.ddl: list[LoggedDdl] = []
+        """The statement that follows each point."""
+        self.start = 0
+        """The point of the mistake's first transaction."""
+        self.own_points: dict[str, int] = {}
+        """Those of its other transactions by GTID, where they differ from the one before."""
+        self.ddl_points: dict[bytes, int] = {}
+        """The point after each DDL transaction, by its GTID event."""
+        self.unseen = ""
+        """Why later DDL may be missing."""
+        self._ignores_case = ignores_case
+        self._courses: dict[tuple[Table, int], Course] = {}
+
+    def add(self, ddl: LoggedDdl) -> None:
+        self.tables.add(ddl.statement, ddl.gtid)
+        self.ddl.append(ddl)
+        self.ddl_points[ddl.gtid_event] = self.tables.now
+        self._courses.clear()
+
+    def course(self, logged: Table, point: int) -> Course:
+        """What has become of the table that had this name at that point."""
+        if (logged, point) not in self._courses:
+            self._courses[logged, point] = self.tables.follow(logged, point)
+        return self._courses[logged, point]
+
+    def former(self, table: Table, point: int) -> Table | None:
+        """What a present table was called at that point; None if it did not exist."""
+        return self._translated(table, self.tables.now, point)
+
+    def present(self, logged: Table, point: int) -> Table | None:
+        """The opposite. None for a dropped table, and for the copy of an online schema change."""
+        table = self._translated(logged, point, self.tables.now)
+        former = table and self.former(table, point)
+        return table if former and former.meets(logged) else None
+
+    def _translated(self, table: Table, at: int, point: int) -> Table | None:
+        name = self.tables.name_at(table, at, point)
+        if name is None and self.tables.name_at(table, at, at) is None:
+            # It was created without a trace in the log.
+            return table if self.course(table, min(at, point)).table else None
+        return table if name and self._ignores_case and name.meets(table) else name

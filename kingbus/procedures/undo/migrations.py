@@ -1,0 +1,52 @@
+"""Reads the DDL around a mistake from the relay."""
+
+from bisect import bisect_left
+from collections.abc import Collection, Sequence
+from functools import partial
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.undo.history import Found, History, is_after
+from kingbus.procedures.undo.log.timeline import Timeline
+
+
+def read_timeline(
+    history: History,
+    own: Sequence[Found],
+    names: Collection[str],
+    executed: GtidSet,
+    *,
+    ignores_case: bool,
+) -> Timeline:
+    """For transactions, oldest first, that change the tables with these `names`.
+
+    Earlier DDL is only read if later DDL calls for it.
+    """
+    schemas = {_schema_of(name) for name in names}
+    hits, unseen = history.later_ddl(own[0], executed)
+    later = history.logged_ddl(hits, schemas)
+    timeline = Timeline(ignores_case=ignores_case)
+    for ddl in later:
+        timeline.add(ddl)
+
+    # The tables' parents are not known yet, so all tables of their schemas count.
+    changed = {table for ddl in later for table in ddl.statement.tables}
+    courses = [timeline.course(each, 0) for each in changed if _schema_of(str(each)) in schemas]
+    if wanting := [course for course in courses if course.needs_earlier]:
+        is_own = any(str(name) in names for course in wanting for name in course.names)
+        earlier = history.earlier_ddl(own[0], executed, reads_archive=is_own)
+        timeline = Timeline(ignores_case=ignores_case)
+        for ddl in (*history.logged_ddl(earlier, schemas), *later):
+            timeline.add(ddl)
+
+    timeline.start, timeline.unseen = len(timeline.ddl) - len(later), unseen
+    by_gtid = {hit["gtid"]: hit for hit in hits}
+    for point, ddl in enumerate(later, timeline.start + 1):
+        at = bisect_left(own, x=True, lo=1, key=partial(is_after, other=by_gtid[ddl.gtid]))
+        if at < len(own):
+            timeline.own_points[own[at]["gtid"]] = point
+    return timeline
+
+
+def _schema_of(name: str) -> str:
+    """Only the first part of a schema with a dot, which selects more DDL but never less."""
+    return name.partition(".")[0].casefold()

@@ -1,0 +1,48 @@
+"""Spells the values of a column's former type as its present type does.
+
+Rows are followed through the log by comparing literals, so 1.50 must not differ from 1.5000.
+"""
+
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from functools import partial
+from typing import Final
+
+from kingbus.rows.agreement import members_of
+from kingbus.rows.definitions import Definition
+from kingbus.rows.sessions import NULL
+
+_CLOCKS: Final = frozenset({"datetime", "timestamp", "time"})
+_INTEGERS: Final = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "bit"})
+_NUMBER: Final = re.compile(r"'?(-?\d+(?:\.\d+)?)'?")
+
+
+def widener(then: Definition, now: Definition) -> Callable[[str], str] | None:
+    """What respells a literal other than NULL; None if both types spell alike."""
+    if now.type == "decimal" and now.scale and then.scale != now.scale:
+        return partial(_with_digits, now.scale)
+    if now.type in _CLOCKS and (then.type, then.precision) != (now.type, now.precision):
+        clock = " 00:00:00" if then.type == "date" else ""
+        return lambda literal: f"'{_with_digits(now.precision, literal[1:-1] + clock)}'"
+    return None
+
+
+def logged_literal(constant: str, column: Definition) -> str:
+    """The literal that a row image has for a constant in SQL; empty if only a server can tell."""
+    number = _NUMBER.fullmatch({"TRUE": "1", "FALSE": "0"}.get(constant, constant))
+    is_text = constant.startswith("'")
+    if number and column.type in {*_INTEGERS, "decimal"} and not (is_text and column.type == "bit"):
+        literal = f"{Decimal(number[1]):z.{column.scale or 0}f}"
+        return literal if Decimal(literal) == Decimal(number[1]) else ""
+    if column.type == "enum" and is_text and constant[1:-1] in (members := members_of(column)):
+        return str(members.index(constant[1:-1]) + 1)
+    if column.type.endswith(("char", "text")) and column.charset.startswith(("utf8", "latin")):
+        is_plain = is_text and not constant.endswith(" '")
+        return constant if is_plain or constant == NULL else ""
+    return constant if constant == NULL else ""
+
+
+def _with_digits(digits: int, text: str) -> str:
+    whole, _, fraction = text.partition(".")
+    return f"{whole}.{fraction.ljust(digits, '0')}" if digits else text
