@@ -507,6 +507,11 @@ def a_dry_run_waits_for_no_row(shop: Shop) -> None:
         assert shop.undo(mixed)["rows_to_lock"] == 8
     shop.run("DELETE FROM t WHERE id = 1")
     assert shop.undo(plain, refused="row that is gone")["tables"][0]["changed"] == 2100
+    if shop.is_mariadb or shop.run("SELECT @@version >= '8'")[0][0]:
+        shop.run("CREATE TABLE k (id INT KEY, a INT, b INT, CONSTRAINT in_order CHECK (a < b))")
+        gtid = shop.mistake("INSERT k VALUES (1, 1, 2); UPDATE k SET b = 9")
+        shop.run("UPDATE k SET a = 5")
+        shop.undo(gtid, refused="in_order")
 
 
 def unusual_tables(shop: Shop) -> None:

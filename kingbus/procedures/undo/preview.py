@@ -6,7 +6,9 @@ A temporary table, the balance, has that difference for the columns of a foreign
 
 # ruff: noqa: S608 - names are quoted
 
+import re
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.hazards import moved_keys
@@ -18,6 +20,8 @@ from kingbus.procedures.undo.table_work import TableWork
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
+
+_CHECK: Final = re.compile(r"(?m)^  CONSTRAINT `(.*?)` CHECK (.*?),?$")
 
 
 class Preview:
@@ -77,8 +81,16 @@ class Preview:
         try:
             session.run(SERVERS_ZONE, work.stage.copy_wanted(copy), UTC_ZONE)
         except ServerRefusedError as error:
-            reason = str(error).replace(name, table.name)
+            reason, names = str(error), self._checks_of(in_sql(table))
+            for condition, given in self._checks_of(copy).items():  # MySQL renames them in a copy
+                reason = reason.replace(f"'{given}'", f"'{names.get(condition, given)}'")
+            reason = reason.replace(name, table.name)
             raise RefusedError(f"{table} would not take its former rows: {reason}") from error
+
+    def _checks_of(self, table: str) -> dict[str, str]:
+        """The names of its CHECK constraints, by their conditions."""
+        definition = str(self._session.ask(f"SHOW CREATE TABLE {table}")[0][1])
+        return {condition: name for name, condition in _CHECK.findall(definition)}
 
     def _needed(self, work: TableWork) -> Iterator[int]:
         cascading = moved_keys(work.shape, work.logged.use.cascading, work.logged.updated)
