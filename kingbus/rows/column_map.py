@@ -191,7 +191,7 @@ class _Mapper:
         if not now.is_generated:
             for step, reason in self._losses(column, then):
                 raise self._refusal(step, f"column {column.old} {reason}")
-            self._check_unlogged(column, at)
+            self._check_unlogged(column, then, at)
         return then
 
     def _losses(self, column: Lineage, then: Definition) -> Iterator[tuple[Step, str]]:
@@ -210,7 +210,7 @@ class _Mapper:
             if not keeps_members(old.members, spec.members):
                 yield step, "had its members removed, renamed or reordered"
 
-    def _check_unlogged(self, column: Lineage, at: int) -> None:
+    def _check_unlogged(self, column: Lineage, then: Definition, at: int) -> None:
         """Judge what only the optional metadata of a table map has: members, sign and charset."""
         logged, now, step = self._mapped.columns[at], self._now(column), column.specs[0][0]
         known = self._course.known.get(column.old.lower())
@@ -224,7 +224,7 @@ class _Mapper:
                 raise self._refusal(step, reason)
             if not logged.members and not known:
                 self._found.assumed += (f"{text} members were only added at the end",)
-        elif now.type in INTEGERS and logged.is_unsigned is None and not known:
+        elif then.type in INTEGERS and logged.is_unsigned is None and not known:
             self._found.unsure[at] = f"{text} it was {'unsigned' if now.is_unsigned else 'signed'}"
         elif now.type in STRINGS and logged.collation is None and not (known and known.charset):
             is_named = any(spec.charset for _, spec in column.specs)

@@ -25,6 +25,8 @@ _CHAR_BYTES: Final = {
 }
 _UTF8MB3: Final = frozenset({"utf8", "utf8mb3"})
 _FLOAT_BITS: Final = 24
+_INTEGER_BITS: Final = (8, 16, 24, 32, 64)
+_WIDER: Final = frozenset({("float", "double"), ("date", "datetime")})
 
 
 def as_logged(column: Column, like: Definition) -> Definition:
@@ -43,6 +45,8 @@ def as_logged(column: Column, like: Definition) -> Definition:
         octets = column.char_bytes
     elif "decimal" in words:
         precision, scale = low, high
+    elif not {"date", *INTEGERS}.isdisjoint(words):
+        precision = scale = 0
     elif "bit" in words:
         precision = 8 * high + low
     elif column.type in {FIELD_TYPE.TIME2, FIELD_TYPE.DATETIME2, FIELD_TYPE.TIMESTAMP2}:
@@ -106,7 +110,10 @@ def loss(old: Definition, new: Definition) -> str:
         if not growth and old.is_unsigned != new.is_unsigned:
             return "was made signed"
         fits = growth >= 0
-    elif old.type != new.type and (old.type, new.type) != ("float", "double"):
+    elif old.type in INTEGERS and new.type == "decimal":
+        largest = 2 ** (_INTEGER_BITS[INTEGERS.index(old.type)] - (not old.is_unsigned))
+        fits = new.precision - (new.scale or 0) >= len(str(largest))
+    elif old.type != new.type and (old.type, new.type) not in _WIDER:
         return f"was converted from {old.type} to {new.type}"
     elif old.type == "decimal":
         fits = 0 <= (new.scale or 0) - (old.scale or 0) <= new.precision - old.precision

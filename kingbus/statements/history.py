@@ -31,6 +31,8 @@ class _Life:
     """Each from that point on."""
     steps: list[Step] = field(default_factory=list)
     created: Step | None = None
+    presumed: Step | None = None
+    """A CREATE TABLE IF NOT EXISTS that is the first mention of the table in a new schema."""
     model: "_Life | None" = None
     mirrors: "list[_Life]" = field(default_factory=list)
     successor: "tuple[Step, _Life] | None" = None
@@ -64,6 +66,7 @@ class TableHistory:
         self._holders: dict[Table, list[tuple[int, _Life | None]]] = {}
         self._unreadable: list[Step] = []
         self._dropped_schemas: dict[str, list[Step]] = defaultdict(list)
+        self._new_schemas: set[str] = set()
 
     # -- statements -------------------------------------------------------------------------
 
@@ -71,6 +74,9 @@ class TableHistory:
         """`label` names the statement in messages, such as by its GTID."""
         step = Step(self.now, label, statement)
         self.now += 1
+        is_new = (statement.verb, statement.object) == ("CREATE", "DATABASE")
+        if is_new and statement.subject and "EXISTS" not in statement.options:
+            self._new_schemas.add(self._key(Table(statement.subject.db, "")).schema)
         if statement.is_unreadable:
             self._unreadable.append(step)
         elif statement.effect is not Effect.WRITES and "TEMPORARY" not in statement.options:
@@ -103,7 +109,9 @@ class TableHistory:
                 life.mirrors += [self._existing(self._key(each), step) for each in copies]
 
     def _create(self, table: Table, step: Step) -> None:
-        if "EXISTS" in step.statement.options and self._holder(table, self.now):
+        is_first = table.schema in self._new_schemas and table not in self._holders
+        if "EXISTS" in step.statement.options and (held := self._holder(table, self.now)):
+            held.presumed = step if is_first else held.presumed
             return
         if table in self._holders or "REPLACE" in step.statement.options:
             self._drop(table, step)
@@ -227,9 +235,9 @@ class TableHistory:
             names += [life.name_at(each.point) for each in own]
             shadows.append(copy.name_at(swap.point))
             if not is_whole and copy.created and not lineages(steps):
-                specs, is_whole = max(
-                    (specs, is_whole), self._specs(copy, copy.created.point + 1), key=lambda x: x[1]
-                )
+                # pt-online-schema-change logs the table's whole definition for its copy.
+                copied, is_whole = self._specs(copy, copy.created.point + 1)
+                specs = copied if is_whole else specs
             if reason := self._doubt_of_swap(life, copy, swap):
                 doubts.append(swap.doubt(reason))
             lacks_copy |= copy.created is None
@@ -278,8 +286,9 @@ class TableHistory:
         while life.created and life.model:
             end, life = life.created.point, life.model
             steps = life.between(0, end) + steps
-        is_whole = bool(life.created and life.created.alteration.columns)
-        steps = [life.created, *steps] if life.created else steps
+        is_whole = False
+        if (created := life.created or life.presumed) and created.point < end:
+            steps, is_whole = [created, *steps], bool(created.alteration.columns)
         blind = [it.point for it in (*self._unreadable, *steps) if it.alteration.hides_columns]
         last = max((each for each in blind if each < point), default=-1)
         seen = [each for each in steps if each.point > last]

@@ -41,7 +41,6 @@ _DATABASE_OPTIONS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE",
 _UNRESERVED_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
 """Of a database. They can also be its name, but then an option follows and not a value."""
 _INDEXES: Final = frozenset({"INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"})
-_NO_COLUMNS: Final = _INDEXES | {"PARTITION", "CONSTRAINT", "PRIMARY", "FOREIGN", "CHECK"}
 _AFTER_TABLES: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT"})
 _AFTER_SOURCES: Final = _AFTER_TABLES | {"GROUP", "HAVING", "SELECT", "UPDATE"}
 """Only words that all servers reserve: any other may be an alias or a column."""
@@ -83,8 +82,6 @@ class Parser:
         self.renames: list[tuple[Name, Name]] = []
         self.subject: Name | None = None
         self.drops_constraint = False
-        self.added_columns: tuple[str, ...] = ()
-        self.only_reorganizes = False
         self._reader = reader
         self._common: set[str] = set()  # names of common table expressions
         self._depth = 0  # open parentheses in a list of tables
@@ -345,21 +342,14 @@ class Parser:
 
     def _take_clauses(self, table: Name) -> bool:
         """Take the rest of an ALTER TABLE; True if it only changes indexes or adds partitions."""
-        reader, keeps_rest, added = self._reader, True, list[str]()
-        has_lists = False
+        reader, keeps_rest = self._reader, True
         reader.skip_wait()
         while reader.has_more:
             first, second = reader.key(), reader.key(1)
             if reader.take_all("REORGANIZE", "PARTITION"):
                 # New ranges must cover the old ones. New lists need not, and then rows are lost.
                 self._take_next({"INTO"})
-                has_lists |= (reader.key(3), reader.key(4)) != ("VALUES", "LESS")
-            elif first == "ADD" and second not in _NO_COLUMNS:
-                reader.advance()
-                reader.take("COLUMN")
-                reader.condition()
-                keeps_rest &= reader.has_name
-                added += [reader.identifier()] if reader.has_name else []
+                keeps_rest &= (reader.key(3), reader.key(4)) == ("VALUES", "LESS")
             else:
                 keeps_rest &= (
                     first in {"ALGORITHM", "LOCK"}
@@ -374,7 +364,4 @@ class Parser:
                 elif reader.key() not in {"COLUMN", "INDEX", "KEY"}:
                     self._skip("TO", "AS", "=")
                     self.renames.append((table, self._take_table()))
-        if keeps_rest and "IGNORE" not in self.options:
-            self.added_columns = () if has_lists else tuple(added)
-            self.only_reorganizes = has_lists and not added
-        return keeps_rest and not added and not has_lists
+        return keeps_rest

@@ -84,10 +84,6 @@ class Statement:
     label: str
     """The name of a savepoint, or the id of an XA transaction."""
     may_drop_constraint: bool
-    added_columns: tuple[str, ...] = ()
-    """What an ALTER TABLE adds, wherever in the table, if it changes no other column and no row."""
-    only_reorganizes: bool = False
-    """It gives partitions other lists, which drops the rows that fit none, and changes no other."""
 
     @property
     def tables(self) -> tuple[Table, ...]:
@@ -179,8 +175,6 @@ def parse(reader: StatementReader, *, text: str = "") -> Statement:
         subject=found.subject,
         label=found.label,
         may_drop_constraint=found.drops_constraint or effect is Effect.UNREADABLE,
-        added_columns=found.added_columns,
-        only_reorganizes=found.only_reorganizes,
     )
 
 
@@ -191,8 +185,6 @@ def _either(one: Statement, other: Statement) -> Statement:
         one,
         effect=max(one.effect, other.effect) if is_alike else Effect.UNREADABLE,
         names=one.names + other.names,
-        added_columns=one.added_columns if one.added_columns == other.added_columns else (),
-        only_reorganizes=one.only_reorganizes and other.only_reorganizes,
         may_drop_constraint=one.may_drop_constraint or other.may_drop_constraint or not is_alike,
     )
 

@@ -31,17 +31,6 @@ def test_alter_table(clauses: str, alters: bool) -> None:
     assert read_statement(f"ALTER TABLE shop.`t` {clauses}", "").may_alter(T) == alters
 
 
-def test_added_columns_count_only_if_nothing_else_changes() -> None:
-    for text, added in {
-        "TABLE t ADD a DECIMAL(9, 2), ADD COLUMN IF NOT EXISTS `b` INT, ADD KEY (a)": ("a", "b"),
-        "TABLE t ADD a INT, MODIFY b INT": (),
-        "TABLE t ADD a INT, ADD FOREIGN KEY (a) REFERENCES u (a)": (),
-        "TABLE t ADD a INT, ADD (b INT)": (),
-        "IGNORE TABLE t ADD a INT UNIQUE": (),
-    }.items():
-        assert read_statement(f"ALTER {text}", "shop").added_columns == added
-
-
 @pytest.mark.parametrize(
     ("text", "effect"),
     [

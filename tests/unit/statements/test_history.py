@@ -100,6 +100,12 @@ def test_columns(clauses: str, names: str) -> None:
     assert (course.columns(["a", "b", "c"]), course.doubts) == (names.split(), ())
 
 
+def test_a_conditional_create_is_evidence_only_in_a_new_schema() -> None:
+    create = "CREATE TABLE IF NOT EXISTS t (a INT)"
+    assert history_of(f"CREATE DATABASE shop; {create}").follow(T, 2).former
+    assert not history_of(create).follow(T, 1).former
+
+
 @pytest.mark.parametrize(
     ("text", "default"),
     [
