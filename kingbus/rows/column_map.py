@@ -58,6 +58,8 @@ class ColumnMap:
 
     They do not apply to integers without the highest bit, nor to ASCII text.
     """
+    suspect: dict[int, str] = field(default_factory=dict)
+    """Refusals that replace those warnings, where a statement names what it may have changed."""
     assumed: tuple[str, ...] = ()
     """Warnings that apply whatever the values."""
 
@@ -119,7 +121,7 @@ class _Mapper:
             if each.old and each.displaced_by:
                 reason = f"the log does not show where column {each.old} stood"
                 raise self._refusal(each.displaced_by, reason)
-        raise self._refusal(steps[-1], "that does not explain the columns that it has now")
+        raise self._refusal(steps[-1], "the log does not show which columns it had before")
 
     def _by_names(self) -> Iterator[tuple[list[Lineage], Order]]:
         """From the names in the table map or the CREATE TABLE, if they lead to today's."""
@@ -230,6 +232,12 @@ class _Mapper:
             is_named = any(spec.charset for _, spec in column.specs)
             if not known or is_named or any(it.alteration.charset for it in self._course.steps):
                 self._found.unsure[at] = f"{text} its character set was {now.charset}"
+        for step, spec in column.specs if at in self._found.unsure else ():
+            # The server itself refuses bytes of another character set as UTF-8.
+            if spec.is_unsigned or (spec.charset and not spec.charset.startswith("utf8")):
+                what = "sign" if spec.is_unsigned else "character set"
+                reason = f"the log does not show the former {what} of column {column.old}"
+                self._found.suspect[at] = str(self._refusal(step, reason))
 
     def _fill(self, column: Lineage) -> None:
         """Note what existing rows got in an added column: its default at that time."""

@@ -212,6 +212,8 @@ class ExactTable:
             # Without a high bit, a value is the same for either sign and in any character set.
             part = slice(None) if self._formats[at].prefix else slice(-1, None)
             if not all(raw[part].isascii() for raw in values if raw):
+                if self._mapping and at in self._mapping.suspect:
+                    raise AlteredError(self._mapping.suspect[at])
                 self.assumed.append(self._unsure.pop(at))
         if widen := self._wideners[at]:
             return [each if each == NULL else widen(each) for each in literals]

@@ -57,9 +57,11 @@ def lineages(
         before = {each.new.lower(): each for each in columns}
         placed: list[tuple[Lineage, str | None]] = []
         for change in _applied(step, before, seen if names is None else None, guess):
-            column = before.get(change.old.lower()) or next(
-                (each for each, _ in placed if each.new.lower() == change.old.lower()), None
-            )
+            column = before.get(change.old.lower())
+            if column is None and change.old == change.new:  # MariaDB's MODIFY of a new column
+                column = next(
+                    (it for it, _ in placed if it.new.lower() == change.old.lower()), None
+                )
             if column is None:
                 columns.append(column := Lineage(change.old, change.new))
             column.new = change.new
