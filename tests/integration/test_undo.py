@@ -400,7 +400,14 @@ def online_schema_changes(shop: Shop) -> None:
         shop.undo(gtid, chunk, "--run-triggers", "--apply")
         if shadow == "_o_gho":
             shop.run("UPDATE _o_gho JOIN o USING (id) SET _o_gho.n = o.n")
-        shop.run(f"RENAME TABLE o TO _o_old, {shadow} TO o; DROP TABLE _o_old")
+        assert shop.run(f"SELECT * FROM {shadow}") == before
+
+        gtid = shop.mistake("DELETE FROM o WHERE id = 1")
+        shop.run(f"DELETE FROM {shadow} WHERE id = 1; RENAME TABLE o TO _o_old")
+        if shadow != "by_hand":
+            shop.undo(gtid, "--apply", refused="is replacing shop.o")
+        shop.run(f"RENAME TABLE {shadow} TO o; DROP TABLE _o_old")
+        shop.undo(gtid, "--apply")
         assert shop.run("SELECT * FROM o") == before
 
 

@@ -64,7 +64,7 @@ class Preparation:
         self._plan.own_size = mistake.spool.size
         self._check_rows(found, mistake)
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
-        report.warnings += ShadowTables(mistake, catalogue, session.ask).leave_out({})
+        report.warnings += ShadowTables(mistake, catalogue, session.ask).leave_out()
         self._check_courses(mistake)
         # Read before the last search for DDL, and again under lock, so that none slips between.
         shapes = self._shapes(catalogue, list(mistake.uses))

@@ -234,7 +234,9 @@ class Undo:
         catalogue = self._read_catalogue()
         for work in self._plan.tables:
             if catalogue.shape(work.shape.table) != work.shape:
-                raise RefusedError(f"{work.shape.table} was altered a moment ago")
+                raise RefusedError(
+                    f"{work.shape.table} was altered a moment ago", hint="repeat the command"
+                )
 
     def _insert_directly(self, bar: Update) -> bool:
         """The short way for a plain DELETE. If anything is in the way, the long one names it."""

@@ -4,8 +4,7 @@ Triggers or a reader of the binary log repeat every change there, so they repeat
 Undoing the shadow's own row events would remove rows that the copy has passed for good.
 """
 
-import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Final
 
 from kingbus.binlog.header import EVENT_TYPE_AT
@@ -14,11 +13,13 @@ from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.shapes import Ask, Catalogue, in_sql
 from kingbus.rows.layout import ROW_EVENTS
+from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 
-_NAME: Final = re.compile(r"(_+.+)_(?:new|gho|ghc)|lhmn(_.+)")
-"""Of pt-online-schema-change, which adds underscores until it is free, gh-ost, and LHM."""
 _PROGRESS: Final = "_ghc"
+"""The ending of the table in which gh-ost notes its progress."""
+_KEPT_CHARS_MIN: Final = 50
+"""Of a long name, in that of its shadow."""
 
 
 class ShadowTables:
@@ -27,6 +28,7 @@ class ShadowTables:
     def __init__(self, mistake: Mistake, catalogue: Catalogue, ask: Ask) -> None:
         self._mistake = mistake
         self._uses = mistake.uses
+        self._timeline = mistake.timeline
         self._catalogue = catalogue
         schemas = tuple({table.schema for table in self._uses})
 
@@ -42,12 +44,10 @@ class ShadowTables:
             " WHERE event_object_schema IN %s AND event_manipulation = 'DELETE'"
         )
 
-    def leave_out(self, former: Mapping[Table, Table]) -> list[str]:
-        """Take them out of the mistake, and return warnings.
-
-        `former` has the shadows that were swapped in or dropped since, each with its table.
-        """
-        shadows = {**dict(self._by_triggers()), **dict(self._by_name()), **former}
+    def leave_out(self) -> list[str]:
+        """Take them out of the mistake, and return warnings."""
+        self._check_swaps_ended()
+        shadows = dict((*self._by_triggers(), *self._by_name(), *self._by_history()))
         for shadow, table in shadows.items():
             self._check_unique_keys(shadow, table)
         left = {shadow: shadows[shadow] for shadow in self._uses if shadow in shadows}
@@ -60,22 +60,34 @@ class ShadowTables:
         for shadow in left:
             del self._uses[shadow]
         self._check_hidden_triggers()
+        self._check_successors()
         return [
             f"{shadow} is left out of the undo, since it only follows the changes of {table}"
             for shadow, table in left.items()
         ]
 
+    def _by_history(self) -> Iterator[tuple[Table, Table]]:
+        """Those that were swapped in or dropped since."""
+        history = self._timeline.tables
+        for shadow, use in self._uses.items():
+            if any(self._timeline.present(name, point) for point, name in use.names.items()):
+                continue
+            point, name = max(use.names.items())
+            if table := history.name_at(name, point, history.now):
+                if table != shadow:
+                    yield shadow, table
+                continue
+            for table in self._uses:
+                former = self._timeline.former(table, point)
+                if former and name in history.shadows(former, point):
+                    yield shadow, table
+
     def _by_name(self) -> Iterator[tuple[Table, Table]]:
-        known = self._present | self._uses.keys()
-        for shadow in known:
-            found = _NAME.fullmatch(shadow.name)
-            name = (found[1] or found[2]) if found else ""
-            while name.startswith("_"):
-                name = name[1:]
-                if (table := Table(shadow.schema, name)) in known:
-                    if not self._is_namesake(shadow, table):
+        for own in self._uses:
+            for other in self._present | self._uses.keys():
+                for shadow, table in (own, other), (other, own):
+                    if _is_named_after(shadow, table) and not self._is_namesake(shadow, table):
                         yield shadow, table
-                    break
 
     def _is_namesake(self, shadow: Table, table: Table) -> bool:
         """Whether the application writes to both: a transaction did, and there is no trigger."""
@@ -119,6 +131,45 @@ class ShadowTables:
         apart = (run for run in self._mistake.runs(copy) if run.turn not in turns)
         return {ROW_EVENTS[event[EVENT_TYPE_AT]] for run in apart for event in run.events}
 
+    def _check_swaps_ended(self) -> None:
+        """A swap may take two renames, and foreign keys follow the old table at first."""
+        timeline = self._timeline
+        for name in {name for use in self._uses.values() for name in use.names.values()}:
+            if name not in self._present and any(is_shadow_name(t, name) for t in self._present):
+                raise RefusedError(
+                    f"an online schema change is replacing {name}",
+                    hint="repeat the command when its copy has been renamed or dropped",
+                )
+        for key in self._catalogue.foreign_keys if timeline.ddl else ():
+            former = timeline.former(key.parent, timeline.start)
+            table = former and timeline.present(former, timeline.start)
+            if not table or key.parent in {table, key.child}:
+                continue
+            if key.child in self._uses or self._kinds(table) - {DELETE}:
+                raise RefusedError(
+                    f"an online schema change has replaced {table}, but {key.child} still refers "
+                    f"to {key.parent}",
+                    hint=f"repeat the command when its foreign key refers to {table}",
+                )
+
+    def _check_successors(self) -> None:
+        """A table that has taken another one's name may have been its shadow."""
+        for table, use in self._uses.items():
+            for name in set(use.names.values()) - {table}:
+                if self._may_echo(name, table):
+                    raise RefusedError(
+                        f"{name} was replaced since by a table that may have been a copy of it"
+                    )
+
+    def _may_echo(self, copy: Table, table: Table) -> bool:
+        """Whether triggers may have turned updates of the table into new rows of the copy."""
+        return (
+            copy != table
+            and UPDATE in self._kinds(table)
+            and INSERT in self._kinds(copy)
+            and self._are_changed_together(copy, table)
+        )
+
     def _check_unique_keys(self, shadow: Table, table: Table) -> None:
         """The tools write with REPLACE and INSERT IGNORE, which drop duplicates silently."""
         if not self._kinds(table) & {DELETE, UPDATE} or shadow.name.endswith(_PROGRESS):
@@ -139,15 +190,23 @@ class ShadowTables:
         """Without the triggers, a table with like columns that has got rows may be a shadow."""
         tables = [table for table in self._uses if table in self._present]
         for table in tables:
-            if UPDATE not in self._kinds(table) or self._catalogue.grants.allow("TRIGGER", table):
+            if self._catalogue.grants.allow("TRIGGER", table):
                 continue
             columns = {column.name for column in self._catalogue.columns(table)}
             for other in tables:
-                if other == table or INSERT not in self._kinds(other):
+                if not self._may_echo(other, table):
                     continue
                 shared = columns.intersection(c.name for c in self._catalogue.columns(other))
-                if 2 * len(shared) >= len(columns) and self._are_changed_together(other, table):
+                if 2 * len(shared) >= len(columns):
                     raise RefusedError(
                         f"this user cannot see whether triggers copy {table} to {other}",
                         hint=f"that takes GRANT TRIGGER ON {in_sql(table)}",
                     )
+
+
+def _is_named_after(shadow: Table, table: Table) -> bool:
+    if table.name[:_KEPT_CHARS_MIN] not in shadow.name:  # spares the time in a large schema
+        return False
+    return is_shadow_name(shadow, table) or shadow == Table(
+        table.schema, f"_{table.name}{_PROGRESS}"
+    )
