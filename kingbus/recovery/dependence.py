@@ -3,12 +3,12 @@
 A row event has whole rows, and a server finds a row by its key and writes all of it. So a later
 change of a row brings back what a transaction before it wrote there. Such a change is known by its
 before image, which equals the other's after image; no key has to be known. Where images cannot be
-compared, every change of the table counts.
+compared, every change of the table counts. A migration that keeps rows depends on none of them.
 
 Must not know where events come from, or what follows from a dependence.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final
@@ -17,9 +17,12 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.recovery.changed_rows import ChangedRows, Event, Room
 from kingbus.rows.layout import ROW_EVENTS
-from kingbus.rows.row_counts import Form, Images, TableRows
+from kingbus.rows.row_counts import TableRows
 from kingbus.search.descriptions import TEXTS, Tables, rows_query_of
+from kingbus.statements.alterations import ColumnChange, alteration_of
+from kingbus.statements.history import TableHistory
 from kingbus.statements.parser import Effect
 from kingbus.statements.reach import reach_of
 from kingbus.statements.statement import (
@@ -73,9 +76,11 @@ class _Trace:
     """The source has truncated it, and counts AUTO_INCREMENT from the start."""
     is_blurred: bool = False
     """Any row may have other values."""
-    changed: dict[Form, set[int]] = field(default_factory=dict)
+    is_vacated: bool = False
+    """The table was renamed. Another one that gets this name may be a copy of it."""
+    changed: ChangedRows
     """The rows that the source has with other values, or alone."""
-    removed: dict[Form, set[int]] = field(default_factory=dict)
+    removed: ChangedRows
     """The rows that the source has deleted."""
 
 
@@ -89,12 +94,12 @@ class Tracer:
     def __init__(self, only: TablePatterns | None = None) -> None:
         self._only = only
         self.left_out_changes: dict[tuple[str, Table], None] = {}
-        """The kinds and tables of what is left out."""
+        """The kinds and tables of what is left out, also by their later names."""
         self._traces: dict[Table, _Trace] = {}
         self._by_name: dict[Table, list[_Trace]] = {}
         self._known = Tables()
         self._maps: dict[int, TableRows] = {}
-        self._rows_left = ROWS_MAX
+        self._room = Room(ROWS_MAX)
         self._left_out = ""
         self._read: list[_Trace] = []  # by the statement whose rows follow
         self._finding = Dependency()
@@ -149,9 +154,12 @@ class Tracer:
 
     def _trace_of(self, name: Table, causes: Iterable[str] = ()) -> _Trace:
         if name not in self._traces:
-            self._traces[name] = _Trace()
+            self._traces[name] = _Trace(
+                changed=ChangedRows(self._room), removed=ChangedRows(self._room)
+            )
             self._by_name.clear()
         trace = self._traces[name]
+        trace.is_vacated = False
         trace.causes.update(filter(None, (self._left_out, *causes)))
         return trace
 
@@ -171,21 +179,13 @@ class Tracer:
             return self._only.has_any_of(name.schema)
         return self._only.matches(name.schema, name.name)
 
-    def _keep(self, rows: dict[Form, set[int]], form: Form, images: list[int]) -> bool:
-        """Whether there is room to remember them."""
-        if len(images) > self._rows_left:
-            return False
-        self._rows_left -= len(images)
-        rows.setdefault(form, set()).update(images)
-        return True
-
     # -- rows ---------------------------------------------------------------------------------
 
     def _rows(self, table: TableRows, event: bytes, *, is_whole: bool) -> None:
         name, kind = Table(table.schema, table.name), ROW_EVENTS[event[4]]
 
-        def images() -> Images | None:
-            return table.images(event) if is_whole else None
+        def images() -> Event | None:
+            return Event(table, event, table.images(event)) if is_whole else None
 
         if self._left_out:
             self.left_out_changes[kind, name] = None
@@ -200,44 +200,33 @@ class Tracer:
             if not any(trace is own for own in traces):  # computed from what the source had
                 self._note(Dependence.DOUBTFUL, kind, name, trace)
 
-    def _leave_out_rows(self, trace: _Trace, kind: str, images: Images | None) -> None:
-        if kind != DELETE:
-            self._follow(trace, images, None)
-        elif images is not None:
-            self._keep(trace.removed, images.form, images.found_by)
+    def _leave_out_rows(self, trace: _Trace, kind: str, event: Event | None) -> None:
+        rows = trace.removed if kind == DELETE else trace.changed
+        is_kept = event is not None and rows.add(event, range(len(event.images.found_by)))
+        trace.is_blurred |= kind != DELETE and not is_kept
 
-    def _follow(self, trace: _Trace, images: Images | None, places: list[int] | None) -> None:
-        """Remember the rows at these places, or all, as the source has them afterwards."""
-        if images is None or images.afterwards is None:
-            trace.is_blurred = True
-            return
-        rows = images.afterwards if places is None else [images.afterwards[at] for at in places]
-        trace.is_blurred |= not self._keep(trace.changed, images.form, rows)
-
-    def _judge_rows(self, trace: _Trace, kind: str, images: Images | None) -> Dependence:
+    def _judge_rows(self, trace: _Trace, kind: str, event: Event | None) -> Dependence:
         otherwise = Dependence.DOUBTFUL if trace.is_emptied else Dependence.NONE
         if trace.is_reshaped:
             return Dependence.DEPENDENT
         if kind == INSERT:
             # Another row with the same key stops the server, so only the same row can go unnoticed.
-            is_back = images is not None and not trace.removed.get(images.form, set()).isdisjoint(
-                images.found_by
-            )
+            is_back = event is not None and trace.removed.found_by(event)
             return Dependence.DEPENDENT if is_back else otherwise
-        if trace.changed and (images is None or trace.changed.keys() != {images.form}):
-            trace.is_blurred = True
+        found = None if event is None else trace.changed.found_by(event)
+        trace.is_blurred |= bool(trace.changed) and found is None
         if trace.is_blurred:
             return Dependence.DEPENDENT
-        if images is None:
-            return otherwise
-        rows = trace.changed[images.form]
-        if rows.isdisjoint(images.found_by):
+        if event is None or not found:
             return otherwise
         if kind == UPDATE:
             # One event may change a row twice, as INSERT ... ON DUPLICATE KEY UPDATE does.
-            for place, image in enumerate(images.found_by):
-                if image in rows:
-                    self._follow(trace, images, [place])
+            places = []
+            for place, after in enumerate(event.images.afterwards or ()):
+                if event.images.found_by[place] in found:
+                    found.add(after)
+                    places.append(place)
+            trace.is_blurred |= not trace.changed.add(event, places)
         return Dependence.DEPENDENT
 
     # -- statements ---------------------------------------------------------------------------
@@ -256,12 +245,14 @@ class Tracer:
         if found.effect is Effect.CALLS:
             self._call()
             return
+        if found.kind == DDL and is_whole and self._migrate(found):
+            return
         written = [trace for name in found.tables for trace in self._traces_of(name)]
         read = self._read_by(found.text, found.sql_mode)
         read = [trace for trace in read if not any(trace is own for own in written)]
         for name in found.tables:
             for trace in self._traces_of(name):
-                self._note(_judge_statement(trace, found.kind), found.kind, name, trace)
+                self._note(_judge_statement(trace, found), found.kind, name, trace)
                 trace.is_blurred |= bool(trace.changed)
             for trace in read:
                 needs = trace.is_reshaped or found.kind == DDL
@@ -271,10 +262,48 @@ class Tracer:
         # Through RENAME or a copy, other tables differ too.
         for trace in (*read, *(written if found.kind == DDL else ())):
             for name in found.tables:
-                other = self._trace_of(name, trace.causes)
-                if other is not trace:
+                if self._traces.get(name) is not trace:
+                    other = self._trace_of(name, trace.causes)
                     other.is_blurred = True
                     other.is_reshaped |= trace.is_reshaped
+
+    def _migrate(self, found: Statement) -> bool:
+        """Follow DDL if it keeps the rows of all tables that differ; returns whether it does."""
+        names = [name for name in self._traces if found.may_name(name)]
+        is_migration = found.verb in {"ALTER", "RENAME"} or found.object in {"INDEX", "TRIGGER"}
+        if not (names and is_migration) or ANY in self._traces:
+            return False
+        alteration = alteration_of(found)
+        numbers = any(it.spec and it.spec.is_numbered and not it.old for it in alteration.columns)
+        if alteration.doubt or alteration.reorganizes or numbers:
+            return False
+        history, moves = TableHistory(ignores_case=True), dict[Table, Table]()
+        history.add(found)
+        arrivals = [Table(new.db, new.table) for _, new in found.renames]
+        for name in names:
+            if self._traces[name].is_vacated:
+                continue
+            new = history.name_at(name, 0, 1)
+            if self._traces[name].is_reshaped or new is None or any(map(name.meets, arrivals)):
+                return False  # the copy of an online schema change has the rows of the source
+            moves[name] = next(filter(new.meets, (name, *names, *arrivals)), new)
+        if any(any(map(name.meets, arrivals)) for name in set(names) - set(moves.values())):
+            return False
+        self._move(moves, alteration.columns)
+        return True
+
+    def _move(self, moves: dict[Table, Table], columns: Sequence[ColumnChange]) -> None:
+        """Give tables their names and columns after a migration."""
+        for kind, name in list(self.left_out_changes):
+            self.left_out_changes[kind, moves.get(name, name)] = None
+        traces = {new: self._traces[name] for name, new in moves.items()}
+        for name in moves.keys() - traces.keys():
+            self._trace_of(name, self._traces.pop(name).causes).is_vacated = True
+        for trace in traces.values():
+            trace.changed.alter(columns)
+            trace.removed.alter(columns)
+        self._traces.update(traces)
+        self._by_name.clear()
 
     def _note_untraced(self, found: Statement, *, is_whole: bool) -> None:
         """Note through what a statement that is left out may have changed other tables."""
@@ -287,7 +316,7 @@ class Tracer:
     def _call(self) -> None:
         """Note a stored program that runs again, and may read and write any table that differs."""
         for name, trace in self._traces.items():
-            self._note(_judge_statement(trace, UPDATE), UPDATE, name, trace)
+            self._note(_judge_write(trace, UPDATE), UPDATE, name, trace)
             trace.is_blurred |= bool(trace.changed)
 
     def _leave_out_statement(self, name: Table, statement: Statement) -> None:
@@ -308,7 +337,14 @@ class Tracer:
         return [trace for table, trace in self._traces.items() if table.name.casefold() in names]
 
 
-def _judge_statement(trace: _Trace, kind: str) -> Dependence:
+def _judge_statement(trace: _Trace, found: Statement) -> Dependence:
+    if trace.is_vacated and not found.renames:
+        may_be_copy = (found.verb, found.object) == ("CREATE", "TABLE")
+        return Dependence.DOUBTFUL if may_be_copy else Dependence.NONE
+    return _judge_write(trace, found.kind)
+
+
+def _judge_write(trace: _Trace, kind: str) -> Dependence:
     """The server runs a statement again, so it does not carry any rows of the source."""
     if trace.is_reshaped or kind == DDL:
         return Dependence.DEPENDENT

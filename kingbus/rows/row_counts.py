@@ -35,6 +35,8 @@ class _Body:
 
 Form: TypeAlias = tuple[tuple[_Step, ...], bytes]
 """The columns of a table, and which of them an image has. Only such images can be compared."""
+Values: TypeAlias = dict[int, bytes | None]
+"""The bytes of an image's values without their lengths, by column; None for NULL."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +60,8 @@ class TableRows:
         table = TableMap.decode(table_map)
         self.schema = table.schema.decode(errors="replace")
         self.name = table.name.decode(errors="replace")
-        self._columns = [size_of(type_, metadata) for type_, metadata in table.columns()]
+        self.types = list(table.columns())
+        self._columns = [size_of(type_, metadata) for type_, metadata in self.types]
         self._last_columns = 0xFF >> (-len(table.types) % 8)
         """The bits of the last byte of a bitmap that belong to columns; the others may be set."""
         self._json_columns = table.types.count(_JSON)
@@ -95,6 +98,22 @@ class TableRows:
             afterwards = second[0]
         form = tuple(self._columns), body.images[0]
         return Images(form=form, found_by=first, afterwards=afterwards)
+
+    def values(self, event: bytes, *, afterwards: bool = False) -> list[Values]:
+        """The images that `images` has hashed for `found_by`, or for `afterwards`."""
+        body = self._body_of(event)
+        data, at, found = body.event, body.at, list[Values]()
+        wanted = int(afterwards and body.images[:1] == body.images[1:])
+        bits = int.from_bytes(body.images[0], "little")
+        columns = [each for each in enumerate(self._columns) if bits >> each[0] & 1]
+        while at < len(data):
+            for number, present in enumerate(body.images):
+                if number and body.is_partial:
+                    at = self._after_options(data, at)
+                if number == wanted:
+                    found.append(_values(data, at, columns))
+                at = self._after(data, at, present)
+        return found
 
     def _hashes(self, body: "_Body") -> list[list[int]]:
         """For each image of a row, those of all rows. Servers differ in the unused NULL bits."""
@@ -197,3 +216,15 @@ class TableRows:
                 steps.append((skipped, prefix))
                 skipped = 0
         return [*steps, (skipped, 0)] if skipped else steps
+
+
+def _values(data: bytes, at: int, columns: Sequence[tuple[int, _Step]]) -> Values:
+    nulls = int.from_bytes(data[at : (at := at + (len(columns) + 7) // 8)], "little")
+    found: Values = {}
+    for number, (column, (size, prefix)) in enumerate(columns):
+        found[column] = None
+        if not nulls >> number & 1:
+            start = at + prefix
+            at = start + size + int.from_bytes(data[at:start], "little")
+            found[column] = data[start:at]
+    return found

@@ -322,6 +322,44 @@ def test_the_mistake_is_compared_with_the_result(world: World) -> None:
         assert claim in scene.recover("--without", mistake).stdout
 
 
+@pytest.mark.parametrize("flavor", ["mysql", "mariadb"])
+def test_the_rows_of_what_is_left_out_are_looked_up(world: World, flavor: str) -> None:
+    scene = Scene(world, flavor)
+    scene.write(
+        "CREATE DATABASE shop",
+        "CREATE TABLE shop.p (id INT PRIMARY KEY)",
+        "CREATE TABLE shop.c (id INT PRIMARY KEY, old INT, p INT, v INT, d DECIMAL(5, 2) DEFAULT 1,"
+        " FOREIGN KEY (p) REFERENCES shop.p (id) ON DELETE CASCADE)",
+        "CREATE TABLE shop.bag (t VARCHAR(9) CHARSET latin1, at TIMESTAMP(3) NULL, f FLOAT, p INT,"
+        " FOREIGN KEY (p) REFERENCES shop.p (id) ON DELETE CASCADE)",
+        "INSERT INTO shop.p VALUES (1), (2), (3), (4), (5)",
+        "INSERT INTO shop.c (id, p, v) SELECT id, id, 7 FROM shop.p",
+        "INSERT INTO shop.bag SELECT 'é%', NOW(3), 1.2345678, 4 FROM shop.p",
+    )
+
+    def without(mistake: str, *later: str) -> str:
+        scene.restore("before", gtids := scene.back_up("before"))
+        gtid = scene.write(mistake)
+        scene.write(*later)
+        return scene.recover("--backup-gtids", gtids, "--without", gtid).stdout
+
+    said = without(
+        "UPDATE shop.c, shop.bag SET v = 0, t = 'x' WHERE id < 3",
+        "ALTER TABLE shop.c DROP old, MODIFY v BIGINT, ADD INDEX (v), MODIFY d DECIMAL(9, 3)",
+        "ALTER TABLE shop.c ADD n INT DEFAULT 9 AFTER id",
+        "RENAME TABLE shop.c TO shop.items",
+        "UPDATE shop.items SET v = 8 WHERE id = 3",
+    )
+    assert "holds exactly" in said and "of 2 tables that the mistake touched" in said, said
+    said = without("DELETE FROM shop.items WHERE id < 3", "DELETE FROM shop.p WHERE id = 2")
+    assert "rows of shop.items" in said.partition("Warning:")[2], said
+    said = without("TRUNCATE shop.bag", "DELETE FROM shop.p WHERE id = 4")
+    assert "may have taken along rows of shop.bag" in said, said
+    if scene.is_mariadb:  # MySQL may log the cascade, which then depends on the mistake
+        said = without("UPDATE shop.items SET v = 0", "DELETE FROM shop.p WHERE id = 5")
+        assert "holds exactly" in said, said
+
+
 def test_mariadb_gets_past_the_lost_rows_of_a_memory_table(world: World) -> None:
     scene = Scene(world, "mariadb")
     scene.write(

@@ -384,6 +384,7 @@ def _show_compared(recovery: "Recovery") -> None:
     samples = (
         (recovery.verification.at_start, "at the start"),
         (recovery.verification.at_end, "at the end"),
+        (recovery.verification.of_mistake, "that the mistake touched"),
     )
     if compared := [f"{sample} {when}" for sample, when in samples if sample.rows]:
         say(f"Compared with the log: {', '.join(compared)}. No other values were compared.")

@@ -8,7 +8,7 @@
 | `checks`, `warnings` | what forbids a recovery, and what the operator must know |
 | `start` | whether the server stands where its GTID set says |
 | `samples`, `logged_rows`, `row_conditions` | compares some of its rows with the log |
-| `mistakes` | what the mistake says of the result |
+| `mistakes`, `touched_rows`, `lookups` | looks up all rows that the mistake has touched |
 | `scope`, `selection`, `copy_back` | the tables of `--only`, and how they get to the source |
 | `steps`, `nodes` | the next step, and the node to attach to |
 | `evidence` | what is known of the result |

@@ -11,7 +11,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.restore.checks import knows_its_set, own_writes
 from kingbus.procedures.restore.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import lacking, text_of
-from kingbus.statements.statement import INSERT, UPDATE, Table
+from kingbus.statements.statement import Table
 from kingbus.texts import plain
 
 NAMED_MAX: Final = 3
@@ -113,17 +113,12 @@ def check_discarded(status: TargetStatus, discarded: GtidSet | None) -> str:
 def cascading(
     changes: Mapping[str, Sequence[str]], keys: Collection[tuple[str, Table, Table]]
 ) -> list[str]:
-    """The tables whose rows may have changed without a row event, by what is left out or after it.
+    """The tables whose rows what is left out may have changed without a row event.
 
     `keys` has the kind of change, the parent and the child of each foreign key that sets values.
     """
-    written = {*changes.get(INSERT, ()), *changes.get(UPDATE, ())}
     return sorted(
-        {
-            str(child)
-            for kind, parent, child in keys
-            if str(parent) in changes.get(kind, ()) or str(child) in written
-        }
+        {str(child) for kind, parent, child in keys if str(parent) in changes.get(kind, ())}
     )
 
 

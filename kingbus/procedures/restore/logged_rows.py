@@ -65,10 +65,6 @@ class LoggedRows:
         self.is_later = False
         self.unsure: set[str] = set()
         """Transactions before the set whose changes a server may rightly lack."""
-        self.removals: list[tuple[str, Statement]] = []
-        """Each TRUNCATE and each DROP that is the first DDL on its tables, with its GTID."""
-        self.repointed: set[Table] = set()
-        """The tables whose foreign keys refer to values that an update has changed."""
         self._count = 0
         self._shape_of = shape_of
         self._shapes: dict[Table, Shape | None] = {}
@@ -125,11 +121,6 @@ class LoggedRows:
         if is_blind or statement.verb in {"XA", "ROLLBACK"}:
             self._lose_all()
         elif statement.effect > Effect.ADMINISTERS:
-            is_first = self._hidden.isdisjoint(statement.tables)
-            is_drop = statement.verb == "DROP" and statement.object in {"TABLE", "DATABASE"}
-            removes = is_drop or statement.verb == "TRUNCATE"
-            if removes and is_first and "TEMPORARY" not in statement.options:
-                self.removals.append((self._cutter.name, statement))
             for table in statement.tables:
                 self._lose(table)
 
@@ -163,16 +154,8 @@ class LoggedRows:
             return
         names = [column.name.lower() for column in decoder.columns]
         places = [names.index(name) for name in shape.key]
-        referred = [
-            (key.child, names.index(name))
-            for key in shape.children
-            for name in key.referenced
-            if name in names
-        ]
         for before, logged in zip_longest(rows.before, rows.after, fillvalue=Image()):
             after = filled(before, logged) if before and logged else logged
-            if before and after:
-                self.repointed.update(child for child, at in referred if before[at] != after[at])
             old, new = (tuple(each[at] for at in places if each) for each in (before, after))
             if "" in (*old, *new) or self._cutter.name in self.unsure:
                 self._lose(table)

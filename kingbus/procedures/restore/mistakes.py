@@ -1,15 +1,30 @@
-"""Reads the mistake of a recovery, for what only its server's tables can tell about it."""
+"""Compares a recovered server with what the mistake found: its rows, and their parents."""
 
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from functools import cache
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.table_map import BODY_AT
 from kingbus.procedures.restore.evidence import some
-from kingbus.procedures.restore.logged_rows import LoggedRows
-from kingbus.procedures.restore.samples import TRANSACTIONS_MAX, logged_rows, oldest_bytes
+from kingbus.procedures.restore.lookups import Lookup
+from kingbus.procedures.restore.samples import TRANSACTIONS_MAX
 from kingbus.procedures.restore.target import Target
+from kingbus.procedures.restore.touched_rows import TouchedRows
+from kingbus.procedures.selection import Selection
+from kingbus.procedures.summary import Summary
 from kingbus.procedures.undo.history import Found, History
+from kingbus.procedures.undo.log.decoders import Decoders
+from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.undo.migrations import read_timeline
+from kingbus.procedures.undo.shapes import Shape
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import InexactError
+from kingbus.rows.exact_rows import ExactTable
 from kingbus.statements.statement import Statement, Table
+from kingbus.texts import plain
 
 _RUNS_MAX: Final = 100
 """So many fit into one search."""
@@ -23,35 +38,159 @@ def first_of(history: History, gtids: GtidSet) -> list[Found]:
     return history.among(asked, limit=TRANSACTIONS_MAX)[0]
 
 
-def warnings(
-    history: History,
-    target: Target,
-    *,
-    following: GtidSet,
-    left_out: GtidSet,
-    has_backup: bool,
-    wanted: Callable[[Table], bool],
-) -> Iterator[str]:
-    """For a server at its end, which has applied neither the `following` one nor the others."""
+class MistakeCheck:
+    """For the `wanted` tables of a server at its end. The methods yield warnings.
 
-    def read(gtids: GtidSet) -> LoggedRows:
-        logged = logged_rows(target, wanted)
-        logged.is_later = True
-        history.read(oldest_bytes(first_of(history, gtids)), logged, lambda _: None)
-        return logged
+    They raise KingbusError and sqlite3.Error.
+    """
 
-    omitted = read(left_out)
-    for gtid, statement in (*read(following).removals, *omitted.removals) if has_backup else ():
-        if gone := _gone(target, statement, wanted):
-            yield (
-                f"{some(gone)} is empty or absent as if {gtid} had been applied. The backup may "
-                "have been taken across it, like a dump that took no snapshot"
-            )
-    if children := sorted(map(str, omitted.repointed)):
-        yield (
-            f"what is left out changed keys to which {some(children)} refers. Rows that were "
-            "written there afterwards may now belong to another parent"
+    def __init__(
+        self, history: History, target: Target, wanted: Callable[[Table], bool], *, has_backup: bool
+    ) -> None:
+        self.rows: Counter[Table] = Counter()
+        """How many were looked up."""
+        self._history = history
+        self._target = target
+        self._wanted = wanted
+        self._has_backup = has_backup
+
+    def of_following(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
+        """For the transaction after the end, which only a backup can have brought."""
+        found = first_of(self._history, gtid) if self._has_backup else []
+        tables = _Tables(
+            self._target, found, Timeline(), lambda table: compares_rows and self._wanted(table)
         )
+        with closing(TouchedRows(tables.decoder_of)) as touched:
+            self._history.read(found, touched, lambda _: None)
+            yield from self._of_removals(touched)
+            for shape in touched.shapes.values():
+                yield from self._of_rows(touched, shape, set())
+
+    def of_left_out(self, gtids: GtidSet, applied: GtidSet) -> Iterator[str]:
+        """For transactions that are left out. `applied` are all the others up to the end."""
+        history, target, summary = self._history, self._target, Summary()
+        found = history.select(Selection(gtids=gtids), summary, GtidSet())
+        timeline = read_timeline(
+            history, found, summary.tables, applied, ignores_case=target.ignores_case()
+        )
+        tables = _Tables(target, found, timeline, self._wanted)
+        present = set(filter(self._wanted, target.tables()))
+        with closing(TouchedRows(tables.decoder_of)) as touched:
+            history.read(found, touched, lambda _: None)
+            yield from self._of_removals(touched)
+            for shape in touched.shapes.values():
+                yield from self._of_rows(touched, shape, present)
+        for table in filter(self._wanted, touched.unread):
+            yield (
+                f"the rows of {plain(str(table))} that the mistake touched could not be compared: "
+                f"{touched.unread[table]}"
+            )
+        if children := sorted({str(key.child) for key in touched.repointed}):
+            yield (
+                f"what is left out changed keys to which {some(children)} refers. Rows that were "
+                "written there afterwards may now belong to another parent"
+            )
+        for parent, child in self._parents_of_unlogged(touched, present).items():
+            former = timeline.former(parent, timeline.start) or parent
+            for name in timeline.course(former, timeline.start).names:
+                if gtid := history.first_delete(name, found, applied):
+                    yield (
+                        f"{gtid} deleted from {plain(str(parent))}, and may have taken along rows "
+                        f"of {plain(str(child))} that the mistake removed without logging them"
+                    )
+
+    def _of_removals(self, touched: TouchedRows) -> Iterator[str]:
+        for gtid, statement in touched.removals if self._has_backup else ():
+            if gone := _gone(self._target, statement, self._wanted):
+                yield (
+                    f"{some(gone)} is empty or absent as if {gtid} had been applied. The backup "
+                    "may have been taken across it, like a dump that took no snapshot"
+                )
+
+    def _of_rows(self, touched: TouchedRows, shape: Shape, related: set[Table]) -> Iterator[str]:
+        """Yields the first difference. Only foreign keys between `related` tables are checked."""
+        lookup = Lookup(self._target, shape)
+        keys = [
+            key for key in (*shape.parents, *shape.children) if {key.child, key.parent} <= related
+        ]
+        for rows in touched.batches(shape.table):
+            self.rows[shape.table] += len(rows)
+            if row := next(lookup.differing(rows), None):
+                yield (
+                    f"rows of {plain(str(shape.table))} are not as before the mistake, such as the "
+                    f"row {lookup.name_of(row)}. The backup had the mistake, or later "
+                    "transactions or their cascades have changed or deleted these rows"
+                )
+                return
+            for key in keys:
+                for value in lookup.without_parent(rows, key):
+                    yield (
+                        f"without the mistake, rows of {plain(str(key.child))} lack their parent "
+                        f"in {plain(str(key.parent))}, such as those that refer to {value}"
+                    )
+                    return
+
+    def _parents_of_unlogged(self, touched: TouchedRows, present: set[Table]) -> dict[Table, Table]:
+        """The tables whose deletes cascade to rows that cannot be looked up, with such a child.
+
+        A cascade, a TRUNCATE or a DROP of the mistake has removed those rows.
+        """
+        children = {key.child for key in touched.orphaned if key.on_delete} - touched.shapes.keys()
+        for _, statement in touched.removals:
+            children.update(filter(statement.may_name, present))
+        keys = [
+            key
+            for key in self._target.foreign_keys()
+            if key.on_delete and key not in touched.orphaned
+        ]
+        found: dict[Table, Table] = {}
+        below = {child: child for child in children & present}
+        while below := {
+            key.parent: below[key.child]
+            for key in keys
+            if key.child in below and key.parent not in found
+        }:
+            found |= below
+        return found
+
+
+class _Tables:
+    """Finds the server's table for rows that these transactions have logged."""
+
+    def __init__(
+        self,
+        target: Target,
+        found: Sequence[Found],
+        timeline: Timeline,
+        wanted: Callable[[Table], bool],
+    ) -> None:
+        self._timeline = timeline
+        self._wanted = wanted
+        self._shape_of = cache(target.shape)
+        self._present = cache(target.tables)
+        self._columns: dict[Table, Sequence[Definition]] = {}
+        self._decoders = Decoders(self._columns, timeline, is_mariadb=target.dialect.is_mariadb)
+        self._maps: dict[bytes, bytes] = {}
+        point = timeline.start
+        self._points = {
+            hit["gtid"]: (point := timeline.own_points.get(hit["gtid"], point)) for hit in found
+        }
+
+    def decoder_of(
+        self, gtid: str, logged: Table, table_map: bytes
+    ) -> tuple[Shape, ExactTable] | None:
+        """None for a table that is not to be compared. Raises InexactError."""
+        point = self._points[gtid]
+        table = self._timeline.present(logged, point)
+        if table is None or not self._wanted(table):
+            return None
+        if (shape := self._shape_of(table)) is None:
+            if table in self._present():
+                raise InexactError("the log does not show all changes of such a table")
+            return None
+        self._columns[table] = shape.columns
+        table_map = self._maps.setdefault(table_map[BODY_AT:], table_map)  # the headers all differ
+        return shape, self._decoders.of(table, table_map, point)
 
 
 def _gone(target: Target, statement: Statement, wanted: Callable[[Table], bool]) -> list[str]:

@@ -8,7 +8,7 @@ from kingbus.procedures.undo.log.changes import Image
 from kingbus.procedures.undo.shapes import Shape, in_sql
 from kingbus.rows.comparisons import ExactColumn
 
-_ROUNDED: Final = frozenset(("float", "double", "json", "vector"))
+ROUNDED: Final = frozenset(("float", "double", "json", "vector"))
 """A sound dump writes these as text that need not give the same bytes again."""
 _LITERAL_CHARACTERS_MAX: Final = 2000
 
@@ -18,7 +18,7 @@ def comparable(shape: Shape) -> Shape | None:
 
     If it has no such unique key, all such columns stand in, and there is no `key_index`.
     """
-    unsure = {each.name.lower() for each in shape.columns if each.type in _ROUNDED}
+    unsure = {each.name.lower() for each in shape.columns if each.type in ROUNDED}
     unsure |= _set_by_keys(shape)
     if shape.key and unsure.isdisjoint(shape.key):
         return shape
@@ -52,7 +52,7 @@ def condition(row: LoggedRow, image: Image) -> str:
         }
         terms = ["TRUE"]
     for (name, column), value in zip(columns.items(), image, strict=False):
-        is_sure = not (column.is_generated or column.type in _ROUNDED or name in unlogged)
+        is_sure = not (column.is_generated or column.type in ROUNDED or name in unlogged)
         if is_sure and 0 < len(value) <= _LITERAL_CHARACTERS_MAX:
             values[name] = value
     for name, value in values.items():

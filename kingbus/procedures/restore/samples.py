@@ -62,7 +62,7 @@ def _last_of(history: History, gtids: GtidSet) -> tuple[list[Found], bool]:
     return found[-TRANSACTIONS_MAX:], has_gap
 
 
-def logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
+def _logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
     """A reader for those of the `wanted` tables that can be compared."""
 
     def shape_of(table: Table) -> Shape | None:
@@ -90,7 +90,7 @@ def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: Gtid
     found = list(dropwhile(lambda hit: not holes.contains(one_transaction(hit["gtid"])), found))
     if has_gap or len(_newest_whole(found)) < len(found):
         return GtidSet()
-    logged = logged_rows(target, lambda _: True)
+    logged = _logged_rows(target, lambda _: True)
     logged.is_later = True
     history.read(found, logged, lambda _: None)
     shown = GtidSet()
@@ -112,7 +112,7 @@ def compare(
     wanted: Callable[[Table], bool],
 ) -> Sample:
     """Compare the `wanted` tables of a server that should be `at` this set. Changes nothing."""
-    logged = logged_rows(target, wanted)
+    logged = _logged_rows(target, wanted)
     for left_out in plan.get("left_out_at", {}).values():
         logged.unsure.update(each_gtid(GtidSet.parse(left_out)))
     end = GtidSet.parse(plan["end"])
@@ -124,7 +124,7 @@ def compare(
     if has_gap:  # a complete plan has none up to its end
         later = [hit for hit in later if not lacking(end, one_transaction(hit["gtid"]))]
     logged.is_later, logged.unsure = True, set()
-    history.read(oldest_bytes(later), logged, lambda _: None)
+    history.read(_oldest_bytes(later), logged, lambda _: None)
     return _judged(target, logged, end)
 
 
@@ -137,7 +137,7 @@ def _newest_whole(found: Sequence[Found]) -> Sequence[Found]:
     return found
 
 
-def oldest_bytes(found: Sequence[Found]) -> list[Found]:
+def _oldest_bytes(found: Sequence[Found]) -> list[Found]:
     """The first rows of a large transaction say as much as all of them."""
     parts: list[Found] = []
     room = BYTES_MAX

@@ -145,6 +145,10 @@ class Target:
         """The rows by column name. Raises TargetError and TargetLostError."""
         return _mapped(lambda: self._client.ask(statement, seconds=self._read_seconds))
 
+    def ask_patiently(self, query: str) -> list[tuple[Any, ...]]:
+        """The rows as tuples, of a query that may scan a table."""
+        return _mapped(lambda: self._client.rows(query, seconds=COUNT_SECONDS_MAX))
+
     def perform(self, statements: Iterable[str]) -> None:
         """Execute the statements in order, on one connection."""
         for statement in statements:
@@ -224,6 +228,9 @@ class Target:
             uncloned=self._of_engines("'MyISAM', 'CSV', 'ARCHIVE'"),
             is_clone=self._is_clone(),
         )
+
+    def ignores_case(self) -> bool:
+        return self._value("@@lower_case_table_names") != "0"
 
     def tables(self) -> set[Table]:
         """Those that are not the system's, without views and sequences."""

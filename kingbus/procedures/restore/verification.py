@@ -1,5 +1,6 @@
 """Compares the server of a recovery with its backup and the log, and collects the warnings."""
 
+import sqlite3
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -15,7 +16,7 @@ from kingbus.procedures.restore import (
     warnings,
 )
 from kingbus.procedures.restore.backup import BackupState
-from kingbus.procedures.restore.planning import Planner, RecoveryOptions
+from kingbus.procedures.restore.planning import Planner, RecoveryOptions, given_up_in
 from kingbus.procedures.restore.samples import Sample
 from kingbus.procedures.restore.scope import Scope
 from kingbus.procedures.restore.start import check_sample
@@ -46,7 +47,7 @@ class Verification:
         self._report = report
         self.is_compared = False
         """Whether the server's rows were counted and compared with its dump."""
-        self.at_start = self.at_end = Sample()
+        self.at_start = self.at_end = self.of_mistake = Sample()
         """The rows that were compared with the log."""
         self.warnings: list[str] = []
         """How the data may differ from that at the end."""
@@ -156,24 +157,29 @@ class Verification:
             self.warnings.append(f"prepared XA transactions could not be looked for: {error}")
 
     def _check_mistake(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
-        """Rows show nothing of DDL that the backup has too early."""
+        """Look up the rows of the transactions that the server must not have applied."""
         backup, following = self._options.backup, self._options.end.get("before") or ""
         self._target.forget_shapes()
+        left_out = self._planner.left_out
+        check = mistakes.MistakeCheck(
+            self._history,
+            self._target,
+            lambda table: scope is None or selection.has(scope.patterns, table),
+            has_backup=bool(plan["from"]),
+        )
         try:
-            self.warnings += mistakes.warnings(
-                self._history,
-                self._target,
-                following=transactions(following),
-                left_out=self._planner.left_out,
-                has_backup=bool(plan["from"]),
-                wanted=lambda table: scope is None or selection.has(scope.patterns, table),
-            )
+            # After what is left out, the source's rows differ from the server's on purpose.
+            self.warnings += check.of_following(transactions(following), compares_rows=not left_out)
+            if left_out:
+                self._report("looking up the rows of what is left out")
+                applied = self._history.received().subtract(given_up_in(plan)).subtract(left_out)
+                applied = applied.subtract(lacking(GtidSet.parse(plan["end"]), applied))
+                self.warnings += check.of_left_out(left_out, applied)
+            self.of_mistake = Sample(rows=check.rows.total(), tables=len(check.rows))
             if backup is not None and backup.may_be_ahead:
-                first = mistakes.first_of(
-                    self._history, self._planner.left_out.union(transactions(following))
-                )
+                first = mistakes.first_of(self._history, left_out.union(transactions(following)))
                 self.warnings += warnings.of_unlocked(backup, (first[0] if first else plan)["time"])
-        except KingbusError as error:
+        except (KingbusError, sqlite3.Error) as error:
             self.warnings.append(f"the mistake could not be compared with the server: {error}")
 
     def _sample(self, plan: RecoveryPlanData, scope: Scope | None, at: GtidSet) -> Sample:

@@ -89,6 +89,7 @@ def delete(key: int, text: str = "a") -> list[Rows]:
 
 
 WRONG = update(1, "a", "wrong")
+RENAME = "RENAME TABLE t TO u"
 OTHER = update(2, "a", "b")
 
 
@@ -101,8 +102,16 @@ OTHER = update(2, "a", "b")
         ([delete(1), insert(2), OTHER, insert(1)], [4], []),
         ([minimal(1), minimal(2), minimal(1)], [3], []),
         ([WRONG, minimal(2), OTHER], [2, 3], []),  # such images cannot be compared
-        ([WRONG, "ALTER TABLE t ADD c INT", insert(3), OTHER], [2, 4], []),
-        ([WRONG, "RENAME TABLE t TO u", update(2, "a", "b", "u")], [2, 3], []),
+        ([WRONG, "ALTER TABLE t MODIFY b TEXT", insert(3), OTHER, delete(1, "wrong")], [5], []),
+        ([delete(1), "CREATE INDEX i ON t (b)", "ALTER TABLE t FORCE", insert(1)], [4], []),
+        ([WRONG, "ALTER TABLE t DROP b, ADD c TEXT", OTHER, delete(1, "")], [4], []),
+        ([WRONG, "ALTER TABLE t DROP PARTITION p", OTHER], [2, 3], []),
+        ([delete(1), "ALTER TABLE t ADD n INT AUTO_INCREMENT UNIQUE"], [2], []),
+        ([WRONG, RENAME, update(2, "a", "b", "u"), update(1, "wrong", "b", "u")], [4], []),
+        ([WRONG, RENAME, "RENAME TABLE u TO t", OTHER, delete(1, "wrong")], [5], []),
+        ([WRONG, RENAME, "CREATE TABLE t (id INT)", delete(1, "wrong")], [], [3]),
+        ([delete(1), RENAME, "RENAME TABLE _t_gho TO t"], [3], []),
+        ([delete(1), "RENAME TABLE t TO _t_old, _t_new TO t"], [2], []),
         ([WRONG, "UPDATE t SET b = 1", "INSERT INTO t VALUES (9)", OTHER], [4], [2]),
         ([WRONG, "INSERT INTO u SELECT * FROM t", update(2, "a", "b", "u")], [3], [2]),
         ([WRONG, ["INSERT INTO u SELECT * FROM `t`", *insert(1, "wrong", "u")]], [], [2]),
@@ -154,7 +163,7 @@ def test_what_changes_unknown_tables_is_warned_of(statement: str, *, is_untraced
     ("changes", "is_named"),
     [
         ({"delete": ["s.parent"]}, True),
-        ({"update": ["s.child"]}, True),
+        ({"update": ["s.child"]}, False),  # its rows are looked up
         ({"update": ["s.parent"]}, False),
     ],
 )

@@ -1,0 +1,139 @@
+"""Looks up the rows that a mistake has touched on a server that has not applied it.
+
+Many rows are compared at once by their digests. Only those that differ are asked for one by one.
+"""
+# ruff: noqa: S608 - names are quoted, and values are the decoder's literals
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+from kingbus.procedures.restore.row_conditions import ROUNDED
+from kingbus.procedures.restore.target import Target
+from kingbus.procedures.restore.touched_rows import TouchedRow, key_places, places_of
+from kingbus.procedures.undo.shapes import Shape, in_sql, quoted
+from kingbus.rows.comparisons import ExactColumn
+from kingbus.rows.exact_rows import ABSENT, Image
+from kingbus.rows.sessions import NULL
+from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.statement import Table
+from kingbus.texts import plain
+
+
+class Lookup:
+    """For one table. The methods block, and raise TargetError."""
+
+    def __init__(self, target: Target, shape: Shape) -> None:
+        self._target = target
+        self._shape = shape
+        self._columns = [ExactColumn(each) for each in shape.columns if not each.is_hidden]
+        self._key = key_places(shape)
+        self._compared = [
+            at
+            for at, column in enumerate(self._columns)
+            if at in self._key or not (column.is_generated or column.type in ROUNDED)
+        ]
+
+    def name_of(self, row: TouchedRow) -> str:
+        image = row.former or row.left
+        return plain(", ".join(image[at] for at in self._key or self._compared), 100)
+
+    def differing(self, rows: Iterable[TouchedRow]) -> Iterator[TouchedRow]:
+        """The rows that are not as they were before the mistake."""
+        alike: dict[tuple[int, ...], list[TouchedRow]] = {}
+        for row in rows:
+            known = (at for at in self._compared if row.former[at]) if row.former else self._key
+            alike.setdefault(tuple(known), []).append(row)
+        for places, group in alike.items():
+            for row, count in zip(group, self._counts(places, group), strict=True):
+                if not row.former:
+                    if count:
+                        yield row
+                elif count < row.copies and not self._target.are_true([self._is_right(row)])[0]:
+                    yield row
+
+    def without_parent(self, rows: Sequence[TouchedRow], key: ForeignKey) -> Iterator[str]:
+        """The values of a foreign key, from or to this table, that lack their parent.
+
+        Only those are looked up that the mistake took from a child, or gave to a parent.
+        """
+        pairs = list[tuple[Image, Image]]()
+        if key.child == self._shape.table:
+            places = places_of(self._shape, key.columns)
+            pairs += ((_at(row.former, places), _at(row.left, places)) for row in rows)
+        if key.parent == self._shape.table:
+            places = places_of(self._shape, key.referenced)
+            pairs += ((_at(row.left, places), _at(row.former, places)) for row in rows)
+        values = {tuple(own) for own, other in pairs if own != other and _refers(own)}
+        if not values:
+            return
+        columns = [f"c.{quoted(name)}" for name in key.columns]
+        for found in self._target.ask_patiently(
+            f"SELECT {', '.join(columns)} FROM {in_sql(key.child)} c"
+            f" WHERE {_among(columns, values)}"
+            f" AND NOT {_exists(key.parent, key.referenced, columns)} LIMIT 1"
+        ):
+            yield plain(", ".join(map(str, found)), 100)
+
+    def _counts(self, places: Sequence[int], rows: Sequence[TouchedRow]) -> list[int]:
+        """How many rows the server has with each one's values at these places."""
+        images, names = [row.former or row.left for row in rows], [c.quoted for c in self._columns]
+        listed = ",".join(self._digest(places, image) for image in images)
+        ((joined,),) = self._target.ask_patiently(f"SELECT CONCAT_WS(',', {listed})")
+        digests, own = joined.split(","), self._digest(places, names)
+        if self._key and set(places).issuperset(self._key):
+            where = _among(_at(names, self._key), (_at(image, self._key) for image in images))
+        else:
+            where = _among([own], ([f"'{digest}'"] for digest in digests))
+        query = f"SELECT {own}, COUNT(*) FROM {in_sql(self._shape.table)} WHERE {where} GROUP BY 1"
+        counts = Counter(dict(self._target.ask_patiently(query)))
+        return [counts[digest] for digest in digests]
+
+    def _digest(self, places: Sequence[int], values: Sequence[str]) -> str:
+        exact = (self._columns[at].exact(values[at]) for at in places)
+        terms = ",".join(f"IFNULL(HEX(CONCAT({each})),'-')" for each in exact)
+        return f"SHA2(CONCAT_WS(',',{terms or 0}),224)"
+
+    def _is_right(self, row: TouchedRow) -> str:
+        """SQL that also accepts what cascades have done to a row whose parent the mistake kept."""
+        former, left, shape = row.former, row.left, self._shape
+        changed = [at for at, value in enumerate(left) if value != former[at]]
+        terms = {
+            at: f"{column.exact(column.quoted)} <=> {column.exact(former[at])}"
+            for at, column in enumerate(self._columns)
+            if former[at] and (at in self._compared or at in changed)
+        }
+        excuses = []
+        for key in shape.parents:
+            places = places_of(shape, key.columns)
+            values = _at(former, places)
+            is_moved = key.on_update and not set(places).isdisjoint(self._key)
+            if values != _at(left, places) or not _refers(values) or is_moved:
+                continue
+            is_gone = f"NOT {_exists(key.parent, key.referenced, values)}"
+            if key.on_delete not in {"", "SET NULL"}:
+                is_there = _exists(shape.table, shape.key, _at(former, self._key))
+                excuses.append(f"{is_gone} AND NOT {is_there}")
+            for at in terms.keys() & places:
+                terms[at] = f"({terms[at]} OR {is_gone})"
+        by_key = (f"{self._columns[at].quoted} = {former[at]}" for at in self._key if former[at])
+        where = " AND ".join([*by_key, *terms.values()]) or "TRUE"
+        count = f"(SELECT COUNT(*) FROM {in_sql(shape.table)} WHERE {where})"
+        return " OR ".join([f"{count} >= {row.copies}", *excuses])
+
+
+def _at(image: Sequence[str], places: Sequence[int]) -> list[str]:
+    return [image[at] for at in places] if image else []
+
+
+def _refers(values: Sequence[str]) -> bool:
+    return bool(values) and NULL not in values and ABSENT not in values
+
+
+def _among(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    listed = ",".join(f"({','.join(row)})" for row in rows)
+    return f"({','.join(columns)}) IN ({listed})"
+
+
+def _exists(table: Table, names: Sequence[str], values: Sequence[str]) -> str:
+    terms = (f"p.{quoted(name)} = {value}" for name, value in zip(names, values, strict=True))
+    return f"EXISTS (SELECT 1 FROM {in_sql(table)} p WHERE {' AND '.join(terms)})"

@@ -1,0 +1,192 @@
+"""The rows that a mistake has touched, as they were before it. They are kept in a file."""
+
+import json
+import sqlite3
+from collections.abc import Callable, Iterator
+from itertools import zip_longest
+from typing import Final, NamedTuple
+
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.events import table_id
+from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.binlog.table_map import table_names
+from kingbus.procedures.restore.row_conditions import ROUNDED
+from kingbus.procedures.undo.log.changes import filled
+from kingbus.procedures.undo.log.event_cutter import EventCutter
+from kingbus.procedures.undo.shapes import Shape
+from kingbus.rows.errors import InexactError
+from kingbus.rows.exact_rows import ABSENT, ExactTable, Image, Rows
+from kingbus.rows.layout import ROW_EVENTS
+from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.parser import Effect
+from kingbus.statements.statement import DELETE, QUERIES, Statement, Table, is_begin, statement_of
+
+_BATCH_CHARACTERS: Final = 100_000
+_LITERAL_CHARACTERS_MAX: Final = 20_000
+"""Longer values are not compared, so that a query fits into the smallest usual packet."""
+
+DecoderOf = Callable[[str, Table, bytes], tuple[Shape, ExactTable] | None]
+"""From a GTID, a logged name and its map: the server's table, and a decoder for its columns."""
+
+
+class TouchedRow(NamedTuple):
+    """A row before the mistake, and as that left it. An empty image: it does not exist."""
+
+    former: Image
+    left: Image
+    copies: int
+    """How many such rows the server must have."""
+
+
+def key_places(shape: Shape) -> list[int]:
+    """The places of the columns by which rows are looked up; none if that takes a scan."""
+    places = places_of(shape, shape.key)
+    return [] if any(shape.columns[at].type in ROUNDED for at in places) else places
+
+
+def places_of(shape: Shape, names: tuple[str, ...]) -> list[int]:
+    return list(map([column.name.lower() for column in shape.columns].index, names))
+
+
+class TouchedRows:
+    """Takes transactions, oldest first. Raises MalformedEventError and sqlite3.Error."""
+
+    def __init__(self, decoder_of: DecoderOf) -> None:
+        self.shapes: dict[Table, Shape] = {}
+        self.unread: dict[Table, str] = {}
+        """Why the former rows of a table are unknown."""
+        self.removals: list[tuple[str, Statement]] = []
+        """Each TRUNCATE and each DROP that is the first DDL on its tables, with its GTID."""
+        self.repointed: set[ForeignKey] = set()
+        """The foreign keys that refer to values that an update has changed."""
+        self.orphaned: set[ForeignKey] = set()
+        """Those that have lost a parent row, directly or by a cascade."""
+        self._decoder_of = decoder_of
+        self._altered: set[Table] = set()
+        self._is_blind = False
+        self._maps: dict[int, tuple[Table, bytes]] = {}
+        self._cutter = EventCutter(self._read)
+        self._file = sqlite3.connect("")
+        self._file.execute(
+            "CREATE TABLE touched (name, key, former, last, copies, PRIMARY KEY (name, key))"
+        )
+
+    def close(self) -> None:
+        self._file.close()
+
+    def begin(self, gtid: str, *, has_checksums: bool) -> None:
+        self._cutter.name, self._cutter.has_checksums, self._maps = gtid, has_checksums, {}
+
+    def take(self, data: bytes) -> None:
+        self._cutter.take(data)
+
+    def end(self) -> None:
+        self._cutter.end()
+
+    def batches(self, table: Table) -> Iterator[list[TouchedRow]]:
+        """The rows of one of `shapes`, except those that the mistake both made and removed."""
+        batch, size = list[TouchedRow](), 0
+        for former, left, copies in self._file.execute(
+            "SELECT former, last, copies FROM touched"
+            " WHERE name = ? AND (copies > 0 OR last <> '[]')",
+            (repr(table),),
+        ):
+            row = TouchedRow(json.loads(former), json.loads(left), copies)
+            batch.append(row._replace(copies=1) if row.former and row.left else row)
+            size += len(former) + len(left)
+            if size > _BATCH_CHARACTERS:
+                yield batch
+                batch, size = [], 0
+        if batch:
+            yield batch
+
+    def _read(self, event: bytes) -> None:
+        type_ = event[EVENT_TYPE_AT]
+        if type_ == EventType.TABLE_MAP:
+            names = (each.decode(errors="replace") for each in table_names(event)[:2])
+            self._maps[table_id(event)] = Table(*names), event
+        elif type_ in ROW_EVENTS and (mapped := self._maps.get(table_id(event))):
+            self._read_rows(*mapped, event)
+        elif type_ in QUERIES and not is_begin(event):
+            self._read_statement(statement_of(event))
+
+    def _read_statement(self, statement: Statement) -> None:
+        if statement.effect is Effect.WRITES or statement.has_unknown_tables:
+            self._is_blind = True
+            for table in statement.tables:
+                self.unread.setdefault(table, f"{self._cutter.name} was logged as a statement")
+        elif statement.effect > Effect.ADMINISTERS and "TEMPORARY" not in statement.options:
+            is_drop = statement.verb == "DROP" and statement.object in {"TABLE", "DATABASE"}
+            removes = is_drop or statement.verb == "TRUNCATE"
+            if removes and self._altered.isdisjoint(statement.tables):
+                self.removals.append((self._cutter.name, statement))
+            self._altered.update(statement.tables)
+
+    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+        # Rows after a statement of the mistake do not show what was there before the mistake.
+        if self._is_blind or table in self.unread or any(map(table.meets, self._altered)):
+            return
+        try:
+            if found := self._decoder_of(self._cutter.name, table, table_map):
+                shape, decoder = found
+                self._keep(shape, *decoder.decode_all([event]))
+        except InexactError as error:
+            self.unread[table] = str(error)
+
+    def _keep(self, shape: Shape, rows: Rows) -> None:
+        self.shapes[shape.table] = shape
+        pairs = [
+            (before, filled(before, after) if before and after else after)
+            for before, after in zip_longest(rows.before, rows.after, fillvalue=Image())
+        ]
+        self._note_cascades(shape, rows.kind, pairs)
+        name = repr(shape.table)
+        self._file.executemany(
+            "INSERT INTO touched VALUES (?, ?, ?, ?, ?) ON CONFLICT (name, key)"
+            " DO UPDATE SET last = excluded.last, copies = copies + excluded.copies",
+            (
+                (name, "\t".join(key), json.dumps(row.former), json.dumps(row.left), row.copies)
+                for key, row in self._steps(shape, pairs)
+            ),
+        )
+
+    def _steps(
+        self, shape: Shape, pairs: list[tuple[Image, Image]]
+    ) -> Iterator[tuple[list[str], TouchedRow]]:
+        """What happens under each key. Without a key, equal rows are counted."""
+        places, unknown, may_be_freed = key_places(shape), set[int](), False
+        for key in shape.parents:  # the mistake's own cascades may have come first
+            on_delete = key.on_delete if key in self.orphaned else ""
+            may_be_freed |= on_delete not in {"", "SET NULL"}
+            if on_delete not in {"", "CASCADE"} or (key.on_update and key in self.repointed):
+                unknown.update(places_of(shape, key.columns))
+        for pair in pairs:
+            before, after = (
+                [
+                    ABSENT if at in unknown or len(value) > _LITERAL_CHARACTERS_MAX else value
+                    for at, value in enumerate(image)
+                ]
+                for image in pair
+            )
+            old, new = ([image[at] for at in places if image] for image in (before, after))
+            if not places or ABSENT in old or ABSENT in new:
+                for image, copies in ((before, 1), (after, -1)):
+                    if image:
+                        yield image, TouchedRow(image, [], copies)
+            elif old == new:
+                yield old, TouchedRow(before, after, 0)
+            else:
+                if old:
+                    yield old, TouchedRow(before, [], 1)
+                if new:
+                    yield new, TouchedRow([], [] if may_be_freed else after, -1)
+
+    def _note_cascades(self, shape: Shape, kind: str, pairs: list[tuple[Image, Image]]) -> None:
+        for key in shape.children:
+            places = places_of(shape, key.referenced)
+            if any(old[at] != new[at] for old, new in pairs if old and new for at in places):
+                self.repointed.add(key)
+        tables = {shape.table} if kind == DELETE else set()
+        while keys := {key for key in shape.descendants if key.parent in tables} - self.orphaned:
+            self.orphaned |= keys
+            tables = {key.child for key in keys if key.on_delete not in {"", "SET NULL"}}

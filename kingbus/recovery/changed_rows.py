@@ -1,0 +1,178 @@
+"""Recognizes the rows of one table in later events, also after its columns have changed. Pure.
+
+A node has no column names, so the place of a dropped or moved column is unknown. Every arrangement
+that fits the types is tried, which may recognize too many rows but not too few.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from kingbus.rows.layout import size_of
+from kingbus.rows.row_counts import Form, Images, TableRows, Values
+from kingbus.statements.alterations import ColumnChange
+
+_ORDERS_MAX: Final = 20_000
+_FAMILIES: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})
+"""Types of a fixed size that can be widened to each other: integers, floats, dates and times."""
+_ADDED: Final = -1
+
+_Order = tuple[int, ...]
+"""The former place of each column."""
+_Parts = tuple[tuple[int, int | None], ...]
+"""The places of some columns, and how many of their bytes are compared."""
+
+
+@dataclass(slots=True)
+class Room:
+    """What may still be remembered, of all tables together."""
+
+    rows: int
+    bytes: int = 32 << 20
+
+    def take(self, rows: int) -> bool:
+        fits = rows <= self.rows
+        self.rows -= rows if fits else 0
+        return fits
+
+
+class Event(NamedTuple):
+    table: TableRows
+    data: bytes
+    images: Images
+
+
+@dataclass(slots=True)
+class _Generation:
+    """The rows that were logged under one definition."""
+
+    table: TableRows
+    form: Form
+    hashes: set[int] = field(default_factory=set)
+    events: list[tuple[bytes, Sequence[int]]] | None = field(default_factory=list)
+    """With the places of these rows in them; None if there was no room."""
+    changes: list[ColumnChange] | None = None
+    """Since then; None if the table was not altered."""
+    views: dict[Form, dict[_Parts, set[int]]] = field(default_factory=dict)
+    """The hashes of those parts of the rows that a later form still has."""
+
+
+class ChangedRows:
+    """Some rows in which the source differs from the restored server."""
+
+    def __init__(self, room: Room) -> None:
+        self._room = room
+        self._generations: list[_Generation] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._generations)
+
+    def alter(self, changes: Sequence[ColumnChange]) -> None:
+        """Even an index may add a hidden column."""
+        for each in self._generations:
+            each.changes = [*(each.changes or ()), *changes]
+            self._room.rows += sum(len(it) for view in each.views.values() for it in view.values())
+            each.views.clear()
+
+    def add(self, event: Event, places: Sequence[int]) -> bool:
+        """Remember these rows as the event leaves them; False if that is not possible."""
+        images = event.images
+        if images.afterwards is None or not self._room.take(len(places)):
+            return False
+        alike = (it for it in self._generations if it.changes is None and it.form == images.form)
+        if (last := next(alike, None)) is None:
+            self._generations.append(last := _Generation(event.table, images.form))
+        last.hashes.update(images.afterwards[at] for at in places)
+        self._room.bytes -= len(event.data)
+        if last.events is None or self._room.bytes < 0:
+            last.events = None
+        else:
+            last.events.append((event.data, places))
+        return True
+
+    def found_by(self, event: Event) -> set[int] | None:
+        """Those of `event.images.found_by` that are among these rows; None if that is unknown."""
+        found, form = set[int](), event.images.form
+        for each in self._generations:
+            if not each.changes and each.form == form:
+                found |= each.hashes.intersection(event.images.found_by)
+                continue
+            if form not in each.views:
+                each.views[form] = self._view(each, event)
+            if not (view := each.views[form]):
+                return None
+            rows = event.table.values(event.data)
+            for image, row in zip(event.images.found_by, rows, strict=True):
+                if any(_hash(row, parts) in hashes for parts, hashes in view.items()):
+                    found.add(image)
+        return found
+
+    def _view(self, old: _Generation, event: Event) -> dict[_Parts, set[int]]:
+        """Empty if the rows cannot be recognized in such an event."""
+        if old.changes is None or old.events is None:
+            return {}
+        orders = _orders(len(old.table.types), old.changes)
+        orders = {each for each in orders if len(each) == len(event.table.types)} or orders
+        pairs = {pair for order in orders if (pair := _paired(order, old, event))}
+        if not self._room.take(len(pairs) * len(old.hashes)):
+            return {}
+        view: dict[_Parts, set[int]] = {}
+        for data, places in old.events:
+            rows = old.table.values(data, afterwards=True)
+            for then, now in pairs:
+                view.setdefault(now, set()).update(_hash(rows[at], then) for at in places)
+        return view
+
+
+def _hash(row: Values, parts: _Parts) -> int:
+    """CHAR and BINARY are logged without their padding."""
+    return hash(tuple((value := row[at]) and value[:size].rstrip(b" \0") for at, size in parts))
+
+
+def _orders(width: int, changes: Sequence[ColumnChange]) -> set[_Order]:
+    """All that these changes can lead to; none if there are too many."""
+    orders = {tuple(range(width))}
+    for change in changes:
+        following = set(orders) if change.is_conditional else set()
+        for order in (after for before in orders for after in _orders_after(before, change)):
+            following.add(order)
+            if len(following) > _ORDERS_MAX:
+                return set()
+        orders = following
+    return orders
+
+
+def _orders_after(order: _Order, change: ColumnChange) -> Iterator[_Order]:
+    after = change.spec.after if change.spec else None
+    if change.old and change.new and after is None:
+        yield order
+        return
+    taken = ((column, order[:at] + order[at + 1 :]) for at, column in enumerate(order))
+    for column, rest in taken if change.old else [(_ADDED, order)]:
+        if not change.new:
+            yield rest
+        elif after is None:
+            yield (*rest, column)
+        else:
+            for at in range(1, len(rest) + 1) if after else [0]:
+                yield (*rest[:at], column, *rest[at:])
+
+
+def _paired(order: _Order, old: _Generation, event: Event) -> tuple[_Parts, _Parts] | None:
+    """The parts that are equal in a former and a later image; None if the types do not fit."""
+    had, has = (int.from_bytes(form[1], "little") for form in (old.form, event.images.form))
+    modified = sum(bool(change.old and change.spec) for change in old.changes or ())
+    parts = list[tuple[int, int, int | None]]()
+    for place, (former, now) in enumerate(zip(order, event.table.types, strict=False)):
+        if former == _ADDED:
+            continue
+        then = old.table.types[former]
+        types, sizes = {then[0], now[0]}, (size_of(*then)[0], size_of(*now)[0])
+        is_related = len(types) == 1 or any(types <= family for family in _FAMILIES)
+        modified -= then != now
+        if modified < 0 or (any(sizes) and not (all(sizes) and is_related)):
+            return None
+        keeps_bytes = then == now or not any(sizes) or types <= _FAMILIES[0]
+        if keeps_bytes and had >> former & has >> place & 1:
+            parts.append((former, place, min(sizes) or None))
+    return tuple((at, size) for at, _, size in parts), tuple((at, size) for _, at, size in parts)
