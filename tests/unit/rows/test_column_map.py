@@ -53,6 +53,7 @@ def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
     ("script", "places"),
     [
         ("DROP v; ADD v VARCHAR(9) AFTER b", (0, 1, None, 3, 4)),
+        ("ADD e INT, DROP e", (0, 1, 2, 3, None)),
         ("DROP a, DROP b", (None, None, 0, 1, 2)),
         ("CHANGE d p DECIMAL(10,3) FIRST", (1, 2, 3, 0, 4)),
         ("MODIFY a BIGINT, MODIFY v TEXT; MODIFY e ENUM('x','y','z')", (0, 1, 2, 3, 4)),
@@ -92,6 +93,8 @@ def test_what_the_log_does_not_show_is_named() -> None:
     blind, informed = mapped(script), mapped(script, has_create=True)
     assert (set(blind.unsure), len(blind.assumed)) == ({0, 2}, 1)
     assert (informed.unsure, informed.assumed) == ({}, ())
+    assert not blind.suspect
+    assert set(mapped("MODIFY a INT UNSIGNED, MODIFY v TEXT CHARSET latin1").suspect) == {0, 2}
 
 
 def test_an_added_column_holds_its_first_default() -> None:
