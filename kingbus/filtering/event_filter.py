@@ -16,7 +16,7 @@ from kingbus.filtering import kinds
 from kingbus.filtering.kinds import ROWS_FLAGS_AT, STATEMENT_END
 from kingbus.filtering.outbox import NeedsGtidsError, Outbox, UnfilterableError, WrongTablesError
 from kingbus.filtering.savepoints import NAMES_MAX, Savepoints
-from kingbus.filtering.statements import Action, Ruling, judge
+from kingbus.filtering.statements import Action, Ruling, StatementFilter
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import Frame, Query, bare_query, completed_xid, frame_of
 
@@ -51,6 +51,7 @@ class EventFilter:
 
     def __init__(self, patterns: TablePatterns, out: Outbox) -> None:
         self._patterns = patterns
+        self._statements = StatementFilter(patterns)
         self._out = out
         self.is_begun = False
         """Inside a transaction that ends with an event of its own."""
@@ -281,14 +282,7 @@ class EventFilter:
     def _verdict(self, query: Query, text: bytes) -> Ruling:
         if renamed := self._savepoints.renamed(text, query.sql_mode):
             return Ruling(Action.REPLACE, text=renamed, database="")
-        return judge(
-            text,
-            database=_name(query.database),
-            patterns=self._patterns,
-            sql_mode=query.sql_mode,
-            charset=query.charset,
-            was_not_run=query.was_not_run(self._out.server_version),
-        )
+        return self._statements.judge(query, text, self._out.server_version)
 
     def _add_empty(self, event: BytesLike, end: int) -> None:
         """An empty transaction in place of a statement that was a transaction by itself."""

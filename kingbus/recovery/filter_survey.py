@@ -13,7 +13,7 @@ from typing import Final
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.filtering.statements import Action, Ruling, judge
+from kingbus.filtering.statements import Action, Ruling, StatementFilter
 from kingbus.inputs.table_patterns import TablePatterns, pattern_for
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.dependents import read_from
@@ -71,6 +71,7 @@ class _Reader:
     def __init__(self, patterns: TablePatterns, gtids: GtidSet) -> None:
         self.found = Survey(unseen=set(patterns.unmatched(())))
         self._patterns = patterns
+        self._filter = StatementFilter(patterns)
         self._gtids = gtids
         self._created: set[str] = set()
         self._last: tuple[bytes, str, int] | None = None  # of the batch before
@@ -95,14 +96,7 @@ class _Reader:
         if not statement.kind:
             return
         query, patterns = Query.decode(event), self._patterns
-        verdict = judge(
-            query.text(),
-            database=statement.schema,
-            patterns=patterns,
-            sql_mode=query.sql_mode,
-            charset=query.charset,
-            was_not_run=query.was_not_run(server_version),
-        )
+        verdict = self._filter.judge(query, query.text(), server_version)
         names = [(name.db, name.table) for name in statement.names if name.table != ALL_TABLES]
         own = [name for name in names if patterns.matches(*name)]
         is_new = (statement.verb, statement.object) == ("CREATE", "TABLE") and bool(names)

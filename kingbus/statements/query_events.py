@@ -108,6 +108,20 @@ class Query:
         """Those of NOW(); 0 unless the statement has used them."""
         return self._number(_MICROSECONDS, 3) or self._number(_MICROSECONDS_MARIADB, 3)
 
+    @property
+    def opened_databases(self) -> tuple[str, ...]:
+        """For a change: those of all tables that it used, also by triggers, views and functions.
+
+        Empty if unknown: MariaDB has no such list, and MySQL gives up at a foreign key's parent.
+        """
+        at = status_places(self.status).get(_DATABASES)
+        if at is None or self.status[at : at + 1] in {b"", _ANY_DATABASE[1:]}:
+            return ()
+        *names, _ = self.status[at + 1 :].split(b"\0", self.status[at])
+        if len(names) != self.status[at] or not all(names):
+            return ()
+        return tuple(name.decode(errors="surrogateescape") for name in names)
+
     def was_not_run(self, server_version: str) -> bool:
         """For a change: whether MySQL 5 has only logged it, as it does to empty a MEMORY table.
 

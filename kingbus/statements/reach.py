@@ -54,6 +54,13 @@ def reach_of(statement: Statement) -> Reach:
     return reach
 
 
+def reach_in(reader: StatementReader) -> Reach:
+    """The reach of a change in one dialect. Raises RefusedStatementError."""
+    reach = Reach()
+    _read(reader.data, reader.database, reader.dialect, reach)
+    return reach
+
+
 def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
     reader = StatementReader(data, schema, dialect)
     statement = parse(reader)
@@ -64,7 +71,7 @@ def _read(data: bytes, schema: str, dialect: Dialect, into: Reach) -> None:
     # Definitions of columns and of a file's format have parentheses, but cannot call anything.
     may_call, has_query = verb not in {"CREATE", "LOAD"}, False
     before = deque([_NO_TOKEN] * 3, maxlen=3)
-    for number, token in enumerate(tokens_of(data, dialect, is_limited=False)):
+    for number, token in enumerate(tokens_of(data, dialect)):
         if token.start >= lead.end():
             break
         key, previous = token.key, before[-1].key

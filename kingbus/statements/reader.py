@@ -20,7 +20,8 @@ NO_BACKSLASH_ESCAPES: Final = 1 << 20
 UTF8: Final = 45
 
 TOKENS_MAX: Final = 150_000
-"""Comments included. Enough for a table with 8192 partitions."""
+"""A reader keeps this many. To go back further, it reads the text again."""
+_GENERATED: Final = (b"CREATE ", b"DROP ", b"TRUNCATE ", b"DELETE ")
 
 _DOUBLE_BYTE: Final = re.compile(rb"(?:[\x81-\xfe][\x40-\x7e\x80-\xfe])++")
 _SHIFT_JIS: Final = re.compile(rb"(?:[\x81-\x9f\xe0-\xfc][\x40-\x7e\x80-\xfc])++")
@@ -116,16 +117,16 @@ def _may_have_space(word: bytes, charset: int) -> bool:
     return text is None or bool(re.search(r"[\s\ufffd]", text))
 
 
-def tokens_of(text: bytes, dialect: Dialect, *, is_limited: bool = True) -> Iterator[Token]:
-    """Raises RefusedStatementError. TOKENS_MAX is for callers that keep the tokens."""
+def tokens_of(text: bytes, dialect: Dialect) -> Iterator[Token]:
+    """Raises RefusedStatementError."""
     original = text
     if wide := _WIDE_CHARACTERS.get(charsets.codec_of(dialect.charset)):
         text = wide.sub(lambda found: b"\x80" * len(found[0]), text)
     mode = dialect.sql_mode & (ANSI_QUOTES | MSSQL | NO_BACKSLASH_ESCAPES)
     is_in_comment = has_ended = False
-    for count, found in enumerate(_token_pattern(mode, dialect.is_mariadb).finditer(text)):
+    for found in _token_pattern(mode, dialect.is_mariadb).finditer(text):
         kind = found.lastgroup or ""
-        if (is_limited and count > TOKENS_MAX) or kind in {"unsure", "unclosed"}:
+        if kind in {"unsure", "unclosed"}:
             raise unreadable()
         if kind in {"opening", "closing"}:
             if kind == "closing" and not is_in_comment:
@@ -153,6 +154,18 @@ def dialects(text: bytes, stated: Dialect) -> Iterator[Dialect]:
         brackets = stated.sql_mode & MSSQL
         for mode in (0, ANSI_QUOTES, NO_BACKSLASH_ESCAPES):
             yield replace(stated, sql_mode=mode | brackets)
+
+
+def logged_dialects(text: bytes, sql_mode: int, charset: int) -> Iterator[Dialect]:
+    """Like `dialects`, for the undecoded text of an event. `charset` is 0 if unknown."""
+    stated = Dialect(
+        sql_mode=sql_mode, charset=UTF8 if charset in {0, charsets.BINARY} else charset
+    )
+    yield from dialects(text, stated)
+    # What a server writes itself can be UTF-8, whatever the client speaks.
+    is_foreign = not text.isascii() and charsets.codec_of(charset) != "utf-8"
+    if is_foreign and text.startswith(_GENERATED) and charsets.decode(text, UTF8):
+        yield replace(stated, charset=UTF8)
 
 
 def _may_set_mode(text: bytes, dialect: Dialect) -> bool:
@@ -184,20 +197,28 @@ class StatementReader:
         self.dialect = dialect
         self.index = 0
         """The number of the next token."""
-        self._text = text
+        self.data = text
         self._unread = tokens_of(text, dialect)
         self._tokens: list[Token] = []
+        self._first = 0  # the number of the first token that is kept
 
     def _token(self, index: int) -> Token | None:
-        while index >= len(self._tokens):
+        if index < self._first:
+            if index < 0:
+                return None
+            self._unread, self._tokens, self._first = tokens_of(self.data, self.dialect), [], 0
+        while index - self._first >= len(self._tokens):
             token = next(self._unread, None)
             if token is None:
                 return None
+            if len(self._tokens) >= TOKENS_MAX:
+                del self._tokens[: TOKENS_MAX // 2]
+                self._first += TOKENS_MAX // 2
             self._tokens.append(token)
-        return self._tokens[index]
+        return self._tokens[index - self._first]
 
     def _decoded(self, token: Token) -> str:
-        data = self._text[token.start : token.end]
+        data = self.data[token.start : token.end]
         text = data.decode() if data.isascii() else charsets.decode(data, self.dialect.charset)
         if text is None:
             raise unreadable()
@@ -259,7 +280,7 @@ class StatementReader:
     def identifier(self) -> str:
         if not self.has_name:
             raise unreadable()
-        token = self._tokens[self.index]
+        token = self._tokens[self.index - self._first]
         self.index += 1
         text = self._decoded(token)
         return text[1:-1].replace(text[-1] * 2, text[-1]) if token.kind == "quoted" else text
@@ -275,9 +296,7 @@ class StatementReader:
             db, table = table, self.identifier()
             if self._has_part():
                 raise unreadable()
-        parts = tuple(
-            self._text[part.start : part.end] for part in self._tokens[first : self.index : 2]
-        )
+        parts = tuple(self.text(part, part + 1) for part in range(first, self.index, 2))
         return Name(db, table, parts, start, self.index)
 
     def _has_part(self) -> bool:
@@ -296,12 +315,11 @@ class StatementReader:
             self.index += 1
 
     def text(self, start: int, end: int) -> bytes:
-        """The tokens with these numbers, which must have been read, without comments."""
-        pieces: list[bytes] = []
-        position = 0
-        for token in self._tokens[start:end]:
-            if pieces and token.start > position:
-                pieces.append(b" ")
-            pieces.append(self._text[token.start : token.end])
+        """The tokens with these numbers, without comments."""
+        text, position = bytearray(), 0
+        for token in filter(None, map(self._token, range(start, end))):
+            if text and token.start > position:
+                text += b" "
+            text += self.data[token.start : token.end]
             position = token.end
-        return b"".join(pieces)
+        return bytes(text)

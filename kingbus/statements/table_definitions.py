@@ -29,6 +29,8 @@ class ForeignKey:
 class Definition:
     """What follows the table's name."""
 
+    start: int
+    """The number of its first token."""
     needs: list[Name] = field(default_factory=list)
     """The model of LIKE, and the sequences of default values."""
     merged: list[Name] = field(default_factory=list)
@@ -39,7 +41,9 @@ class Definition:
 
 def read_definition(reader: StatementReader, table: Name, *, is_new: bool) -> Definition:
     """Read what follows the name, to the end or to the query that fills the table."""
-    found = Definition()
+    reader.index = table.end
+    reader.skip_wait()
+    found = Definition(reader.index)
     if reader.take("LIKE") or reader.take_all("(", "LIKE"):
         found.needs.append(reader.name())
     while reader.has_more and not found.has_query:

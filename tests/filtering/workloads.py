@@ -137,7 +137,8 @@ _MARIADB = (
 )
 _REFUSED = (
     (
-        "SET binlog_format = STATEMENT, @v = '{m}'; INSERT INTO {other} (v) VALUES (@v);"
+        "SET binlog_format = STATEMENT, @v = '{m}';"
+        "INSERT INTO {other} (v) SELECT @v FROM {own} LIMIT 1;"
         "SET binlog_format = ROW"
     ),
     "SET binlog_format = STATEMENT; DELETE FROM {own} WHERE v = '{m}'; SET binlog_format = ROW",

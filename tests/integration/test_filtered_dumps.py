@@ -149,7 +149,8 @@ def test_a_replica_keeps_its_place_and_gets_past_a_refusal(
 
     with source.connect(autocommit=True) as link, link.cursor() as cursor:
         cursor.execute("SET binlog_format = STATEMENT")
-        cursor.execute("INSERT INTO other.t VALUES (0, 'hidden')")
+        cursor.execute("CREATE VIEW other.hidden AS SELECT * FROM shop.t")
+        cursor.execute("DELETE FROM other.hidden WHERE id = -1")
     _write(source, 3, 100)
     wait_for(lambda: "1236" in _status(replica, "Last_IO_Error"), what="the refusal")
     error = _status(replica, "Last_IO_Error")
@@ -248,6 +249,7 @@ def test_memory_tables_are_emptied_after_a_restart(
 
     delete = "DELETE FROM `other`.`t`"
     source.execute(f"CREATE PROCEDURE other.p() {delete}")
+    source.execute("CREATE TRIGGER other.x AFTER DELETE ON other.t FOR EACH ROW DELETE FROM shop.t")
     source.execute("SET binlog_format = MIXED")
     for statements in (
         [delete],

@@ -184,8 +184,8 @@ def test_the_advice_works_as_printed(world: World, flavor: str) -> None:
     backup = scene.restore()
     scene.write(
         "SET SESSION binlog_format = STATEMENT",
-        "UPDATE crm.t SET v = 5",
-        "UPDATE crm.t SET v = 6",
+        "UPDATE crm.t SET v = 5 WHERE id IN (SELECT id FROM shop.t)",
+        "UPDATE crm.t SET v = 6 WHERE id IN (SELECT id FROM shop.t)",
         "SET SESSION binlog_format = ROW",
         "CREATE TRIGGER shop.twice BEFORE INSERT ON shop.t FOR EACH ROW SET NEW.v = 2 * NEW.v",
         "CREATE PROCEDURE shop.nothing() SELECT 1",

@@ -6,8 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.filtering.statements import Action, Ruling, judge
+from kingbus.filtering.statements import Action, Ruling, StatementFilter, judge
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.statements import reader
+from kingbus.statements.query_events import Query
 from kingbus.statements.reader import ANSI_QUOTES, NO_BACKSLASH_ESCAPES, UTF8
 
 PATTERNS = TablePatterns.parse("shop.*,crm.a,crm.b,crm.é")
@@ -52,6 +54,9 @@ RENAME USER secret TO a
 GRANT SELECT ON TABLE a TO secret
 SET PASSWORD FOR a='secret'
 FLUSH TABLES a, secret
+DELETE FROM p.sums WHERE db = 'crm' AND tbl = 'a'
+REPLACE INTO p.sums (db, tbl, chunk, this_crc) SELECT 'crm', 'a', 1, BIT_XOR(CRC32(i)) FROM a
+UPDATE p.sums SET chunk_time = '1', source_cnt = '2' WHERE db = 'crm' AND tbl = 'a' AND chunk = 1
 INSERT INTO mysql.rds_heartbeat2(id, value) values (1,2) ON DUPLICATE KEY UPDATE value = 2"""
 
 REFUSED = """\
@@ -59,6 +64,8 @@ INSERT INTO secret VALUES (1)
 INSERT INTO mysql.rds_heartbeat2 VALUES (secret())
 UPDATE a SET i = 'secret'
 SELECT secret()
+DELETE FROM a WHERE db = 'crm' AND tbl = 'secret'
+REPLACE INTO p.sums (db, tbl, chunk, this_crc) SELECT 'crm', 'a', 1, secret(i) FROM a
 ANALYZE DELETE FROM secret
 BEGIN NOT ATOMIC DO secret(); END
 CREATE TABLE a AS TABLE secret
@@ -151,6 +158,29 @@ def test_a_tie_to_another_table_must_not_be_skipped(text: str) -> None:
     assert verdict(text).is_lasting
     assert "crm.a" in verdict(text).reason
     assert "secret" not in verdict(text).reason
+
+
+def test_length_changes_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+    texts = [*f"{KEPT}\n{DROPPED}\n{REFUSED}".splitlines(), *REPLACED]
+    wanted = list(map(verdict, texts))
+    monkeypatch.setattr(reader, "TOKENS_MAX", 4)
+    assert list(map(verdict, texts)) == wanted
+
+
+def test_a_change_is_left_out_unless_it_may_reach_the_tables() -> None:
+    statements, sums = StatementFilter(PATTERNS), b"DELETE FROM t WHERE db = 'a' AND tbl = 'b'"
+    for text, status, action in (
+        (b"DELETE FROM t", b"\x0c\x02p\0q\0", Action.DROP),
+        (b"DELETE FROM t", b"\x0c\x02p\0shop\0", Action.REFUSE),
+        (b"DELETE FROM t", b"\x0c\x02\0p\0", Action.REFUSE),
+        (b"DELETE FROM t", b"\x0c\xfe", Action.REFUSE),
+        (sums, b"\x0c\x02p\0shop\0", Action.REFUSE),
+        (sums, b"", Action.DROP),
+        (b"CREATE TRIGGER x AFTER DELETE ON t FOR EACH ROW CALL y()", b"", Action.DROP),
+        (sums, b"", Action.REFUSE),
+    ):
+        found = statements.judge(Query(b"", status, b"p", text), text, "8.4.0")
+        assert found.action is action, (text, status)
 
 
 def test_another_default_database_is_not_shown() -> None:
