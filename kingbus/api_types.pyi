@@ -631,6 +631,14 @@ class OnlyData(TypedDict):
     unfilterable: list[UnfilterableData]
     definitions: dict[str, str]
     parents: dict[str, bool]
+    other_names: list[OtherNameData]
+    names_at_end: dict[str, str]
+    later_names: dict[str, str]
+
+class OtherNameData(TypedDict):
+    table: str
+    gtid: str
+    is_created: bool
 
 class PeerTlsData(TypedDict):
     required: bool

@@ -60,6 +60,8 @@ class Ruling:
     """Foreign keys to other tables are cut out."""
     parents: Sequence[Name] = field(default=(), compare=False, repr=False)
     """The other tables of the foreign keys for which it is refused. Not for the user to see."""
+    other_names: Sequence[Name] = field(default=(), compare=False, repr=False)
+    """The names outside the list that a table is renamed from or to. Not for the user to see."""
     programmed: Sequence[Name] = field(default=(), compare=False, repr=False)
     """The view that it defines, or the table that gets a trigger."""
 
@@ -267,7 +269,8 @@ class _Judge:
             here = old if self._is_own(old) else away.pop((old.db, old.table), None)
             if self._is_own(new):
                 if here is None:
-                    raise _crossing(new, "takes over the rows of a table")
+                    refusal = _refusal(_crossing(new, "takes over the rows of a table"))
+                    return replace(refusal, other_names=[old])
                 steps.append((here, new))
             elif here is old:
                 alias = _alias(f"{new.db}.{new.table}")
@@ -277,14 +280,17 @@ class _Judge:
                 away[new.db, new.table] = here
         if not steps:
             return _DROP
+        others = [Name(*name) for name in away]
         if len(steps) == len(away):  # to this user, they are simply gone
             is_conditional = (
                 self._statement.verb == "RENAME" and "EXISTS" in self._statement.options
             )
             drop = b"DROP TABLE IF EXISTS" if is_conditional else b"DROP TABLE"
-            return _replacement(drop, b",".join(old.written for old, _ in steps))
+            gone = _replacement(drop, b",".join(old.written for old, _ in steps))
+            return replace(gone, other_names=others)
         if away:  # foreign keys follow a table, and its cascades would go unseen
-            raise _tied(next(iter(away.values())), "becomes a table")
+            refusal = _refusal(_tied(next(iter(away.values())), "becomes a table"))
+            return replace(refusal, other_names=others)
         return _replacement(head, b", ".join(a.written + b" TO " + b.written for a, b in steps))
 
     def _table(self) -> Ruling:

@@ -77,7 +77,7 @@ async def find_dependents(
 async def read_from(
     log: Readable,
     gtids: GtidSet,
-    end: LogEnd,
+    end: LogEnd | None,
     needs: Needs,
     take: Callable[[FileRow, Sequence[tuple[Row, ServedBatch]]], None],
 ) -> None:
@@ -93,7 +93,7 @@ async def read_from(
 
     first = state.file_before(state.executed.subtract(gtids))
     files = [each for each in state.files if first is None or first.ordinal <= each.ordinal]
-    steps = Steps(log, files, needs_from_first, end=(end.ordinal, end.position))
+    steps = Steps(log, files, needs_from_first, end=(end.ordinal, end.position) if end else None)
     with log.reading():
         while (step := await steps.next()) is not None:
             if step.parts:

@@ -7,17 +7,18 @@ own filter still decides; this lets a recovery refuse early, and name what it le
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet, format_gtid
+from kingbus.errors import KingbusError
 from kingbus.filtering.statements import Action, Ruling, StatementFilter
-from kingbus.inputs.table_patterns import TablePatterns, pattern_for
+from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns, is_working_copy, pattern_for
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.dependents import read_from
-from kingbus.recovery.plan import LEFT_OUT_MAX
+from kingbus.recovery.plan import LEFT_OUT_MAX, lacking
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
@@ -25,14 +26,16 @@ from kingbus.relay.served_rows import Readable, Row
 from kingbus.search.criteria import Criteria
 from kingbus.search.prefilter import Relevant
 from kingbus.search.scanner import events_in
+from kingbus.statements.history import TableHistory
 from kingbus.statements.parser import PROGRAMS
 from kingbus.statements.query_events import Query
-from kingbus.statements.statement import ALL_TABLES, statement_of
+from kingbus.statements.statement import ALL_TABLES, Statement, Table, statement_of
 
 REFUSED_MAX: Final = LEFT_OUT_MAX + 1
 """So many cannot be left out, so the recovery is impossible whatever follows."""
 DEFINITIONS_MAX: Final = 1000
-_CREATED_MAX: Final = 100_000
+_NAMES_MAX: Final = 100_000
+_HISTORY_MAX: Final = 20_000
 
 
 @dataclass(slots=True, kw_only=True)
@@ -47,17 +50,29 @@ class Survey:
     parents: dict[str, bool] = field(default_factory=dict)
     """The patterns of the other tables for whose foreign keys transactions are refused, and whether
     these transactions create them."""
+    other_names: dict[str, tuple[str, bool]] = field(default_factory=dict)
+    """The patterns outside the list that a listed table is renamed from or to, each with the first
+    such transaction, and whether a server can do without a table of that name at the start."""
+    names_at_end: dict[str, str] = field(default_factory=dict)
+    """For listed names that were given up on the way, what their tables are called at the end."""
+    later_names: dict[str, str] = field(default_factory=dict)
+    """Today's names of tables that were renamed after the end, if either name is listed."""
 
 
 async def survey_filter(
     log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
 ) -> Survey:
-    """Judge the statements of these transactions.
+    """Judge the statements of these transactions, and follow renames to the end of the log.
 
     Raises PurgedWhileReadingError, InstallingError and StoreError.
     """
     reader = _Reader(patterns, gtids)
     await read_from(log, gtids, end, _has_statements, reader.take)
+    later = lacking(end.executed, log.state.executed)
+    reader.pass_end(later)
+    with suppress(KingbusError):  # a damaged file after the end must not prevent the recovery
+        await read_from(log, later, None, _has_statements, reader.take)
+    await log.in_thread(reader.follow_renames)
     return reader.found
 
 
@@ -73,7 +88,10 @@ class _Reader:
         self._patterns = patterns
         self._filter = StatementFilter(patterns)
         self._gtids = gtids
-        self._created: set[str] = set()
+        self._is_new: dict[str, bool] = {}  # by the first statement with that name
+        self._history = TableHistory(ignores_case=patterns.ignore_case)
+        self._renamed: list[tuple[Table, int]] = []  # old names, at points of the history
+        self._end: int | None = None
         self._last: tuple[bytes, str, int] | None = None  # of the batch before
 
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
@@ -91,23 +109,58 @@ class _Reader:
                         self._statement(format_gtid(*gtid), event, file.start.server_version)
             self._last = batch.transaction_before(row.row.packets) or self._last
 
+    def pass_end(self, later: GtidSet) -> None:
+        """Go on with these transactions, of which only the renames matter."""
+        self._gtids, self._end, self._last = later, self._history.now, None
+
+    def follow_renames(self) -> None:
+        history, end, found = self._history, self._end or 0, self.found
+        for old, point in self._renamed:
+            if point < end:
+                new, names = history.name_at(old, point, end), found.names_at_end
+            else:
+                new, names = history.name_at(old, end, history.now), found.later_names
+            if new is None or new == old or is_working_copy(old.name):
+                continue
+            if any(self._patterns.pattern_of(each.schema, each.name) for each in (old, new)):
+                names[self._pattern(old.schema, old.name)] = self._pattern(new.schema, new.name)
+
+    def _pattern(self, db: str, table: str) -> str:
+        pattern = pattern_for(db, table)
+        return pattern.lower() if self._patterns.ignore_case else pattern
+
+    def _note_names(self, gtid: str, statement: Statement) -> None:
+        is_of_names = statement.verb in {"CREATE", "DROP"} and statement.object == "TABLE"
+        if (is_of_names or statement.renames) and self._history.now < _HISTORY_MAX:
+            point = self._history.now
+            self._renamed += [(Table(old.db, old.table), point) for old, _ in statement.renames]
+            self._history.add(replace(statement, text=""), label=gtid)
+        is_conditional = "EXISTS" in statement.options
+        if len(self._is_new) >= _NAMES_MAX or (is_of_names and is_conditional):
+            return  # that is logged whether the table exists or not
+        targets = {new for _, new in statement.renames}
+        for name in statement.names:
+            is_new = name in targets or (is_of_names and statement.verb == "CREATE")
+            self._is_new.setdefault(self._pattern(name.db, name.table), is_new)
+
     def _statement(self, gtid: str, event: bytes, server_version: str) -> None:
         statement = statement_of(event)
-        if not statement.kind:
+        self._note_names(gtid, statement)
+        if not statement.kind or self._end is not None:
             return
         query, patterns = Query.decode(event), self._patterns
         verdict = self._filter.judge(query, query.text(), server_version)
         names = [(name.db, name.table) for name in statement.names if name.table != ALL_TABLES]
         own = [name for name in names if patterns.matches(*name)]
-        is_new = (statement.verb, statement.object) == ("CREATE", "TABLE") and bool(names)
-        # With IF NOT EXISTS it is logged for an old table too.
-        if is_new and "EXISTS" not in statement.options and len(self._created) < _CREATED_MAX:
-            self._created.add(pattern_for(*names[0]))
+        for other in (self._pattern(name.db, name.table) for name in verdict.other_names):
+            self.found.unseen.intersection_update(patterns.unmatched(own))
+            if len(self.found.other_names) <= PATTERNS_MAX:
+                self.found.other_names.setdefault(other, (gtid, self._is_new.get(other, False)))
         if verdict.action is Action.REFUSE:
             self.found.refused.setdefault(gtid, verdict)
-            for parent in (pattern_for(name.db, name.table) for name in verdict.parents):
+            for parent in (self._pattern(name.db, name.table) for name in verdict.parents):
                 self.found.unseen.intersection_update(patterns.unmatched(own))
-                self.found.parents[parent] = parent in self._created
+                self.found.parents[parent] = self._is_new.get(parent, False)
         elif statement.object in PROGRAMS and (name := statement.subject):
             if verdict.action is Action.DROP and patterns.has_any_of(name.db):
                 self._note(f"{statement.object.lower()} {name.db}.{name.table}", gtid)

@@ -157,6 +157,40 @@ def test_a_dropped_table_comes_back_in_one_run(world: World, flavor: str) -> Non
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize(("flavor", "name"), [("modern", "sales"), ("mariadb", "orders")])
+def test_tables_are_followed_through_renames(world: World, flavor: str, name: str) -> None:
+    scene = Scene(world, flavor)
+    child = (
+        "CREATE TABLE shop.{} (id INT KEY, FOREIGN KEY (id) REFERENCES t (id) ON DELETE CASCADE)"
+    )
+    scene.write(child.format("orders"), "INSERT INTO shop.orders VALUES (1), (2)")
+    backup = scene.restore()
+    scene.write(
+        child.format("copy"),
+        "INSERT INTO shop.copy SELECT * FROM shop.orders",
+        "RENAME TABLE shop.orders TO shop.spare, shop.copy TO shop.orders",
+        "DROP TABLE shop.spare",
+        "ALTER TABLE shop.t ADD w INT, RENAME shop.people",
+        "RENAME TABLE shop.orders TO shop.purchases",
+        "DELETE FROM shop.people WHERE id = 1",
+    )
+    mistake, today = scene.write("DELETE FROM shop.purchases"), "purchases"
+    if name == "sales":
+        scene.write("RENAME TABLE shop.purchases TO shop.sales")
+        today = name
+    last = scene.write("RENAME TABLE shop.people TO shop.customers, crm.t TO shop.leads")
+
+    said = scene.recover(f"{backup} --after {last} --only shop.leads", code=1)
+    assert "with a backup that has crm.t" in said
+    for _ in range(2):
+        said = scene.recover(f"{backup} --before {mistake} --only shop.{name}")
+        assert f"replace shop.{today} at the source" in said
+    scene.copy_back(said)
+    assert scene.source.value(f"SELECT SUM(id) FROM shop.{today}") == 2
+    assert "`customers`" in scene.source.execute(f"SHOW CREATE TABLE shop.{today}")[0][1]
+
+
+@pytest.mark.thorough
 def test_a_dropped_schema_comes_back_with_its_history(world: World) -> None:
     scene = Scene(world, "mariadb")
     scene.write(

@@ -19,12 +19,24 @@ class UnfilterableData(Data):
     is_lasting: bool
 
 
+class OtherNameData(Data):
+    """Transaction `gtid` renames a listed table from or to this one, which is outside the list.
+
+    Unless it `is_created` on the way, the server must have it at the start.
+    """
+
+    table: str
+    gtid: str
+    is_created: bool
+
+
 class OnlyData(Data):
     """What the filter will do. No statement creates the tables of the `unseen` patterns.
 
     `definitions` are the views, stored programs and foreign keys whose changes are not applied,
     each with the GTID of its last change. `parents` are the patterns of other tables whose foreign
-    keys make transactions unfilterable, each with whether it is created on the way.
+    keys make transactions unfilterable, each with whether it is created on the way. `names_at_end`
+    leads from former names to those at the end, and `later_names` from those to today's.
     """
 
     ignores_case: bool
@@ -32,6 +44,9 @@ class OnlyData(Data):
     unfilterable: list[UnfilterableData]
     definitions: dict[str, str]
     parents: dict[str, bool]
+    other_names: list[OtherNameData]
+    names_at_end: dict[str, str]
+    later_names: dict[str, str]
 
 
 class FilteredServerData(Data):
@@ -55,6 +70,12 @@ async def only_data(
         ],
         definitions=found.definitions,
         parents=found.parents,
+        other_names=[
+            OtherNameData(table=table, gtid=gtid, is_created=is_created)
+            for table, (gtid, is_created) in found.other_names.items()
+        ],
+        names_at_end=found.names_at_end,
+        later_names=found.later_names,
     )
 
 

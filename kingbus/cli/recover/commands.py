@@ -310,7 +310,7 @@ def _copying(
     """The lines that say how to copy the tables of --only back."""
     from kingbus.admin.api.client import AdminApiError
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.restore.copy_back import cautions, commands
+    from kingbus.procedures.restore.copy_back import cautions, commands, new_names
     from kingbus.procedures.restore.evidence import some
 
     if not recovery.wanted:
@@ -319,15 +319,19 @@ def _copying(
     with suppress(AdminApiError, ValueError):  # a relay that was restored has none
         status = api.get_binlog_syncer_status(channel=channel)
         source = Address.parse(status["current_addr"] or status["mysql_addr"])
-    tables, names = recovery.wanted, some(list(map(str, recovery.wanted)))
+    tables, followed = recovery.wanted, new_names(recovery.renamed, server, only)
+    others = {old: new for old, new in recovery.renamed.items() if old not in followed}
+    names = some([str(followed.get(table, table)) for table in tables])
     return [
         f"Compare your data. The commands below replace {names} at the source:",
         "rows, triggers and foreign keys, and with them whatever was changed there after that end.",
         *(
             f"Caution: {text}"
-            for text in cautions(tables, server, only=only, unapplied=recovery.unapplied)
+            for text in cautions(
+                tables, server, only=only, unapplied=recovery.unapplied, renamed=others
+            )
         ),
-        *(f"  {line}" for line in commands(tables, server, source)),
+        *(f"  {line}" for line in commands(tables, server, source, followed)),
     ]
 
 

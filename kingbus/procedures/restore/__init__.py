@@ -10,6 +10,7 @@
 | `samples`, `logged_rows`, `row_conditions` | compares some of its rows with the log |
 | `mistakes`, `touched_rows`, `lookups` | looks up all rows that the mistake has touched |
 | `scope`, `selection`, `copy_back` | the tables of `--only`, and how they get to the source |
+| `renames` | the other names of the tables of `--only` |
 | `steps`, `nodes` | the next step, and the node to attach to |
 | `evidence` | what is known of the result |
 | `planning`, `verification` | requests the plan, and compares the server with backup and log |

@@ -1,23 +1,46 @@
 """The shell commands that copy recovered tables to the source, and what they would spoil there."""
 
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from typing import Final
 
 from kingbus.inputs.addresses import Address
-from kingbus.inputs.table_patterns import pattern_for
+from kingbus.inputs.table_patterns import TablePatterns, pattern_for
 from kingbus.procedures.restore.evidence import some
-from kingbus.procedures.restore.selection import option
+from kingbus.procedures.restore.selection import has, option
 from kingbus.procedures.restore.target import Target
+from kingbus.procedures.undo.shapes import in_sql
 from kingbus.statements.statement import Table
 from kingbus.texts import shell_word, sql_name
 
 _DUMPS_HISTORY: Final = (10, 11)
 
 
-def commands(tables: Sequence[Table], restored: Target, source: Address) -> Iterator[str]:
-    """The lines of a command for each schema of these sorted tables."""
+def new_names(
+    renamed: Mapping[Table, Table], restored: Target, only: Sequence[str]
+) -> dict[Table, Table]:
+    """Those of the source's later renames that the commands follow.
+
+    A table that was asked for by its earlier name keeps it: the rename may be the mistake.
+    """
+    asked, taken = TablePatterns.of(only, ignore_case=True), restored.tables_and_sequences()
+    return {
+        old: new
+        for old, new in renamed.items()
+        if old.schema == new.schema and new not in taken and not has(asked, old)
+    }
+
+
+def _renaming(pairs: Iterable[tuple[Table, Table]]) -> str:
+    steps = ", ".join(f"{in_sql(old)} TO {in_sql(new)}" for old, new in pairs)
+    return f"SET sql_log_bin=0; RENAME TABLE {steps}"
+
+
+def commands(
+    tables: Sequence[Table], restored: Target, source: Address, renamed: Mapping[Table, Table]
+) -> Iterator[str]:
+    """The lines of a command for each schema of these sorted tables; `renamed` are `new_names`."""
     is_mariadb = restored.dialect.is_mariadb
     dump, client = ("mariadb-dump", "mariadb") if is_mariadb else ("mysqldump", "mysql")
     # With its GTID set, a dump is refused by the source, and would be kept from the replicas.
@@ -30,8 +53,16 @@ def commands(tables: Sequence[Table], restored: Target, source: Address) -> Iter
         place = f"--protocol=TCP --host={shell_word(address.host)} --port={address.port}"
         return f"{place} --user={shell_word(restored.user)} -p"
 
+    def rename(pairs: Iterable[tuple[Table, Table]]) -> str:
+        sql = shell_word(_renaming(pairs), keeps_backticks=True)
+        return f"{client} {login(restored.address)} -e {sql}"
+
+    if renamed:  # also parents, which the dumped foreign keys name
+        yield f"{rename(renamed.items())} &&"
     for schema, own in groupby(tables, lambda table: table.schema):
-        names = " ".join(map(shell_word, (schema, *(table.name for table in own))))
+        names = " ".join(
+            map(shell_word, (schema, *(renamed.get(table, table).name for table in own)))
+        )
         file = shell_word("recovered-" + re.sub(r"\W", "_", schema) + ".sql")
         create = f"CREATE DATABASE IF NOT EXISTS {sql_name(schema)}"
         create += f" COLLATE {restored.collation_of(schema)}"
@@ -39,12 +70,28 @@ def commands(tables: Sequence[Table], restored: Target, source: Address) -> Iter
         yield f"{dump} {login(restored.address)} {options} {names} > {file} &&"
         yield f"{client} {login(source)} -e {shell_word(create, keeps_backticks=True)} &&"
         yield f"{client} {login(source)} {shell_word(schema)} < {file}"
+    if renamed:
+        yield rename((new, old) for old, new in renamed.items())
 
 
 def cautions(
-    tables: Sequence[Table], restored: Target, *, only: Sequence[str], unapplied: Collection[str]
+    tables: Sequence[Table],
+    restored: Target,
+    *,
+    only: Sequence[str],
+    unapplied: Collection[str],
+    renamed: Mapping[Table, Table],
 ) -> Iterator[str]:
-    """`unapplied` are the definitions whose changes were left out, such as `trigger shop.stamp`."""
+    """`unapplied` are the definitions whose changes were left out, such as `trigger shop.stamp`.
+
+    `renamed` are the source's later renames that the commands do not follow.
+    """
+    if renamed:
+        yield (
+            f"The source has since renamed {some([f'{a} to {b}' for a, b in renamed.items()])}. "
+            "The commands use the earlier names. For today's, put those into the commands, and "
+            f"first run here: {_renaming(renamed.items())}"
+        )
     if stale := [each for each in unapplied if each.startswith(("trigger ", "a foreign key "))]:
         yield (
             f"This server lacks the changes of {some(stale)}. Make them here first, or the source "

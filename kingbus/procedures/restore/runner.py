@@ -15,6 +15,7 @@ from kingbus.procedures.progress import Progress
 from kingbus.procedures.restore import (
     checks,
     evidence,
+    renames,
     rights,
     selection,
     steps,
@@ -83,6 +84,8 @@ class Recovery:
         """With `only`: the server's tables that were recovered, and the others."""
         self.wanted: list[Table] = []
         """Those of the recovered tables that were asked for."""
+        self.renamed: dict[Table, Table] = {}
+        """Today's names of the recovered tables that the source has renamed after the end."""
         self.unapplied: Sequence[str] = ()
         """See `Scope`."""
 
@@ -171,11 +174,13 @@ class Recovery:
             self.unapplied = scope.unapplied
             texts = (text for text in self.planner.only if text not in scope.added)
             asked = TablePatterns.of(texts, scope.patterns.ignore_case)
-            for table in sorted(self._target.tables_and_sequences(), key=str):
+            tables = sorted(self._target.tables_and_sequences(), key=str)
+            for table in tables:
                 names = self.recovered if selection.has(scope.patterns, table) else self.behind
                 names.append(str(table))
-                if selection.has(asked, table):
-                    self.wanted.append(table)
+            recovered = [table for table in tables if selection.has(scope.patterns, table)]
+            self.wanted = renames.wanted(asked, scope.survey, recovered)
+            self.renamed = renames.at_source(scope.survey, recovered)
 
     def _interrupted(self, status: TargetStatus) -> TargetStatus:
         """The status of a server after an interrupted run, if this run can continue it.

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from kingbus.api_types import OnlyData, PlanRecovery, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.procedures.restore import selection
+from kingbus.procedures.restore import renames, selection
 from kingbus.procedures.restore.checks import own_writes
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetError, TargetStatus
@@ -20,8 +20,9 @@ class Scope:
 
     patterns: TablePatterns
     since: GtidSet
+    survey: OnlyData
     added: Sequence[str] = ()
-    """Those of the patterns that were not asked for, but that foreign keys make necessary."""
+    """Those of the patterns that were not asked for, but that renames or foreign keys need."""
     unapplied: Sequence[str] = ()
     """The views, stored programs and foreign keys whose changes are left out."""
     warnings: list[str] = field(default_factory=list)
@@ -56,26 +57,43 @@ def checked_scope(
 
     survey = selection.survey_of(plan) if since == start and plan.get("only") else surveyed()
     patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
-    if target is not None:
-        tables, keys = target.tables_and_sequences(), target.foreign_keys()
-        more = selection.needed(patterns, keys, tables)
-        if since == start:  # otherwise an earlier run may have dropped them, or left them behind
-            selection.check_patterns(patterns, survey, tables)
-            while may_add and (
-                new := more or selection.later_parents(patterns, survey, tables)
-            ):  # what is added may get keys of its own on the way
-                added = [*added, *new]
-                survey = surveyed()
-                patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
-                more = selection.needed(patterns, keys, tables)
-        selection.check_keys(patterns, keys, more)
+    tables = target.tables_and_sequences() if target is not None else None
+    keys = target.foreign_keys() if target is not None else []
+    is_first = (
+        since == start
+    )  # otherwise an earlier run may have dropped tables or left them behind
+    while (
+        is_first
+        and may_add
+        and (
+            new := renames.needed(patterns, survey, tables)
+            or selection.needed(patterns, keys, tables or ())
+            or selection.later_parents(patterns, survey, tables or ())
+        )
+    ):  # what is added may get names and keys of its own on the way
+        added = [*added, *new]
+        survey = surveyed()
+        patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
+    if tables is not None:
+        if is_first:
+            later = renames.given_later(survey) if may_add else []
+            selection.check_patterns(patterns, survey, tables, later)
+        selection.check_keys(patterns, keys, selection.needed(patterns, keys, tables))
+    again = "" if is_first else selection.restoring_again(reseeded)
+    renames.check(patterns, survey, left_out, again=again)
     selection.check_transactions(survey, start, left_out, only=only, leaving_out=leaving_out)
     warnings = list(selection.warnings(survey, start, left_out))
+    if survey.get("other_names") is None:
+        warnings.append(
+            "this version of the relay drops a table that is renamed out of --only: list all of "
+            "its names, or upgrade every member"
+        )
     if target is None:
         warnings.append("without --target, the patterns and the foreign keys are not checked")
     return Scope(
         patterns=patterns,
         since=since,
+        survey=survey,
         added=added,
         unapplied=list(survey["definitions"]),
         warnings=warnings,

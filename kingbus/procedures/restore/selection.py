@@ -19,7 +19,7 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
 from kingbus.texts import plain, shell_word, sql_name
 
-_WHOLE: Final = "restore a backup of all tables, and recover it without --only"
+WHOLE: Final = "restore a backup of all tables, and recover it without --only"
 _ABSENT: Final = frozenset((1049, 1146))
 """The errors for an unknown schema and an unknown table."""
 ADD_WITHOUT: Final = "add --without"
@@ -51,7 +51,7 @@ def added_earlier(
 
 
 def of_added(added: Sequence[str]) -> str:
-    return f"foreign keys tie the tables to {some(added)}, so these are recovered too"
+    return f"renames or foreign keys tie the tables to {some(added)}, so these are recovered too"
 
 
 def filtered_since(
@@ -69,12 +69,16 @@ def filtered_since(
             return start
         if set(only) == set(record["only"]):
             return since
-    again = f"restore the backup again; once that is done: {reseeded}"
+    again = restoring_again(reseeded)
     raise TargetError(
         f"the server has got only {plain(','.join(record['only']), 500) or 'some tables'}, "
         "although it counts the changes of all others as executed",
         hint=f"go on with {option(record['only'])}, or {again}" if record["only"] else again,
     )
+
+
+def restoring_again(reseeded: str) -> str:
+    return f"restore the backup again; once that is done: {reseeded}"
 
 
 def check_transactions(
@@ -96,7 +100,7 @@ def check_transactions(
         raise TargetError(
             f"more than {LEFT_OUT_MAX} transactions cannot be filtered, so it is unknown whether "
             "later ones can",
-            hint=_WHOLE,
+            hint=WHOLE,
         )
     if not ahead:
         return
@@ -104,7 +108,7 @@ def check_transactions(
     may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= LEFT_OUT_MAX
     # One reason at a time, so that nothing is left out for a reason that was not shown.
     skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
-    otherwise = _WHOLE
+    otherwise = WHOLE
     if parents := sorted(survey.get("parents", ())):
         otherwise = (
             f"restore a backup that has {some(parents)}, and use {option([*only, *parents])}"
@@ -142,7 +146,7 @@ def check_replication(replication: ReplicaStatus, *, is_filtered: bool) -> None:
     """Raise TargetError if the choice of tables has stopped the server."""
     if refusal := refusal_in(replication.receive_error.text):
         skipped = [refusal.transaction] if refusal.may_skip else []
-        otherwise = f"on a new server, {_WHOLE}"
+        otherwise = f"on a new server, {WHOLE}"
         raise _unfilterable(refusal.transaction, refusal.reason, skipped, otherwise=otherwise)
     if replication.apply_error.number in _ABSENT:
         name = "restore it again and name just those in" if is_filtered else "name them:"
@@ -154,9 +158,14 @@ def check_replication(replication: ReplicaStatus, *, is_filtered: bool) -> None:
         )
 
 
-def check_patterns(patterns: TablePatterns, survey: OnlyData, tables: Collection[Table]) -> None:
-    """Raise TargetError for a pattern that would recover nothing."""
-    absent = patterns.unmatched((table.schema, table.name) for table in tables)
+def check_patterns(
+    patterns: TablePatterns,
+    survey: OnlyData,
+    tables: Collection[Table],
+    later: Collection[Table] = (),
+) -> None:
+    """Raise TargetError for a pattern that would recover nothing. `later` are future names."""
+    absent = patterns.unmatched((table.schema, table.name) for table in (*tables, *later))
     if unknown := [pattern for pattern in absent if pattern in survey["unseen"]]:
         raise TargetError(
             f"--only {some(unknown)} matches no table on the server, and none is created before "

@@ -1,0 +1,100 @@
+"""Follows the tables of `--only` through renames. Pure.
+
+The filter goes by names, and drops a table that is renamed out of its list. So the list of a
+recovery gets every name that its tables have on the way.
+"""
+
+from collections.abc import Collection, Sequence
+
+from kingbus.api_types import OnlyData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns
+from kingbus.procedures.restore.evidence import some
+from kingbus.procedures.restore.selection import WHOLE, has, option
+from kingbus.procedures.restore.target_status import TargetError
+from kingbus.recovery.plan import one_transaction
+from kingbus.statements.statement import Table
+
+
+def needed(
+    patterns: TablePatterns, survey: OnlyData, tables: Collection[Table] | None
+) -> list[str]:
+    """The names to add, as far as the server's `tables` allow it; these are None if unknown."""
+    found = [
+        other["table"]
+        for other in survey.get("other_names", ())
+        if other["is_created"] or tables is None or _among(other["table"], tables, survey)
+    ]
+    unknown = set(_unmatched(patterns, tables or ())).intersection(survey["unseen"])
+    for old, new in survey.get("later_names", {}).items():
+        if _listing(patterns, new) in unknown and not has(patterns, _table(old)):
+            found.append(old)
+    return sorted(set(found)) if len(found) + len(patterns.texts) <= PATTERNS_MAX else []
+
+
+def given_later(survey: OnlyData) -> list[Table]:
+    """The names that tables get only after the end."""
+    return [_table(name) for name in survey.get("later_names", {}).values()]
+
+
+def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again: str) -> None:
+    """Raise TargetError if a table would be renamed out of the list or into it.
+
+    `again` is the advice for a server whose list can no longer change.
+    """
+    others = [
+        other
+        for other in survey.get("other_names", ())
+        if not left_out.contains(one_transaction(other["gtid"]))
+    ]
+    if not others:
+        return
+    names = [*patterns.texts, *(other["table"] for other in others)]
+    hint = f"use {option(names)}"
+    if old := [other["table"] for other in others if not other["is_created"]]:
+        hint = f"with a backup that has {some(old)}, {hint}"
+    raise TargetError(
+        f"transaction {others[0]['gtid']} cannot be filtered by --only: it renames one of the "
+        f"tables from or to {some([others[0]['table']])}, which is not recovered",
+        hint=again or (hint if len(names) <= PATTERNS_MAX else WHOLE),
+    )
+
+
+def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> list[Table]:
+    """Those of the `tables` at the end that were asked for, by this name or by another."""
+    absent = _unmatched(asked, tables)
+    later = [(new, old) for old, new in survey.get("later_names", {}).items()]
+    followed = {
+        _among(at_end, tables, survey)
+        for name, at_end in (*survey.get("names_at_end", {}).items(), *later)
+        if _listing(asked, name) in absent
+    }
+    return [each for each in tables if each in followed or asked.pattern_of(each.schema, each.name)]
+
+
+def at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]:
+    """Today's names of those `tables` that the source has renamed after the end."""
+    return {
+        table: _table(new)
+        for old, new in survey.get("later_names", {}).items()
+        if (table := _among(old, tables, survey))
+    }
+
+
+def _table(pattern: str) -> Table:
+    ((schema, name),) = TablePatterns.of([pattern]).names
+    return Table(schema, name or "")
+
+
+def _listing(patterns: TablePatterns, name: str) -> str:
+    table = _table(name)
+    return patterns.pattern_of(table.schema, table.name)
+
+
+def _among(name: str, tables: Collection[Table], survey: OnlyData) -> Table | None:
+    one = TablePatterns.of([name], survey["ignores_case"])
+    return next((each for each in tables if one.pattern_of(each.schema, each.name)), None)
+
+
+def _unmatched(patterns: TablePatterns, tables: Collection[Table]) -> tuple[str, ...]:
+    return patterns.unmatched((table.schema, table.name) for table in tables)
