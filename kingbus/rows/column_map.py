@@ -149,7 +149,22 @@ class _Mapper:
             old = [each for each in columns if each.old]
             is_distinct = len({each.old.lower() for each in old}) == len(old)
             if not by_name and is_distinct and self._is_width(len(old)) and _are_last(columns):
-                yield from ((columns, order) for order in arrangements(old, self._fits))
+                yield from ((columns, order) for order in self._orders(old))
+
+    def _orders(self, old: Sequence[Lineage]) -> list[Order]:
+        """Without dropped columns, any order but the one by kinds needs two that traded types."""
+        orders = arrangements(old, self._fits)
+        if len(orders) < 2 or not all(each.new for each in old):
+            return orders
+        names = ", ".join(each.new for each in old if each.specs)
+        self._found.assumed += (f"it is assumed that {names} of {self._name} did not trade types",)
+        return arrangements(old, self._keeps_kind) or orders
+
+    def _keeps_kind(self, column: Lineage, at: int) -> bool:
+        now = self._now(column)
+        types = {as_logged(self._mapped.columns[at], now).type, now.type}
+        is_alike = len(types) == 1 or types <= STRINGS or types <= set(INTEGERS)
+        return is_alike and self._fits(column, at)
 
     def _is_width(self, count: int) -> bool:
         """Whether the logged columns beyond so many can be hidden ones, which serve indexes."""

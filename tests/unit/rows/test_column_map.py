@@ -54,6 +54,7 @@ def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
     [
         ("DROP v; ADD v VARCHAR(9) AFTER b", (0, 1, None, 3, 4)),
         ("ADD e INT, DROP e", (0, 1, 2, 3, None)),
+        ("MODIFY v TEXT FIRST; MODIFY b BIGINT", (1, 2, 0, 3, 4)),
         ("DROP a, DROP b", (None, None, 0, 1, 2)),
         ("CHANGE d p DECIMAL(10,3) FIRST", (1, 2, 3, 0, 4)),
         ("MODIFY a BIGINT, MODIFY v TEXT; MODIFY e ENUM('x','y','z')", (0, 1, 2, 3, 4)),
