@@ -60,6 +60,9 @@ class ExactTable:
         """The columns that the table has got since, which are ABSENT in all images."""
         self.assumed = list(mapping.assumed) if mapping else []
         """Warnings; the values that are decoded may add some."""
+        self.dropped = [at for at, place in enumerate(places) if place is None]
+        self.has_lost_updates = False
+        """Whether an update that was decoded has changed a dropped column."""
         self._mapping = mapping
         self._unsure = dict(mapping.unsure) if mapping else {}
         self._name = f"{table.schema}.{table.name}"
@@ -117,6 +120,7 @@ class ExactTable:
         except IndexError:
             raise MalformedEventError(TRUNCATED) from None
         sources = [self._sources.get(place, -1) for place in range(len(self.columns))]
+        self.has_lost_updates |= any(sides[0].get(at) != sides[-1].get(at) for at in self.dropped)
         patched = self._take_patched(sides[0], sides[-1], partial)
         images = []
         for side in sides:

@@ -634,6 +634,10 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
         ("ADD FOREIGN KEY (p) REFERENCES t (id)", "row that is gone"),
         ("MODIFY at TIMESTAMP NOT NULL", "no longer allows"),
         ("MODIFY p TINYINT", "column p was narrowed"),
+        (
+            "ADD q INT; INSERT o (id, p) VALUES (3, 3); UPDATE o SET q = p; ALTER TABLE o DROP p",
+            "filled from p",
+        ),
     ):
         gtid = shop.mistake(
             "DROP TABLE IF EXISTS o; CREATE TABLE o (id INT KEY, u INT, p INT, at TIMESTAMP NULL);"
@@ -641,6 +645,21 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
         )
         shop.run(f"ALTER TABLE o {migration}")
         shop.undo(gtid, "--apply", refused=reason)
+    gtid = shop.mistake("UPDATE o SET u = 0")
+    shop.run("ALTER TABLE o ADD w INT AS (u + 1) STORED; ALTER TABLE o MODIFY w INT")
+    shop.undo(gtid, "--apply", refused="w was computed from u")
+
+
+def foreign_keys_that_were_not_in_force(shop: Shop) -> None:
+    gtid = shop.mistake(
+        "CREATE TABLE late (id INT KEY, CONSTRAINT l FOREIGN KEY (id) REFERENCES t (id));"
+        "CREATE TABLE c (id INT KEY); INSERT late VALUES (1); DELETE FROM late"
+    )
+    shop.run(
+        "ALTER TABLE late DROP FOREIGN KEY l;"
+        "ALTER TABLE c ADD FOREIGN KEY (id) REFERENCES late (id) ON DELETE CASCADE"
+    )
+    assert shop.undo(gtid, "--apply")["applied"]
 
 
 def lists_of_partitions(shop: Shop) -> None:
@@ -768,6 +787,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             a_dry_run_leaves_nothing_behind,
             ordinary_later_life,
             migrations_within_a_job,
+            foreign_keys_that_were_not_in_force,
             migrations_that_rows_do_not_fit,
             wrong_rows_that_have_got_children,
             refusals,

@@ -33,7 +33,12 @@ def read_timeline(
     courses = [timeline.course(each, 0) for each in changed if _schema_of(str(each)) in schemas]
     # A dropped table of the mistake may have been the shadow of an abandoned schema change.
     dropped = [it for it in courses if not it.table and any(str(n) in names for n in it.names)]
-    if wanting := dropped + [course for course in courses if course.needs_earlier]:
+    wanting = dropped + [
+        course
+        for course in courses
+        if course.needs_earlier or any(step.statement.may_drop_constraint for step in course.steps)
+    ]
+    if wanting:
         is_own = any(str(name) in names for course in wanting for name in course.names)
         earlier = history.earlier_ddl(own[0], executed, reads_archive=is_own)
         timeline = Timeline(ignores_case=ignores_case)

@@ -17,6 +17,7 @@ from kingbus.procedures.undo.history import (
     time_of,
 )
 from kingbus.procedures.undo.log.decoders import Decoders
+from kingbus.procedures.undo.log.former_keys import are_added_since, drops_no_cascade
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.log.mistakes import Mistake
@@ -78,14 +79,7 @@ class Preparation:
         searched, executed = executed, session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         _check_quiet(history, executed.subtract(searched), shapes)
-        schemas = {
-            name.schema
-            for table, use in mistake.uses.items()
-            if DELETE in use.cascading
-            for name in (table, *use.names.values())
-        }
-        for ddl in timeline.ddl[timeline.start :]:
-            self._plan.of_ddl += hazards.of_later_ddl(ddl.gtid, ddl.statement, schemas)
+        self._check_former_keys(mistake, shapes)
         unseen = timeline.unseen
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
@@ -153,6 +147,21 @@ class Preparation:
             for point, name in use.names.items():
                 if doubts := mistake.timeline.course(name, point).doubts:
                     raise RefusedError(f"{name} {doubts[0]}")
+
+    def _check_former_keys(self, mistake: Mistake, shapes: Sequence[Shape]) -> None:
+        """A DELETE cascaded through the foreign keys of its time, which may not be today's."""
+        timeline = mistake.timeline
+        uses = {table: use for table, use in mistake.uses.items() if DELETE in use.cascading}
+        names = {name for table, use in uses.items() for name in (table, *use.names.values())}
+        schemas = {name.schema for name in names}
+        for point, ddl in enumerate(timeline.ddl[timeline.start :], timeline.start):
+            found = list(hazards.of_later_ddl(ddl.gtid, ddl.statement, schemas))
+            if found and not drops_no_cascade(timeline, point, names):
+                self._plan.of_ddl += found
+        for shape in shapes:
+            keys, use = [key for key in shape.children if key.on_delete], uses.get(shape.table)
+            if keys and use and are_added_since(timeline, max(use.names), keys):
+                use.cascading.remove(DELETE)
 
     def _shapes(self, catalogue: Catalogue, tables: Sequence[Table]) -> list[Shape]:
         """Read the definitions, and check the privileges on all tables but sequences."""

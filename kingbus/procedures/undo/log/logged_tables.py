@@ -20,6 +20,7 @@ from kingbus.procedures.undo.log.changes import (
     filled,
     keyless_changes,
 )
+from kingbus.procedures.undo.log.copied_values import computed_from
 from kingbus.procedures.undo.log.decoders import Decoders
 from kingbus.procedures.undo.log.key_moves import key_moves
 from kingbus.procedures.undo.log.key_weights import KeyWeights
@@ -93,6 +94,13 @@ class LoggedTable:
         """Added columns by which rows are found, so every image needs their values."""
         self.added = [at for at in self.added if at not in self._filled]
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
+        self._dropped = ", ".join(
+            it.old for it in lineages(self._course.steps) if it.old and not it.new
+        )
+        self._needs_dropped = DELETE in self.use.kinds
+        """Whether the mistake has destroyed values in dropped columns."""
+        names = [self.columns[at].name.lower() for at in stored]
+        self._sources = dict(computed_from(self._course, names))
         self.named = self.key or stored[:_NAMED_COLUMNS]
         """The columns by which a report names a row."""
         self.new_rows = NewRows(self.key, self.named, limit)
@@ -140,9 +148,8 @@ class LoggedTable:
         names = ", ".join(each.name for each in added if not each.is_generated)
         if names and DELETE in self.use.kinds:
             yield f"rows of {table} come back with the default in what was added since: {names}"
-        dropped = ", ".join(it.old for it in lineages(self._course.steps) if it.old and not it.new)
-        if dropped and self.use.kinds != {INSERT}:
-            yield f"{table} has lost {dropped} since: check what a migration has copied from there"
+        if self._dropped and self._needs_dropped:
+            yield f"{table} has lost {self._dropped} since: check what was copied from there"
         yield from dict.fromkeys(self._decoders.assumed(table))
 
     def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
@@ -193,6 +200,9 @@ class LoggedTable:
             for run, before, after in self._images(runs):
                 if before and after:
                     turns.append((run.turn, list(map(self._update, before, after))))
+                    self._needs_dropped |= decoder.has_lost_updates
+                    if self._sources and decoder.added:
+                        self._check_sources(turns[-1][1], lost=decoder.has_lost_updates)
                 else:
                     self._require((before or after or [[""]])[0], added)
                     turns.append((run.turn, list(zip_longest(before, after, fillvalue=Image()))))
@@ -209,6 +219,8 @@ class LoggedTable:
                 self._later.unread[self.shape.table] = str(error)
                 events = []
             for run, before, after in events:
+                if self._dropped and self._needs_dropped and not run.is_undo:
+                    self._check_backfill(run, before, after)
                 yield run.turn, list(self._later_steps(run, before, after))
             advance(sum(run.size for run in runs))
 
@@ -250,6 +262,24 @@ class LoggedTable:
             if before[self.places[name]] != after[self.places[name]]:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
         return before, after
+
+    def _check_sources(self, updates: Sequence[Step], *, lost: bool) -> None:
+        """`lost`: they have changed a dropped column."""
+        for name, doubt in self._sources.items():
+            at = self.places.get(name)
+            if lost if at is None else any(old[at] != new[at] for old, new in updates):
+                raise RefusedError(f"{self.shape.table} {doubt}")
+
+    def _check_backfill(self, run: Run, before: list[Image], after: list[Image]) -> None:
+        """Filling a new column in bulk and then dropping an old one is how data is converted."""
+        table = self.shape.table
+        if self._decoders.of(table, run.table_map, run.point).dropped:
+            for at in (*self.added, *self._filled):
+                if sum(old[at] != new[at] for old, new in zip(before, after, strict=False)) > 1:
+                    self._later.unread[table] = (
+                        f"its new column {self.columns[at].name} may have been filled from "
+                        f"{self._dropped}, which was then dropped"
+                    )
 
     def _check_nulls(self, change: Change) -> None:
         """Servers would turn some of these into a time or a number instead of refusing them."""

@@ -1,0 +1,32 @@
+"""Finds added columns that were computed from others, and so perhaps from the mistake's values."""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus.statements.course import Course, lineages
+
+_EXPRESSIONS: Final = re.compile(r"(?is)\b(?:DEFAULT|AS)\b(.*)")
+_PLACE: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
+
+
+def computed_from(course: Course, present: list[str]) -> Iterator[tuple[str, str]]:
+    """Yield a column that may have been read ("" if it is gone), and the text of the refusal.
+
+    The names are today's, in lower case. `present` lacks generated columns.
+    """
+    columns = lineages(course.steps)
+    names = [(name, name) for name in present]
+    names += [(each.old, each.new) for each in columns if each.old]
+    names += [(spec.name, each.new) for each in columns for _, spec in each.specs]
+    for column in columns:
+        if column.old or column.new.lower() not in present:
+            continue
+        step, spec = column.specs[0]
+        is_computed = spec.is_generated or (spec.default is None and not spec.is_stamped)
+        if is_computed and (found := _EXPRESSIONS.search(_PLACE.sub("", step.statement.text))):
+            for then, now in names:
+                if now != column.new and re.search(
+                    rf"(?i)(?<!\w){re.escape(then)}(?!\w)", found[1]
+                ):
+                    yield now.lower(), step.doubt(f"column {column.new} was computed from {then}")

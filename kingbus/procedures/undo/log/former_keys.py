@@ -1,0 +1,55 @@
+"""Tells from the logged DDL that no foreign key passed a DELETE on, although keys changed since."""
+
+import re
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.statement import Statement, Table
+
+_RULE: Final = re.compile(r"(?is)\bDELETE\b.*\b(?:CASCADE|SET)\b")
+
+
+def drops_no_cascade(timeline: Timeline, point: int, parents: Collection[Table]) -> bool:
+    """Whether the statement at this point cannot have dropped a key that cascaded from these.
+
+    That takes the whole definition of its table, from the CREATE TABLE on.
+    """
+    statement = timeline.ddl[point].statement
+    if statement.has_unknown_tables or not statement.tables:
+        return False
+    if timeline.course(statement.tables[0], point).former is None:
+        return False
+    names = {name for parent in parents for name in timeline.tables.names(parent)}
+    return not any(_may_cascade(each.statement, names) for each in timeline.ddl[:point])
+
+
+def are_added_since(timeline: Timeline, point: int, keys: Sequence[ForeignKey]) -> bool:
+    """Whether each of these present keys is the one that a later ALTER TABLE has added."""
+
+    def is_added(key: ForeignKey) -> bool:
+        child = timeline.former(key.child, point)
+        if child is None:  # a table that took the name of another may be a copy of it
+            return timeline.tables.name_at(key.child, point, point) is None
+        parent = re.escape(key.parent.name)
+        clause = (
+            rf"(?i)\bREFERENCES\s+(\S+\.)?`?{parent}`?\s*\([^)]*\)[\w\s]*DELETE\s+(CASCADE|SET)"
+        )
+        return any(
+            step.statement.verb == "ALTER"
+            and timeline.former(key.parent, step.point) == key.parent
+            and "EXISTS" not in step.statement.text.upper()
+            and re.search(clause, step.statement.text)
+            for step in timeline.course(child, point).steps
+        )
+
+    return len({key.child for key in keys}) == len(keys) and all(map(is_added, keys))
+
+
+def _may_cascade(statement: Statement, parents: Collection[Table]) -> bool:
+    """Errs towards True."""
+    clauses = re.sub('[`"]', " ", statement.text.lower()).partition("references")[2]
+    words = set(re.findall(r"\w+", clauses))
+    is_named = any(words.issuperset(re.findall(r"\w+", each.name.lower())) for each in parents)
+    return is_named and bool(_RULE.search(clauses))
