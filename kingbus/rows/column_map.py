@@ -4,7 +4,7 @@ The evidence is the table map, today's definition, and the statements in the tab
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise, product
 from typing import Final
@@ -64,18 +64,28 @@ class ColumnMap:
     """Warnings that apply whatever the values."""
 
 
-def map_columns(course: Course, mapped: MappedTable, defined: Sequence[Definition]) -> ColumnMap:
+def map_columns(
+    course: Course, mapped: MappedTable, defined: Sequence[Definition], only: Collection[str] = ()
+) -> ColumnMap:
     """`mapped` is from the start of the course, and `defined` from its end.
 
+    With `only`, columns of other present names count as dropped, and leave no doubt.
     Raises AlteredError, or InexactError for a type that is not supported.
     """
     if course.doubts:
         raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
-    return _Mapper(course, mapped, defined).run()
+    return _Mapper(course, mapped, defined, only).run()
 
 
 class _Mapper:
-    def __init__(self, course: Course, mapped: MappedTable, defined: Sequence[Definition]) -> None:
+    def __init__(
+        self,
+        course: Course,
+        mapped: MappedTable,
+        defined: Sequence[Definition],
+        only: Collection[str],
+    ) -> None:
+        self._only = only
         self._course = course
         self._mapped = mapped
         self._defined = defined
@@ -97,6 +107,9 @@ class _Mapper:
             if not each.old and each.new and not self._now(each).is_generated:
                 self._fill(each)
         return found
+
+    def _matters(self, column: Lineage) -> bool:
+        return column.new.lower() in (self._only or self._places)
 
     def _now(self, column: Lineage) -> Definition:
         return self._defined[self._places[column.new.lower()]]
@@ -135,7 +148,10 @@ class _Mapper:
                 and self._is_width(len(names))
                 and all(self._fits(by_name[name], at) for at, name in enumerate(names))
             ):
-                yield columns, tuple(by_name[it] if by_name[it].new else None for it in names)
+                yield (
+                    columns,
+                    tuple(by_name[it] if self._matters(by_name[it]) else None for it in names),
+                )
                 return
 
     def _by_types(self) -> Iterator[tuple[list[Lineage], Order]]:
@@ -153,7 +169,7 @@ class _Mapper:
 
     def _orders(self, old: Sequence[Lineage]) -> list[Order]:
         """Without dropped columns, any order but the one by kinds needs two that traded types."""
-        orders = arrangements(old, self._fits)
+        orders = arrangements(old, self._fits, self._matters)
         if len(orders) < 2 or not all(each.new for each in old):
             return orders
         names = ", ".join(each.new for each in old if each.specs)

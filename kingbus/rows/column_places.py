@@ -14,12 +14,16 @@ MOVED_MAX: Final = 8
 """The work doubles with each moved column."""
 
 Order: TypeAlias = tuple[Lineage | None, ...]
-"""None stands for any of the dropped columns."""
+"""None stands for any of the columns that were dropped or do not matter."""
 _State: TypeAlias = tuple[int, frozenset[Lineage], int]
 """The number of fixed columns placed, and the moved and dropped ones that are left."""
 
 
-def arrangements(columns: Sequence[Lineage], fits: Callable[[Lineage, int], bool]) -> list[Order]:
+def arrangements(
+    columns: Sequence[Lineage],
+    fits: Callable[[Lineage, int], bool],
+    matters: Callable[[Lineage], bool] = bool,
+) -> list[Order]:
     """At most two former orders of these columns, which are given in today's."""
     fixed = [each for each in columns if not each.displaced_by]
     moved = frozenset(each for each in columns if each.displaced_by and each.new)
@@ -38,6 +42,7 @@ def arrangements(columns: Sequence[Lineage], fits: Callable[[Lineage, int], bool
             if gaps and any(fits(each, place) for each in dropped):
                 ways.append((None, (count, left, gaps - 1)))
             for column, state in ways:
-                following[state] = [*following[state], *((*it, column) for it in orders)][:2]
+                longer = [(*it, column if column and matters(column) else None) for it in orders]
+                following[state] = list(dict.fromkeys(following[state] + longer))[:2]
         states = following
     return [order for orders in states.values() for order in orders]

@@ -232,8 +232,9 @@ def reused_parents(shop: Shop) -> None:
     deleted = shop.mistake("DELETE FROM c WHERE id = 4")
     shop.run("INSERT t (id) VALUES (5); ALTER TABLE t ADD more INT FIRST")
     shop.undo(moved, "--apply")  # it keeps its parent
-    shop.undo(deleted)
     shop.run("ALTER TABLE t MODIFY u SMALLINT")
+    shop.undo(deleted)
+    shop.run("SET foreign_key_checks = 0; TRUNCATE t; SET foreign_key_checks = 1")
     shop.undo(deleted, "--apply", refused="shop.t cannot be followed")
 
 

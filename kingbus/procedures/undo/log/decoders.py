@@ -24,20 +24,25 @@ class Decoders:
         self._timeline = timeline or Timeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
-        self._known: dict[Table, dict[tuple[bytes, int], ExactTable]] = {}
+        self._known: dict[Table, dict[tuple[object, ...], ExactTable]] = {}
 
-    def of(self, table: Table, table_map: bytes, point: int = 0) -> ExactTable:
-        """`table` is the present name. Raises InexactError and MalformedEventError."""
+    def of(
+        self, table: Table, table_map: bytes, point: int = 0, only: tuple[str, ...] = ()
+    ) -> ExactTable:
+        """`table` is the present name; `only` is for `map_columns`.
+
+        Raises InexactError and MalformedEventError.
+        """
         known = self._known.setdefault(table, {})
-        if (table_map, point) not in known:
+        if (table_map, point, only) not in known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
             course = self._timeline.course(Table(logged.schema, logged.name), point)
             columns = self._columns[table]
-            mapping = map_columns(course, logged, columns) if course.steps else None
+            mapping = map_columns(course, logged, columns, only) if course.steps else None
             if mapping and mapping.unknown:
                 mapping.added.update(added_times(course, self._timeline))
-            known[table_map, point] = ExactTable(logged, columns, mapping)
-        return known[table_map, point]
+            known[table_map, point, only] = ExactTable(logged, columns, mapping)
+        return known[table_map, point, only]
 
     def assumed(self, table: Table) -> Iterator[str]:
         """What was taken for granted in decoding the table's rows so far."""

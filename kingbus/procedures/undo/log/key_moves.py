@@ -13,7 +13,7 @@ from kingbus.procedures.undo.log.key_weights import Key
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.spools import Run
-from kingbus.rows.errors import InexactError
+from kingbus.rows.errors import AlteredError, InexactError
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE
@@ -43,8 +43,14 @@ def key_moves(
     """Oldest first. Raises InexactError."""
     if why := later.unread.get(key.parent):
         raise InexactError(why)
+    doubtful: set[int] = set()  # points from which other columns than the key cannot be followed
     for run, mover in _runs(key, mistake, later):
-        decoder = decoders.of(key.parent, run.table_map, run.point)
+        only = key.referenced if run.point in doubtful else ()
+        try:
+            decoder = decoders.of(key.parent, run.table_map, run.point, only)
+        except AlteredError:
+            doubtful.add(run.point)
+            decoder = decoders.of(key.parent, run.table_map, run.point, only := key.referenced)
         names = [each.name.lower() for each in decoder.columns]
         places = list(map(names.index, key.referenced))
         stored = [not each.is_generated for each in decoder.columns]
@@ -58,6 +64,8 @@ def key_moves(
                     raise InexactError("binlog_row_image was not FULL")
                 old = old if all(old) else ()
                 values = "\t".join(compress(whole if new else before, stored))
+                if only and new:  # its key alone does not show that the same row has come back
+                    values = ""
                 yield KeyMove(old, new, run.turn, mover, hashlib.sha256(values.encode()).digest())
 
 
