@@ -89,6 +89,7 @@ class _Reader:
         self._filter = StatementFilter(patterns)
         self._gtids = gtids
         self._is_new: dict[str, bool] = {}  # by the first statement with that name
+        self._new_programs: set[str] = set()
         self._history = TableHistory(ignores_case=patterns.ignore_case)
         self._renamed: list[tuple[Table, int]] = []  # old names, at points of the history
         self._end: int | None = None
@@ -163,12 +164,24 @@ class _Reader:
                 self.found.parents[parent] = self._is_new.get(parent, False)
         elif statement.object in PROGRAMS and (name := statement.subject):
             if verdict.action is Action.DROP and patterns.has_any_of(name.db):
-                self._note(f"{statement.object.lower()} {name.db}.{name.table}", gtid)
+                what = f"{statement.object.lower()} {name.db}.{name.table}"
+                self._note_program(what, gtid, statement)
         elif own:
             if verdict.loses_keys:
                 self._note(f"a foreign key of {'.'.join(own[0])}", gtid)
             if statement.verb != "DROP":  # which is logged for a missing table too
                 self.found.unseen.intersection_update(patterns.unmatched(own))
+
+    def _note_program(self, what: str, gtid: str, statement: Statement) -> None:
+        """Forget one that comes and goes on the way, like a trigger of an online schema change."""
+        definitions = self.found.definitions
+        is_new = statement.verb == "CREATE" and not statement.options and what not in definitions
+        if is_new and len(self._new_programs) < _NAMES_MAX:
+            self._new_programs.add(what)
+        if statement.verb == "DROP" and what in self._new_programs:
+            definitions.pop(what, None)
+        else:
+            self._note(what, gtid)
 
     def _note(self, what: str, gtid: str) -> None:
         if what in self.found.definitions or len(self.found.definitions) < DEFINITIONS_MAX:

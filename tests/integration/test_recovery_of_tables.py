@@ -167,8 +167,10 @@ def test_tables_are_followed_through_renames(world: World, flavor: str, name: st
     backup = scene.restore()
     scene.write(
         child.format("copy"),
+        "CREATE TRIGGER shop.echo AFTER DELETE ON shop.orders FOR EACH ROW DELETE FROM copy",
         "INSERT INTO shop.copy SELECT * FROM shop.orders",
         "RENAME TABLE shop.orders TO shop.spare, shop.copy TO shop.orders",
+        "DROP TRIGGER IF EXISTS shop.echo",
         "DROP TABLE shop.spare",
         "ALTER TABLE shop.t ADD w INT, RENAME shop.people",
         "RENAME TABLE shop.orders TO shop.purchases",
@@ -185,6 +187,7 @@ def test_tables_are_followed_through_renames(world: World, flavor: str, name: st
     for _ in range(2):
         said = scene.recover(f"{backup} --before {mistake} --only shop.{name}")
         assert f"replace shop.{today} at the source" in said
+        assert "holds exactly" in said
     scene.copy_back(said)
     assert scene.source.value(f"SELECT SUM(id) FROM shop.{today}") == 2
     assert "`customers`" in scene.source.execute(f"SHOW CREATE TABLE shop.{today}")[0][1]
