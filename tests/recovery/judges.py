@@ -38,7 +38,14 @@ def judge(site: Site, operator: Operator, ending: str, words: str) -> None:
     incident = site.incident
     is_for_holes = incident.backup == SNAPSHOT and "has holes" in words
     is_for_settings = incident.is_of_files and "still set up as a replica" in words
-    shows_no_rows = incident.binlog_format != "ROW" and words == f"Warning: {UNCOMPARED}"
+    shows_no_rows = (
+        incident.binlog_format != "ROW"
+        and ending == WARNED
+        and all(
+            each.strip().endswith((UNCOMPARED, "was logged as a statement"))
+            for each in words.split("Warning:")[1:]
+        )
+    )
     if ending == CLEAN or shows_no_rows:
         _compare(site, operator, words)
     elif "from the log" in words and _is_where_it_says(site):

@@ -63,7 +63,7 @@ class TouchedRows:
         """Those that have lost a parent row, directly or by a cascade."""
         self._decoder_of = decoder_of
         self._altered: set[Table] = set()
-        self._is_blind = False
+        self._why_blind = ""
         self._maps: dict[int, tuple[Table, bytes]] = {}
         self._cutter = EventCutter(self._read)
         self._file = sqlite3.connect("")
@@ -112,9 +112,9 @@ class TouchedRows:
 
     def _read_statement(self, statement: Statement) -> None:
         if statement.effect is Effect.WRITES or statement.has_unknown_tables:
-            self._is_blind = True
+            self._why_blind = f"{self._cutter.name} was logged as a statement"
             for table in statement.tables:
-                self.unread.setdefault(table, f"{self._cutter.name} was logged as a statement")
+                self.unread.setdefault(table, self._why_blind)
         elif statement.effect > Effect.ADMINISTERS and "TEMPORARY" not in statement.options:
             is_drop = statement.verb == "DROP" and statement.object in {"TABLE", "DATABASE"}
             removes = is_drop or statement.verb == "TRUNCATE"
@@ -124,7 +124,9 @@ class TouchedRows:
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
         # Rows after a statement of the mistake do not show what was there before the mistake.
-        if self._is_blind or table in self.unread or any(map(table.meets, self._altered)):
+        if self._why_blind:
+            self.unread.setdefault(table, self._why_blind)
+        if table in self.unread or any(map(table.meets, self._altered)):
             return
         try:
             if found := self._decoder_of(self._cutter.name, table, table_map):

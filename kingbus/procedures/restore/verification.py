@@ -167,11 +167,12 @@ class Verification:
             lambda table: scope is None or selection.has(scope.patterns, table),
             has_backup=bool(plan["from"]),
         )
+        if left_out or (following and plan["from"]):
+            self._report("looking up the rows that the mistake touched")
         try:
             # After what is left out, the source's rows differ from the server's on purpose.
             self.warnings += check.of_following(transactions(following), compares_rows=not left_out)
             if left_out:
-                self._report("looking up the rows of what is left out")
                 applied = self._history.received().subtract(given_up_in(plan)).subtract(left_out)
                 applied = applied.subtract(lacking(GtidSet.parse(plan["end"]), applied))
                 self.warnings += check.of_left_out(left_out, applied)
