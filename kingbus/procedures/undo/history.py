@@ -23,11 +23,10 @@ from kingbus.procedures.undo.log.later_ddl import LaterDdl, LoggedDdl
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.search.limits import Code
 from kingbus.search.question import FOUND_MAX, text_for_search, transactions
-from kingbus.statements.statement import DDL, DELETE, Statement, Table
+from kingbus.statements.statement import DDL, DELETE, Table
 from kingbus.texts import plain
 
 Found = Mapping[str, Any]
-Ddl = Sequence[tuple[Found, Statement]]
 
 _CATCH_UP_SECONDS_MAX: Final = 5.0
 _RANGES_AT_ONCE: Final = 600
@@ -211,11 +210,6 @@ class History:
 
     def ddl_among(self, gtids: GtidSet) -> list[Found]:
         return self._search(kind=DDL, gtid=text_for_search(gtids))[0] if gtids else []
-
-    def read_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> Ddl:
-        """Like `logged_ddl`, with each statement's transaction."""
-        hits = {hit["gtid"]: hit for hit in found}
-        return [(hits[each.gtid], each.statement) for each in self.logged_ddl(found, schemas)]
 
     def logged_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> list[LoggedDdl]:
         """Read the whole statements of those transactions that may concern these schemas.

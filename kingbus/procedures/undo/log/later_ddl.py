@@ -28,15 +28,13 @@ class LaterDdl:
     """Takes transactions as `Mistake` does. The methods raise MalformedEventError."""
 
     def __init__(self) -> None:
-        self.statements: dict[str, list[Statement]] = {}
-        """By the GTIDs of their transactions."""
         self.logged: list[LoggedDdl] = []
         self._first = b""
         self._cutter = EventCutter(self._read)
 
     def begin(self, gtid: str, *, has_checksums: bool) -> None:
         self._cutter.name, self._cutter.has_checksums = gtid, has_checksums
-        self.statements[gtid], self._first = [], b""
+        self._first = b""
 
     def take(self, data: bytes) -> None:
         """Take the next bytes of the transaction; they may end anywhere."""
@@ -48,7 +46,6 @@ class LaterDdl:
     def _read(self, event: bytes) -> None:
         self._first = self._first or event
         if event[EVENT_TYPE_AT] in QUERIES and (statement := statement_of(event)).kind == DDL:
-            self.statements[self._cutter.name].append(statement)
             self.logged.append(
                 LoggedDdl(self._cutter.name, self._first, statement, Query.decode(event))
             )
