@@ -108,7 +108,7 @@ def filter_heeds(table: Table, text: str, sql_mode: int) -> bool:
 def recovery_warns(table: Table, event: bytes) -> bool:
     tracer = Tracer()
     tracer.begin(left_out="0-1-1")
-    tracer.take(query(f"TRUNCATE `{table.name}`"))
+    tracer.take(query(f"DROP TABLE `{table.name}`"))
     later = tracer.begin()
     tracer.take(event)
     return bool(later.dependence)
