@@ -411,6 +411,19 @@ def online_schema_changes(shop: Shop) -> None:
         shop.undo(gtid, "--apply")
         assert shop.run("SELECT * FROM o") == before
 
+    logs_cascades = shop.run("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'")
+    consent = "" if logs_cascades else "--accept-cascades"
+    for rule, refused in ("", ""), ("ON DELETE CASCADE", consent):
+        key = f"FOREIGN KEY (`id`) REFERENCES `shop`.`o` (`id`) {rule}"
+        shop.run(f"SET sql_log_bin = 0; CREATE TABLE c (id INT KEY, CONSTRAINT k {key})")
+        gtid = shop.mistake("SET sql_log_bin = 1; DELETE FROM o")
+        shop.run(
+            "CREATE TABLE _o_new LIKE o; RENAME TABLE o TO _o_old, _o_new TO o;"
+            f"ALTER TABLE c DROP FOREIGN KEY `k`, ADD CONSTRAINT `_k` {key}; DROP TABLE _o_old"
+        )
+        shop.undo(gtid, "--apply", refused=refused)
+        shop.run("DROP TABLE c")
+
 
 def triggers_that_write_elsewhere(shop: Shop) -> None:
     shop.run(

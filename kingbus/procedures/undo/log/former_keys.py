@@ -9,19 +9,26 @@ from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import Statement, Table
 
 _RULE: Final = re.compile(r"(?is)\bDELETE\b.*\b(?:CASCADE|SET)\b")
+_REBUILT: Final = re.compile(
+    r"DROP FOREIGN KEY `_*([^`]+)`, ADD CONSTRAINT `_*\1` FOREIGN KEY \([^)]+\)"
+    r" REFERENCES `([^`]+)`\.`([^`]+)`"
+)
+"""How pt-online-schema-change points a child's key at the new table, with the same rules."""
 
 
 def drops_no_cascade(timeline: Timeline, point: int, parents: Collection[Table]) -> bool:
     """Whether the statement at this point cannot have dropped a key that cascaded from these.
 
-    That takes the whole definition of its table, from the CREATE TABLE on.
+    That takes the whole definition of its table, from the CREATE TABLE on, unless it is rebuilt.
     """
     statement = timeline.ddl[point].statement
     if statement.has_unknown_tables or not statement.tables:
         return False
+    names = {name for parent in parents for name in timeline.tables.names(parent)}
+    if _rebuilds_keys(timeline, point):
+        return not _may_cascade(statement, names)
     if timeline.course(statement.tables[0], point).former is None:
         return False
-    names = {name for parent in parents for name in timeline.tables.names(parent)}
     return not any(_may_cascade(each.statement, names) for each in timeline.ddl[:point])
 
 
@@ -45,6 +52,19 @@ def are_added_since(timeline: Timeline, point: int, keys: Sequence[ForeignKey]) 
         )
 
     return len({key.child for key in keys}) == len(keys) and all(map(is_added, keys))
+
+
+def _rebuilds_keys(timeline: Timeline, point: int) -> bool:
+    """Whether the statement only moves keys from a swapped table that still exists to its copy."""
+    text, history = timeline.ddl[point].statement.text, timeline.tables
+    parents = [Table(schema, name) for _, schema, name in _REBUILT.findall(text)]
+
+    def is_just_swapped(parent: Table) -> bool:
+        old = history.name_at(Table(parent.schema, f"_{parent.name}_old"), point, timeline.start)
+        return old == parent
+
+    drops = re.findall(r"(?i)\bDROP\b", text)
+    return 0 < len(parents) == len(drops) and all(map(is_just_swapped, parents))
 
 
 def _may_cascade(statement: Statement, parents: Collection[Table]) -> bool:
