@@ -60,6 +60,8 @@ class ColumnMap:
     """
     suspect: dict[int, str] = field(default_factory=dict)
     """Refusals that replace those warnings, where a statement names what it may have changed."""
+    if_converted: dict[str, str] = field(default_factory=dict)
+    """By today's name, the refusal if rows show that an assumed sign or member has changed."""
     assumed: tuple[str, ...] = ()
     """Warnings that apply whatever the values."""
 
@@ -249,6 +251,7 @@ class _Mapper:
         known = self._course.known.get(column.old.lower())
         text = f"the log does not show how column {now.name} of {self._name} was defined before"
         text += f" {step}; it is assumed that"
+        converted = str(self._refusal(step, f"rows show that column {column.old} was converted"))
         if now.type in LISTS:
             if not has_same_members(logged, now) or (
                 len(column.specs[0][1].members) < len(logged.members)
@@ -257,8 +260,10 @@ class _Mapper:
                 raise self._refusal(step, reason)
             if not logged.members and not known:
                 self._found.assumed += (f"{text} members were only added at the end",)
+                self._found.if_converted[now.name] = converted
         elif then.type in INTEGERS and logged.is_unsigned is None and not known:
             self._found.unsure[at] = f"{text} it was {'unsigned' if now.is_unsigned else 'signed'}"
+            self._found.if_converted[now.name] = converted
         elif now.type in STRINGS and logged.collation is None and not (known and known.charset):
             is_named = any(spec.charset for _, spec in column.specs)
             if not known or is_named or any(it.alteration.charset for it in self._course.steps):

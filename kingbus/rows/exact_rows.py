@@ -60,6 +60,7 @@ class ExactTable:
         """The columns that the table has got since, which are ABSENT in all images."""
         self.assumed = list(mapping.assumed) if mapping else []
         """Warnings; the values that are decoded may add some."""
+        self.if_converted = mapping.if_converted if mapping else {}
         self.dropped = [at for at, place in enumerate(places) if place is None]
         self.has_lost_updates = False
         """Whether an update that was decoded has changed a dropped column."""

@@ -3,6 +3,7 @@
 import heapq
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain, zip_longest
 from operator import itemgetter
 from typing import Final
@@ -29,6 +30,7 @@ from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.new_rows import NewRows
 from kingbus.procedures.undo.log.parent_keys import ParentKeys
 from kingbus.procedures.undo.log.spools import Run, together
+from kingbus.procedures.undo.log.witnesses import Witnesses
 from kingbus.procedures.undo.shapes import Shape
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
@@ -120,6 +122,9 @@ class LoggedTable:
             moves = key_moves(key, mistake, later, decoders)
             moves_rows = bool(key.on_update) and not set(key.columns).isdisjoint(shape.key)
             self.parents.append(ParentKeys(key, places, moves, weights, moves_rows=moves_rows))
+        if first.if_converted and self.key and later.is_whole and shape.table not in later.unread:
+            with suppress(InexactError):  # reading the changes reports it
+                self._check_conversions(ask)
 
     @property
     def unread(self) -> dict[Table, str]:
@@ -262,6 +267,21 @@ class LoggedTable:
             if before[self.places[name]] != after[self.places[name]]:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
         return before, after
+
+    def _check_conversions(self, ask: Ask) -> None:
+        table, refusals = self.shape.table, self._oldest.if_converted
+        columns = [(at, each) for at, each in enumerate(self.columns) if each.name in refusals]
+        witnesses = [Witnesses(each, at, self.key) for at, each in columns]
+        logs = self._mistake.runs(table), self._later.runs(table)
+        events = [chain.from_iterable(map(self._images, together(runs))) for runs in logs]
+        for run, before, after in heapq.merge(*events, key=lambda event: event[0].turn):
+            assumed = self._decoders.of(table, run.table_map, run.point).if_converted
+            for each in witnesses:
+                name = each.column.name
+                each.take(before, after, is_former=assumed.get(name) == refusals[name])
+        for each in witnesses:
+            if each.show_conversion(self.shape, ask):
+                raise RefusedError(refusals[each.column.name])
 
     def _check_sources(self, updates: Sequence[Step], *, lost: bool) -> None:
         """`lost`: they have changed a dropped column."""
