@@ -25,6 +25,7 @@ LAYERS = (  # lowest first
     "raft mysql binlog membership",
     "net security statements",
     "rows",
+    "columns",
     "state storage filtering",
     "config health",
     "transport",
@@ -103,7 +104,7 @@ BOUNDED = {  # docs/decisions/0053-evaluator-and-row-decoder.md
         "sql/select*.py sql/expression*.py sql/evaluation.py sql/conditions.py sql/*functions.py",
     ),
     "the steady path": (1100, "*/steady*.py"),  # docs/decisions/0044-the-steady-path.md
-    "the row decoder": (2750, "rows/*.py"),
+    "the row decoder": (2250, "rows/*.py"),
 }
 
 

@@ -3,8 +3,8 @@
 * Layouts: `layout` (heads and column sizes, for all), `table_maps`, `rows_events`, `json_values`,
   `times`.
 * Counted, for searches: `row_counts`; `image_sizes` measures many rows at once.
-* Matched with the columns of today: `column_map`, with `column_places` and `column_types`.
 * For display (`binlog events --rows`): `decoded_rows`, `row_values`.
 * As exact SQL (`recover undo`): `exact_rows`, which rests on `definitions`, `agreement`,
-  `literals`, `time_literals`, `json_literals`, `widening`, `comparisons`, `sessions` and `errors`.
+  `literals`, `time_literals`, `json_literals`, `column_map`, `comparisons`, `sessions` and
+  `errors`.
 """

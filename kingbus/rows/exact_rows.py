@@ -25,7 +25,6 @@ from kingbus.rows.literals import VALUE_BYTES_MAX, format_of
 from kingbus.rows.rows_events import RowsEvent, decode_rows_event
 from kingbus.rows.sessions import NULL
 from kingbus.rows.table_maps import MappedTable
-from kingbus.rows.widening import widener
 
 ABSENT: Final = ""
 Image = list[str]
@@ -68,11 +67,7 @@ class ExactTable:
         self._unsure = dict(mapping.unsure) if mapping else {}
         self._name = f"{table.schema}.{table.name}"
         self._defined = mapping.then if mapping else defined
-        self._wideners = {
-            at: widener(self._defined[at], defined[place])
-            for place in present
-            if (at := self._sources.get(place)) is not None
-        }
+        self._wideners = mapping.wideners if mapping else {}
         self._formats = list(map(format_of, table.columns, self._defined))
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
 
@@ -220,7 +215,7 @@ class ExactTable:
                 if self._mapping and at in self._mapping.suspect:
                     raise AlteredError(self._mapping.suspect[at])
                 self.assumed.append(self._unsure.pop(at))
-        if widen := self._wideners[at]:
+        if widen := self._wideners.get(at):
             return [each if each == NULL else widen(each) for each in literals]
         return literals
 

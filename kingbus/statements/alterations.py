@@ -53,7 +53,7 @@ class Alteration:
     """A CREATE TABLE adds all of its columns, unless it has a `model` or a query."""
 
     doubt: str = ""
-    """Why rows may not have come through unchanged. New types are judged by `rows.column_map`."""
+    """Why rows may not have come through unchanged. New types are judged by `kingbus.columns`."""
     columns: list[ColumnChange] = field(default_factory=list)
     adds_constraint: bool = False
     """Whether other rows could have made it fail: a unique or foreign key, or a check."""

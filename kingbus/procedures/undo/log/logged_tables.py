@@ -8,6 +8,7 @@ from itertools import chain, zip_longest
 from operator import itemgetter
 from typing import Final
 
+from kingbus.columns.widening import logged_literal
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.log.changes import (
     Change,
@@ -36,7 +37,6 @@ from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import NULL
-from kingbus.rows.widening import logged_literal
 from kingbus.statements.course import lineages
 from kingbus.statements.statement import DELETE, INSERT, Table
 

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from itertools import zip_longest
 from typing import Final
 
+from kingbus.columns.former_types import LISTS
 from kingbus.procedures.undo.log.changes import Image
 from kingbus.procedures.undo.shapes import Shape, in_sql, quoted
-from kingbus.rows.column_types import LISTS
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
 from kingbus.rows.sessions import NULL

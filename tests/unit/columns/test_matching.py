@@ -4,9 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from kingbus.columns.former_types import as_specified
+from kingbus.columns.matching import map_columns
 from kingbus.rows.agreement import BLOBS, LOGGED_AS
-from kingbus.rows.column_map import ColumnMap, map_columns
-from kingbus.rows.column_types import as_specified
+from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError
 from kingbus.rows.table_maps import Column, MappedTable

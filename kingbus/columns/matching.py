@@ -1,0 +1,298 @@
+"""Which column of an earlier row image is which column now, and whether its values are the same.
+
+The evidence is the table map, today's definition, and the statements in the table's history.
+"""
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+from itertools import pairwise, product
+from typing import Final
+
+from kingbus.columns.former_types import (
+    INTEGERS,
+    LISTS,
+    STRINGS,
+    as_logged,
+    as_specified,
+    keeps_members,
+    loss,
+    with_logged_width,
+)
+from kingbus.columns.places import Order, arrangements
+from kingbus.columns.widening import widener
+from kingbus.rows.agreement import LOGGED_AS, check_agreement, difference_of, has_same_members
+from kingbus.rows.column_map import ColumnMap
+from kingbus.rows.definitions import Definition
+from kingbus.rows.errors import AlteredError
+from kingbus.rows.table_maps import Column, MappedTable
+from kingbus.statements.course import Course, Lineage, Step, lineages
+
+_CONDITIONS_MAX: Final = 8
+_GONE: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
+_ZERO_TIME: Final = "'0000-00-00 00:00:00'"
+_IMPLICIT: Final = {
+    **dict.fromkeys((*INTEGERS, "decimal", "float", "double", "bit", "year"), "0"),
+    **dict.fromkeys((*STRINGS, "set"), "''"),
+    "enum": "1",
+    "time": "'00:00:00'",
+    "date": "'0000-00-00'",
+    "datetime": _ZERO_TIME,
+}
+"""What existing rows get in a new NOT NULL column without a default."""
+_DROPS_INDEX: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
+
+
+def map_columns(
+    course: Course, mapped: MappedTable, defined: Sequence[Definition], only: Collection[str] = ()
+) -> ColumnMap:
+    """`mapped` is from the start of the course, and `defined` from its end.
+
+    With `only`, columns of other present names count as dropped, and leave no doubt.
+    Raises AlteredError, or InexactError for a type that is not supported.
+    """
+    if course.doubts:
+        raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
+    return _Mapper(course, mapped, defined, only).run()
+
+
+class _Mapper:
+    def __init__(
+        self,
+        course: Course,
+        mapped: MappedTable,
+        defined: Sequence[Definition],
+        only: Collection[str],
+    ) -> None:
+        self._only = only
+        self._course = course
+        self._mapped = mapped
+        self._defined = defined
+        self._name = f"{mapped.schema}.{mapped.name}"
+        self._places = {it.name.lower(): at for at, it in enumerate(defined) if not it.is_hidden}
+        self._changes_key = any(step.alteration.changes_key for step in course.steps)
+        self._found = ColumnMap(assumed=course.assumed)
+
+    def run(self) -> ColumnMap:
+        found, logged = self._found, self._mapped.columns
+        columns, order = self._only_reading()
+        order += (None,) * (len(logged) - len(order))
+        found.places = tuple(self._places[each.new.lower()] if each else None for each in order)
+        found.then = tuple(self._then(each, at) for at, each in enumerate(order))
+        kept = [at for at, each in enumerate(order) if each]
+        unnamed = [replace(logged[at], is_named=False) for at in kept]
+        check_agreement(replace(self._mapped, columns=unnamed), [found.then[at] for at in kept])
+        for at, place in enumerate(found.places):
+            if place is not None and (widen := widener(found.then[at], self._defined[place])):
+                found.wideners[at] = widen
+        for each in columns:
+            if not each.old and each.new and not self._now(each).is_generated:
+                self._fill(each)
+        return found
+
+    def _matters(self, column: Lineage) -> bool:
+        return column.new.lower() in (self._only or self._places)
+
+    def _now(self, column: Lineage) -> Definition:
+        return self._defined[self._places[column.new.lower()]]
+
+    def _refusal(self, step: Step, reason: str) -> AlteredError:
+        return AlteredError(f"{self._name} {step.doubt(reason)}")
+
+    # -- places -----------------------------------------------------------------------------
+
+    def _only_reading(self) -> tuple[list[Lineage], Order]:
+        readings = {
+            tuple(each and each.new.lower() for each in order): (columns, order)
+            for columns, order in reversed(list(self._by_names()) or list(self._by_types()))
+        }
+        if len(readings) == 1:
+            return readings.popitem()[1]
+        steps = [step for step in self._course.steps if step.alteration.columns]
+        if not steps or not self._places:
+            check_agreement(self._mapped, self._defined)
+            raise AlteredError(f"{self._name} was altered by a statement that is not in the log")
+        for each in lineages(steps):
+            if each.old and each.displaced_by:
+                reason = f"the log does not show where column {each.old} stood"
+                raise self._refusal(each.displaced_by, reason)
+        raise self._refusal(steps[-1], "the log does not show which columns it had before")
+
+    def _by_names(self) -> Iterator[tuple[list[Lineage], Order]]:
+        """From the names in the table map or the CREATE TABLE, if they lead to today's."""
+        logged = [each.name for each in self._mapped.columns if each.is_named]
+        for names in (logged, [each.name for each in self._course.former or ()]):
+            columns = lineages(self._course.steps, names)
+            by_name = {each.old: each for each in columns if each.old}
+            if (
+                [each.new.lower() for each in columns if each.new] == list(self._places)
+                and len(by_name) == len(names) > 0
+                and self._is_width(len(names))
+                and all(self._fits(by_name[name], at) for at, name in enumerate(names))
+            ):
+                yield (
+                    columns,
+                    tuple(by_name[it] if self._matters(by_name[it]) else None for it in names),
+                )
+                return
+
+    def _by_types(self) -> Iterator[tuple[list[Lineage], Order]]:
+        steps = self._course.steps
+        count = sum(each.is_conditional for step in steps for each in step.alteration.columns)
+        for guesses in product((True, False), repeat=count) if count <= _CONDITIONS_MAX else ():
+            changed = lineages(steps, guesses=guesses)
+            by_name = {each.new.lower(): each for each in changed if each.new}
+            columns = [by_name.pop(name, Lineage(name, name)) for name in self._places]
+            columns += [each for each in changed if not each.new]
+            old = [each for each in columns if each.old]
+            is_distinct = len({each.old.lower() for each in old}) == len(old)
+            if not by_name and is_distinct and self._is_width(len(old)) and _are_last(columns):
+                yield from ((columns, order) for order in self._orders(old))
+
+    def _orders(self, old: Sequence[Lineage]) -> list[Order]:
+        """Without dropped columns, any order but the one by kinds needs two that traded types."""
+        orders = arrangements(old, self._fits, self._matters)
+        if len(orders) < 2 or not all(each.new for each in old):
+            return orders
+        names = ", ".join(each.new for each in old if each.specs)
+        self._found.assumed += (f"it is assumed that {names} of {self._name} did not trade types",)
+        return arrangements(old, self._keeps_kind) or orders
+
+    def _keeps_kind(self, column: Lineage, at: int) -> bool:
+        now = self._now(column)
+        types = {as_logged(self._mapped.columns[at], now).type, now.type}
+        is_alike = len(types) == 1 or types <= STRINGS or types <= set(INTEGERS)
+        return is_alike and self._fits(column, at)
+
+    def _is_width(self, count: int) -> bool:
+        """Whether the logged columns beyond so many can be hidden ones, which serve indexes."""
+        extra, steps = len(self._mapped.columns) - count, self._course.steps
+        hidden = len(self._defined) - len(self._places)
+        if extra > hidden:
+            return any(_DROPS_INDEX.search(step.statement.text) for step in steps)
+        return extra in {0, hidden} or (extra > 0 and bool(steps))
+
+    def _fits(self, column: Lineage, at: int) -> bool:
+        logged = self._mapped.columns[at]
+        if logged.is_named:
+            return logged.name.lower() == column.old.lower()
+        if column.specs or not column.new:
+            return True  # it may have had any type
+        now = self._unchanged(column, logged)
+        return now.type not in LOGGED_AS or not difference_of(logged, now)
+
+    def _unchanged(self, column: Lineage, logged: Column) -> Definition:
+        now = self._now(column)  # a new primary key makes its columns NOT NULL
+        return replace(now, is_nullable=logged.is_nullable) if self._changes_key else now
+
+    # -- values -----------------------------------------------------------------------------
+
+    def _then(self, column: Lineage | None, at: int) -> Definition:
+        logged = self._mapped.columns[at]
+        if column is None:
+            return replace(as_logged(logged, _GONE), name=logged.name, charset="binary")
+        if not column.specs:
+            return self._unchanged(column, logged)
+        like = now = self._now(column)
+        if known := self._course.known.get(column.old.lower()):
+            like = as_specified(known, now)
+            if logged.collation is not None:
+                like = replace(like, charset=now.charset)
+            elif like.type in {"char", "varchar"} and not known.charset:
+                like = with_logged_width(like, logged)
+            if like.type == now.type and now.type not in {*INTEGERS, "decimal", "float", "double"}:
+                like = replace(like, declared=now.declared)
+        then = as_logged(logged, like)
+        if not now.is_generated:
+            for step, reason in self._losses(column, then):
+                raise self._refusal(step, f"column {column.old} {reason}")
+            self._check_unlogged(column, then, at)
+        return then
+
+    def _losses(self, column: Lineage, then: Definition) -> Iterator[tuple[Step, str]]:
+        now = self._now(column)
+        for step, spec in column.specs:
+            new = now if spec is column.specs[-1][1] else as_specified(spec, now)
+            if spec.is_generated:
+                yield step, "was generated for a time"
+            elif spec.is_numbered and (then.is_nullable or not column.old):
+                yield step, "was numbered by AUTO_INCREMENT"
+            elif reason := loss(then, new):
+                yield step, reason
+        known = self._course.known.get(column.old.lower())
+        specs = [(column.specs[0][0], known), *column.specs] if known else column.specs
+        for (_, old), (step, spec) in pairwise(specs):
+            if not keeps_members(old.members, spec.members):
+                yield step, "had its members removed, renamed or reordered"
+
+    def _check_unlogged(self, column: Lineage, then: Definition, at: int) -> None:
+        """Judge what only the optional metadata of a table map has: members, sign and charset."""
+        logged, now, step = self._mapped.columns[at], self._now(column), column.specs[0][0]
+        known = self._course.known.get(column.old.lower())
+        text = f"the log does not show how column {now.name} of {self._name} was defined before"
+        text += f" {step}; it is assumed that"
+        converted = str(self._refusal(step, f"rows show that column {column.old} was converted"))
+        if now.type in LISTS:
+            if not has_same_members(logged, now) or (
+                len(column.specs[0][1].members) < len(logged.members)
+            ):
+                reason = f"column {column.old} had its members removed, renamed or reordered"
+                raise self._refusal(step, reason)
+            if not logged.members and not known:
+                self._found.assumed += (f"{text} members were only added at the end",)
+                self._found.if_converted[now.name] = converted
+        elif then.type in INTEGERS and logged.is_unsigned is None and not known:
+            self._found.unsure[at] = f"{text} it was {'unsigned' if now.is_unsigned else 'signed'}"
+            self._found.if_converted[now.name] = converted
+        elif now.type in STRINGS and logged.collation is None and not (known and known.charset):
+            is_named = any(spec.charset for _, spec in column.specs)
+            if not known or is_named or any(it.alteration.charset for it in self._course.steps):
+                self._found.unsure[at] = f"{text} its character set was {now.charset}"
+        for step, spec in column.specs if at in self._found.unsure else ():
+            # The server itself refuses bytes of another character set as UTF-8.
+            if spec.is_unsigned or (spec.charset and not spec.charset.startswith("utf8")):
+                what = "sign" if spec.is_unsigned else "character set"
+                reason = f"the log does not show the former {what} of column {column.old}"
+                self._found.suspect[at] = str(self._refusal(step, reason))
+
+    def _fill(self, column: Lineage) -> None:
+        """Note what existing rows got in an added column: its default at that time."""
+        now, (step, spec) = self._now(column), column.specs[0]
+        value, is_modified = spec.default, len(column.specs) > 1
+        if value == "":
+            is_required = spec.is_nullable is False or not (is_modified or now.is_nullable)
+            value = _IMPLICIT.get(spec.type) if is_required else "NULL"
+            if spec.type == "timestamp" and is_modified and not spec.is_nullable:
+                value = None  # it depends on explicit_defaults_for_timestamp
+        reason = ""
+        if value is None:
+            reason = "was filled with values that are not in the log"
+        elif spec.type == "timestamp" and value not in {"NULL", "0", _ZERO_TIME}:
+            reason = "has a default that depends on the session's time zone"
+        elif value == "NULL" and not now.is_nullable:
+            reason, step = "held NULL, which it no longer allows", column.specs[-1][0]
+        elif is_modified and _is_rounded(value, as_specified(spec, now), now):
+            reason = "has a default that its former type may have rounded"
+        then = as_specified(spec, now) if is_modified else now
+        if value != "NULL" or any(it.is_generated or it.is_numbered for _, it in column.specs):
+            step, reason = next(self._losses(column, then), (step, reason))
+        if reason or value is None:
+            self._found.unknown[now.name] = str(self._refusal(step, f"column {now.name} {reason}"))
+        else:
+            self._found.added[now.name] = value
+
+
+def _are_last(columns: Sequence[Lineage]) -> bool:
+    """Whether the columns that were added at the end come after those that have not moved."""
+    are_added = [not each.old for each in columns if not each.displaced_by]
+    return are_added == sorted(are_added)
+
+
+def _is_rounded(value: str, then: Definition, now: Definition) -> bool:
+    """Whether a constant may give another value in today's type than it gave in the former."""
+    if then.type in STRINGS | LISTS:
+        return then.type != now.type and (then.type == "binary" or value.endswith((" '", "20'")))
+    digits = len(value.partition(".")[2].rstrip("0'"))
+    if then.type == "float":
+        return now.type != "float" and value.strip("'") not in {"NULL", "0", "1"}
+    return then.type != "double" and digits > (then.precision if then.scale is None else then.scale)
