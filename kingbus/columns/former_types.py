@@ -13,6 +13,7 @@ from kingbus.rows.table_maps import VARCHAR_COMPRESSED, Column
 from kingbus.statements.column_specs import ColumnSpec
 
 INTEGERS: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
+INTEGER_BITS: Final = dict(zip(INTEGERS, (8, 16, 24, 32, 64), strict=True))
 STRINGS: Final = frozenset({"char", "binary", "varchar", "varbinary", *BLOBS})
 LISTS: Final = frozenset({"enum", "set"})
 
@@ -25,7 +26,6 @@ _CHAR_BYTES: Final = {
 }
 _UTF8MB3: Final = frozenset({"utf8", "utf8mb3"})
 _FLOAT_BITS: Final = 24
-_INTEGER_BITS: Final = (8, 16, 24, 32, 64)
 _WIDER: Final = frozenset({("float", "double"), ("date", "datetime")})
 
 
@@ -95,8 +95,17 @@ def as_specified(spec: ColumnSpec, now: Definition) -> Definition:
 
 def with_logged_width(specified: Definition, column: Column) -> Definition:
     """Correct the assumed character set of a CHAR or VARCHAR by its logged size in bytes."""
-    is_alike = as_logged(column, specified).octets == specified.octets
+    octets = as_logged(column, specified).octets
+    if specified.charset == "utf8mb4" and 4 * octets == 3 * specified.octets:
+        return replace(specified, charset="utf8mb3")
+    is_alike = octets == specified.octets
     return specified if is_alike else replace(specified, charset="unknown")
+
+
+def is_same_length(then: Definition, now: Definition) -> bool:
+    """Whether a CHAR or VARCHAR may have grown in bytes only because its characters have."""
+    width = _CHAR_BYTES.get(now.charset, 1)
+    return any(then.octets * width == now.octets * former for former in range(1, width))
 
 
 def loss(old: Definition, new: Definition) -> str:
@@ -111,7 +120,7 @@ def loss(old: Definition, new: Definition) -> str:
             return "was made signed"
         fits = growth >= 0
     elif old.type in INTEGERS and new.type == "decimal":
-        largest = 2 ** (_INTEGER_BITS[INTEGERS.index(old.type)] - (not old.is_unsigned))
+        largest = 2 ** (INTEGER_BITS[old.type] - (not old.is_unsigned))
         fits = new.precision - (new.scale or 0) >= len(str(largest))
     elif old.type != new.type and (old.type, new.type) not in _WIDER:
         return f"was converted from {old.type} to {new.type}"

@@ -15,6 +15,7 @@ from kingbus.columns.former_types import (
     STRINGS,
     as_logged,
     as_specified,
+    is_same_length,
     keeps_members,
     loss,
     with_logged_width,
@@ -22,10 +23,11 @@ from kingbus.columns.former_types import (
 from kingbus.columns.places import Order, arrangements
 from kingbus.columns.widening import widener
 from kingbus.rows.agreement import LOGGED_AS, check_agreement, difference_of, has_same_members
-from kingbus.rows.column_map import ColumnMap
+from kingbus.rows.column_map import Assumption, ColumnMap
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError
 from kingbus.rows.table_maps import Column, MappedTable
+from kingbus.statements.column_specs import ColumnSpec
 from kingbus.statements.course import Course, Lineage, Step, lineages
 
 _CONDITIONS_MAX: Final = 8
@@ -71,6 +73,7 @@ class _Mapper:
         self._name = f"{mapped.schema}.{mapped.name}"
         self._places = {it.name.lower(): at for at, it in enumerate(defined) if not it.is_hidden}
         self._changes_key = any(step.alteration.changes_key for step in course.steps)
+        self._conversions = [step for step in course.steps if step.alteration.converts]
         self._found = ColumnMap(assumed=course.assumed)
 
     def run(self) -> ColumnMap:
@@ -179,7 +182,12 @@ class _Mapper:
         if column.specs or not column.new:
             return True  # it may have had any type
         now = self._unchanged(column, logged)
+        if self._is_converted(now):
+            return logged.type in LOGGED_AS[now.type]
         return now.type not in LOGGED_AS or not difference_of(logged, now)
+
+    def _is_converted(self, now: Definition) -> bool:
+        return bool(self._conversions) and now.charset != "binary"
 
     def _unchanged(self, column: Lineage, logged: Column) -> Definition:
         now = self._now(column)  # a new primary key makes its columns NOT NULL
@@ -191,9 +199,17 @@ class _Mapper:
         logged = self._mapped.columns[at]
         if column is None:
             return replace(as_logged(logged, _GONE), name=logged.name, charset="binary")
+        like = now = self._now(column)
+        is_redefined = bool(column.specs)
+        if self._is_converted(now):
+            if now.type in STRINGS:
+                spec = ColumnSpec(name=now.name, type=now.type, charset="utf8mb4")
+                if all(step.point < self._conversions[-1].point for step, _ in column.specs):
+                    column.specs.append((self._conversions[-1], spec))
+            elif not is_redefined:
+                return as_logged(logged, now)  # members keep their numbers
         if not column.specs:
             return self._unchanged(column, logged)
-        like = now = self._now(column)
         if known := self._course.known.get(column.old.lower()):
             like = as_specified(known, now)
             if logged.collation is not None:
@@ -202,6 +218,10 @@ class _Mapper:
                 like = with_logged_width(like, logged)
             if like.type == now.type and now.type not in {*INTEGERS, "decimal", "float", "double"}:
                 like = replace(like, declared=now.declared)
+        elif logged.collation is None and now.type in {"char", "varchar"}:
+            resized = with_logged_width(now, logged)
+            if not is_redefined or (resized.charset == "utf8mb3" and self._names_charset(column)):
+                like = resized
         then = as_logged(logged, like)
         if not now.is_generated:
             for step, reason in self._losses(column, then):
@@ -227,33 +247,51 @@ class _Mapper:
 
     def _check_unlogged(self, column: Lineage, then: Definition, at: int) -> None:
         """Judge what only the optional metadata of a table map has: members, sign and charset."""
-        logged, now, step = self._mapped.columns[at], self._now(column), column.specs[0][0]
+        logged, now = self._mapped.columns[at], self._now(column)
         known = self._course.known.get(column.old.lower())
-        text = f"the log does not show how column {now.name} of {self._name} was defined before"
-        text += f" {step}; it is assumed that"
-        converted = str(self._refusal(step, f"rows show that column {column.old} was converted"))
+        steps = [column.specs[0][0]]  # later signs and members are compared with this one's
+        is_likely = bool(difference_of(replace(logged, is_named=False), now))
+        is_likely |= column.old.lower() != column.new.lower() or bool(column.displaced_by)
         if now.type in LISTS:
             if not has_same_members(logged, now) or (
                 len(column.specs[0][1].members) < len(logged.members)
             ):
                 reason = f"column {column.old} had its members removed, renamed or reordered"
-                raise self._refusal(step, reason)
-            if not logged.members and not known:
-                self._found.assumed += (f"{text} members were only added at the end",)
-                self._found.if_converted[now.name] = converted
-        elif then.type in INTEGERS and logged.is_unsigned is None and not known:
-            self._found.unsure[at] = f"{text} it was {'unsigned' if now.is_unsigned else 'signed'}"
-            self._found.if_converted[now.name] = converted
-        elif now.type in STRINGS and logged.collation is None and not (known and known.charset):
-            is_named = any(spec.charset for _, spec in column.specs)
-            if not known or is_named or any(it.alteration.charset for it in self._course.steps):
-                self._found.unsure[at] = f"{text} its character set was {now.charset}"
-        for step, spec in column.specs if at in self._found.unsure else ():
-            # The server itself refuses bytes of another character set as UTF-8.
-            if spec.is_unsigned or (spec.charset and not spec.charset.startswith("utf8")):
-                what = "sign" if spec.is_unsigned else "character set"
-                reason = f"the log does not show the former {what} of column {column.old}"
-                self._found.suspect[at] = str(self._refusal(step, reason))
+                raise self._refusal(steps[0], reason)
+            what, is_known, is_likely = "members", bool(logged.members or known), False
+        elif then.type in INTEGERS:
+            what, is_known = "sign", logged.is_unsigned is not None or bool(known)
+        elif now.type in STRINGS and now.charset != "binary":
+            is_named = self._names_charset(column)
+            what, is_known = "character set", logged.collation is not None
+            is_known |= bool(known and (known.charset or not is_named))
+            is_likely = not is_named or self._was_likely_utf8(then, now, is_changed=is_likely)
+            steps = [step for step, _ in column.specs] + self._conversions
+            steps.sort(key=lambda step: step.point)
+        else:
+            return
+        steps = [step for step in steps if not step.alteration.is_in_place]
+        if steps and not is_known:
+            reason = f"the log does not show the former {what} of column {column.old}"
+            refusal = str(self._refusal(steps[0], reason))
+            self._found.assumptions.append(
+                Assumption(then=then, step=steps[0], refusal=refusal, is_likely=is_likely)
+            )
+
+    def _was_likely_utf8(self, then: Definition, now: Definition, *, is_changed: bool) -> bool:
+        """Valid UTF-8 does not settle it, since applications also store that in latin1 columns."""
+        if not now.charset.startswith("utf8"):
+            return False
+        if then.type in {"char", "varchar"}:
+            return then.charset != now.charset or not is_same_length(then, now)
+        if not self._conversions:
+            return is_changed
+        # TEXT shows no width, but CONVERT TO is refused for a VARCHAR beside it that was not UTF-8.
+        return any(each.type in LOGGED_AS["varchar"] for each in self._mapped.columns)
+
+    def _names_charset(self, column: Lineage) -> bool:
+        of_table = any(step.alteration.charset for step in self._course.steps)
+        return of_table or any(spec.charset for _, spec in column.specs)
 
     def _fill(self, column: Lineage) -> None:
         """Note what existing rows got in an added column: its default at that time."""

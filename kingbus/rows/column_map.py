@@ -4,6 +4,19 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from kingbus.rows.definitions import Definition
+from kingbus.statements.course import Step
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Assumption:
+    """A column is decoded with today's sign, character set or members, for lack of the former."""
+
+    then: Definition
+    step: Step
+    """The first statement that may have changed them."""
+    refusal: str
+    is_likely: bool
+    """Whether the statement evidently had another purpose, such as to widen the column."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -20,14 +33,6 @@ class ColumnMap:
     """The constant that existing rows got in each added column that is not generated."""
     unknown: dict[str, str] = field(default_factory=dict)
     """For the other added columns, why their values cannot be told."""
-    unsure: dict[int, str] = field(default_factory=dict)
-    """Warnings for logged columns whose former sign or character set is assumed.
-
-    They do not apply to integers without the highest bit, nor to ASCII text.
-    """
-    suspect: dict[int, str] = field(default_factory=dict)
-    """Refusals that replace those warnings, where a statement names what it may have changed."""
-    if_converted: dict[str, str] = field(default_factory=dict)
-    """By today's name, the refusal if rows show that an assumed sign or member has changed."""
+    assumptions: list[Assumption] = field(default_factory=list)
     assumed: tuple[str, ...] = ()
     """Warnings that apply whatever the values."""

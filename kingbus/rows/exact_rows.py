@@ -57,14 +57,12 @@ class ExactTable:
         self._sources = {place: at for at, place in enumerate(places) if place in present}
         self.added = set(present).difference(self._sources)
         """The columns that the table has got since, which are ABSENT in all images."""
-        self.assumed = list(mapping.assumed) if mapping else []
-        """Warnings; the values that are decoded may add some."""
-        self.if_converted = mapping.if_converted if mapping else {}
+        self.assumed = mapping.assumed if mapping else ()
+        self.assumptions = mapping.assumptions if mapping else []
         self.dropped = [at for at, place in enumerate(places) if place is None]
         self.has_lost_updates = False
         """Whether an update that was decoded has changed a dropped column."""
         self._mapping = mapping
-        self._unsure = dict(mapping.unsure) if mapping else {}
         self._name = f"{table.schema}.{table.name}"
         self._defined = mapping.then if mapping else defined
         self._wideners = mapping.wideners if mapping else {}
@@ -208,13 +206,6 @@ class ExactTable:
             literals = self._formats[at].write_all(values)
         except InexactError as error:
             raise self._inexact(at, str(error)) from error
-        if at in self._unsure:
-            # Without a high bit, a value is the same for either sign and in any character set.
-            part = slice(None) if self._formats[at].prefix else slice(-1, None)
-            if not all(raw[part].isascii() for raw in values if raw):
-                if self._mapping and at in self._mapping.suspect:
-                    raise AlteredError(self._mapping.suspect[at])
-                self.assumed.append(self._unsure.pop(at))
         if widen := self._wideners.get(at):
             return [each if each == NULL else widen(each) for each in literals]
         return literals

@@ -63,6 +63,10 @@ class Alteration:
     """It gives partitions other lists, which drops the rows that fit none."""
     charset: str = ""
     """The table's new default."""
+    converts: bool = False
+    """CONVERT TO. It leaves a doubt unless it names utf8mb4, which may only widen columns."""
+    is_in_place: bool = False
+    """Its ALGORITHM forbids a copy, so no stored value has changed."""
     model: Table | None = None
     """The table after LIKE."""
 
@@ -157,7 +161,9 @@ class _Clauses:
             reader.condition()
             self._defaults.add(reader.identifier().lower())
         elif reader.take_all("CONVERT", "TO"):
-            found.doubt = _CONVERTS
+            self._options()
+            found.converts = found.adds_constraint = True  # keys may collide in the new collation
+            found.doubt = found.doubt if found.charset == "utf8mb4" else _CONVERTS
         elif reader.take("ORDER"):
             reader.finish()
         elif not reader.take("RENAME"):
@@ -182,6 +188,9 @@ class _Clauses:
                 engine = reader.text(reader.index - 1, reader.index).strip(b"`'\"")
                 if engine.upper() not in _ENGINES:
                     found.doubt = "the new engine may not keep rows"
+            elif key == "ALGORITHM":
+                reader.take("=")
+                found.is_in_place = reader.key() in {"INSTANT", "INPLACE", "NOCOPY"}
             elif key in {"VERSIONING", "UNION", "SEQUENCE"}:
                 found.doubt = f"{key} may change rows"
 

@@ -102,8 +102,15 @@ def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
     charsets, charset = {}, ""
     for step in steps:
         charset = charsets[step.point] = step.alteration.charset or charset
+    converted = max((step.point for step in steps if step.alteration.converts), default=-1)
     return [
-        replace(spec, name=column.new, charset=spec.charset or charsets[step.point])
+        replace(
+            spec,
+            name=column.new,
+            charset=charsets[converted]
+            if step.point <= converted and spec.charset != "binary"
+            else spec.charset or charsets[step.point],
+        )
         for column in lineages(steps, () if is_whole else None)
         for step, spec in column.specs[-1:]
         if column.new
@@ -132,7 +139,7 @@ class Course:
 
     @property
     def changes_columns(self) -> bool:
-        return any(step.alteration.columns for step in self.steps)
+        return any(step.alteration.columns or step.alteration.converts for step in self.steps)
 
     @property
     def keeps_places(self) -> bool:

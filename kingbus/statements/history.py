@@ -258,6 +258,7 @@ class TableHistory:
             lacks_copy |= rival.created is None
             assumed.append(f"{table} is now {life.name_at(until)}; {step} gave its name to another")
         hides = any(it.old and (it.specs or it.displaced_by) for it in lineages(steps))
+        hides |= any(each.alteration.converts for each in steps)
         return Course(
             table=life.name_at(until),
             names=tuple(dict.fromkeys(filter(None, names))),

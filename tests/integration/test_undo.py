@@ -648,10 +648,7 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
         ("ADD FOREIGN KEY (p) REFERENCES t (id)", "row that is gone"),
         ("MODIFY at TIMESTAMP NOT NULL", "no longer allows"),
         ("MODIFY p TINYINT", "column p was narrowed"),
-        (
-            "ADD q INT; INSERT o (id, p) VALUES (3, 3); UPDATE o SET q = p; ALTER TABLE o DROP p",
-            "filled from p",
-        ),
+        ("ADD q INT; UPDATE o SET q = p; ALTER TABLE o DROP p", "filled from p"),
     ):
         gtid = shop.mistake(
             "DROP TABLE IF EXISTS o; CREATE TABLE o (id INT KEY, u INT, p INT, at TIMESTAMP NULL);"
@@ -662,6 +659,29 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
     gtid = shop.mistake("UPDATE o SET u = 0")
     shop.run("ALTER TABLE o ADD w INT AS (u + 1) STORED; ALTER TABLE o MODIFY w INT")
     shop.undo(gtid, "--apply", refused="w was computed from u")
+
+
+def columns_older_than_the_log(shop: Shop) -> None:
+    longer, reordered = "MODIFY e ENUM('a', 'b', 'c')", "MODIFY e ENUM('b', 'a')"
+    shop.run("GRANT PROCESS ON *.* TO dba")
+    cases = (
+        ("FALSE", f"{longer}; UPDATE {{0}} SET n = 2", ""),
+        ("FALSE", reordered, "former members of column e"),
+        ("TRUE", f"{longer}, CONVERT TO CHARACTER SET utf8mb4, MODIFY i BIGINT", ""),
+        ("TRUE", reordered, "column e was converted"),
+    )
+    for number, (witnesses, migration, reason) in enumerate(cases):
+        name = f"old{number}"
+        gtid = shop.mistake(
+            f"SET sql_log_bin = 0; CREATE TABLE {name} (id INT KEY, e ENUM('a', 'b'), i INT,"
+            f" v VARCHAR(9), n INT) CHARSET utf8mb3; CREATE TABLE newer{number} (id INT KEY);"
+            f"INSERT {name} SELECT id, 'b', -2e9, 'é', 0 FROM t; SET sql_log_bin = 1;"
+            f"UPDATE {name} SET n = 1 WHERE {witnesses}; DELETE FROM {name} WHERE id = 2"
+        )
+        shop.run(f"ALTER TABLE {name} {migration.format(name)}")
+        shop.undo(gtid, "--apply", refused=reason)
+        assert shop.run(f"SELECT COUNT(*) FROM {name} GROUP BY e, i, v") == [(2 if reason else 3,)]
+    shop.run("REVOKE PROCESS ON *.* FROM dba")
 
 
 def foreign_keys_that_were_not_in_force(shop: Shop) -> None:
@@ -803,6 +823,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             migrations_within_a_job,
             foreign_keys_that_were_not_in_force,
             migrations_that_rows_do_not_fit,
+            columns_older_than_the_log,
             wrong_rows_that_have_got_children,
             refusals,
             unlogged_ddl,

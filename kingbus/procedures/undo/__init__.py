@@ -6,6 +6,7 @@
 | `log/` | what the log says was done to the rows |
 | `shapes` | the server's tables |
 | `migrations` | the DDL that has changed them since |
+| `conversions`, `rebuilds`, `witnesses` | whether it has changed stored values |
 | `triggers` | the order that their triggers call for, and what these write |
 | `shadow_tables` | the copies that online schema changes make of them |
 | `rights` | the privileges that it needs |

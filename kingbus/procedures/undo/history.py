@@ -33,6 +33,8 @@ _RANGES_AT_ONCE: Final = 600
 """Their text must fit into a URL."""
 _SET_CHARS_MAX: Final = 8000
 _NAMES_BYTES_MAX: Final = 2000
+_EARLIER_TRANSACTIONS: Final = 5000
+_EARLIER_BYTES_MAX: Final = 4 << 20
 
 
 class Reader(Protocol):
@@ -167,6 +169,21 @@ class History:
             table=name, kind=DELETE, gtid=text, limit=min(len(own) + 1, FOUND_MAX)
         )
         return next((hit["gtid"] for hit in found if is_among(hit, later)), "")
+
+    def last_changes(self, table: Table, first: Found) -> list[Found]:
+        """A table's last row changes before a transaction, with no DDL or gap after them."""
+        uuid, tag, number, _ = next(transactions(first["gtid"]).runs())
+        recent = GtidSet()
+        recent.add(uuid, tag, max(1, number - _EARLIER_TRANSACTIONS), number)
+        name = pattern_for(table.schema, table.name)
+        found, last = self._search(table=name, gtid=text_for_search(recent), limit=FOUND_MAX)
+        has_gap, room, kept = Code.GAP in codes_of_search(last), _EARLIER_BYTES_MAX, deque[Found]()
+        for hit in () if last["is_cut"] else reversed(found[:-1]):
+            room -= hit["size"]
+            if room < 0 or hit["kind"] == DDL or (has_gap and hit["file"] != first["file"]):
+                break
+            kept.appendleft(hit)
+        return list(kept)
 
     def _later(self, first: Found, executed: GtidSet) -> GtidSet:
         """Those that may have come after a transaction."""

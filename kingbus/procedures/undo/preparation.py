@@ -10,6 +10,7 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.progress import Update, phase
 from kingbus.procedures.undo import hazards, rights, triggers
 from kingbus.procedures.undo.checks import Checks
+from kingbus.procedures.undo.conversions import Conversions
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.history import (
     Found,
@@ -107,7 +108,10 @@ class Preparation:
             if self._is_newer(table, max(known)):
                 stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
                 self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
-        self._add_tables(catalogue, shapes, mistake, later)
+        decoders = self._add_tables(catalogue, shapes, mistake, later)
+        for shape in shapes:
+            conversions = Conversions(session, shape, mistake, later, decoders)
+            report.warnings += conversions.check(history, selected[0])
 
     def prepare_last(self, mistake: Mistake) -> None:
         """Take the server's last transactions, which only its own binary log has."""
@@ -121,7 +125,7 @@ class Preparation:
 
     def _add_tables(
         self, catalogue: Catalogue, shapes: Sequence[Shape], mistake: Mistake, later: LaterLog
-    ) -> None:
+    ) -> Decoders:
         session, report = self._session, self._report
         self._plan.catalogue = catalogue
         decoders = Decoders(
@@ -140,6 +144,7 @@ class Preparation:
             report.warnings.append(
                 "foreign keys of tables that this user cannot see are not checked"
             )
+        return decoders
 
     def _check_courses(self, mistake: Mistake) -> None:
         """Refuse tables whose later DDL leaves a doubt by its text alone."""

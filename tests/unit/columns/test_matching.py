@@ -93,10 +93,11 @@ def test_doubts_name_the_column(script: str, reason: str) -> None:
 def test_what_the_log_does_not_show_is_named() -> None:
     script = "MODIFY a BIGINT, MODIFY v TEXT, MODIFY e ENUM('x','y','z')"
     blind, informed = mapped(script), mapped(script, has_create=True)
-    assert (set(blind.unsure), len(blind.assumed)) == ({0, 2}, 1)
-    assert (informed.unsure, informed.assumed) == ({}, ())
-    assert not blind.suspect
-    assert set(mapped("MODIFY a INT UNSIGNED, MODIFY v TEXT CHARSET latin1").suspect) == {0, 2}
+    likely = {each.then.name: each.is_likely for each in blind.assumptions}
+    assert likely == {"a": True, "v": True, "e": False}
+    assert not informed.assumptions and not mapped(f"{script}, ALGORITHM=INPLACE").assumptions
+    suspect = mapped("MODIFY a INT UNSIGNED, MODIFY v TEXT CHARSET latin1")
+    assert [each.is_likely for each in suspect.assumptions] == [False, False]
 
 
 def test_an_added_column_holds_its_first_default() -> None:

@@ -8,7 +8,6 @@
 | `copied_values`, `former_keys` | what it has computed from the rows, and done to foreign keys |
 | `event_cutter`, `spools` | their bytes as events, and their row events in a file |
 | `decoders`, `logged_tables`, `changes` | the rows of one table, and the net change of each |
-| `witnesses` | the rows that show whether a column was converted |
 | `new_rows` | the rows that others have inserted into it since |
 | `parent_keys`, `key_moves`, `key_weights` | rows whose former parent has lost its key |
 """

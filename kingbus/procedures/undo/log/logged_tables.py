@@ -3,7 +3,6 @@
 import heapq
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from itertools import chain, zip_longest
 from operator import itemgetter
 from typing import Final
@@ -22,7 +21,7 @@ from kingbus.procedures.undo.log.changes import (
     filled,
     keyless_changes,
 )
-from kingbus.procedures.undo.log.copied_values import computed_from
+from kingbus.procedures.undo.log.copied_values import computed_from, last_added
 from kingbus.procedures.undo.log.decoders import Decoders
 from kingbus.procedures.undo.log.key_moves import key_moves
 from kingbus.procedures.undo.log.key_weights import KeyWeights
@@ -31,7 +30,6 @@ from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.log.new_rows import NewRows
 from kingbus.procedures.undo.log.parent_keys import ParentKeys
 from kingbus.procedures.undo.log.spools import Run, together
-from kingbus.procedures.undo.log.witnesses import Witnesses
 from kingbus.procedures.undo.shapes import Shape
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
@@ -103,6 +101,13 @@ class LoggedTable:
         """Whether the mistake has destroyed values in dropped columns."""
         names = [self.columns[at].name.lower() for at in stored]
         self._sources = dict(computed_from(self._course, names))
+        recent = last_added(self._course, mistake.timeline, oldest.point) if self._dropped else ()
+        self._new = [
+            at
+            for at, name in zip(stored, names, strict=True)
+            if (self._kept[at] in first.added or name in recent) and not _is_clock(self.columns[at])
+        ]
+        """The columns that may have taken the place of dropped ones."""
         self.named = self.key or stored[:_NAMED_COLUMNS]
         """The columns by which a report names a row."""
         self.new_rows = NewRows(self.key, self.named, limit)
@@ -122,9 +127,6 @@ class LoggedTable:
             moves = key_moves(key, mistake, later, decoders)
             moves_rows = bool(key.on_update) and not set(key.columns).isdisjoint(shape.key)
             self.parents.append(ParentKeys(key, places, moves, weights, moves_rows=moves_rows))
-        if first.if_converted and self.key and later.is_whole and shape.table not in later.unread:
-            with suppress(InexactError):  # reading the changes reports it
-                self._check_conversions(ask)
 
     @property
     def unread(self) -> dict[Table, str]:
@@ -268,21 +270,6 @@ class LoggedTable:
                 self.updated[name] = self.updated.get(name) or after[self.places[name]] == NULL
         return before, after
 
-    def _check_conversions(self, ask: Ask) -> None:
-        table, refusals = self.shape.table, self._oldest.if_converted
-        columns = [(at, each) for at, each in enumerate(self.columns) if each.name in refusals]
-        witnesses = [Witnesses(each, at, self.key) for at, each in columns]
-        logs = self._mistake.runs(table), self._later.runs(table)
-        events = [chain.from_iterable(map(self._images, together(runs))) for runs in logs]
-        for run, before, after in heapq.merge(*events, key=lambda event: event[0].turn):
-            assumed = self._decoders.of(table, run.table_map, run.point).if_converted
-            for each in witnesses:
-                name = each.column.name
-                each.take(before, after, is_former=assumed.get(name) == refusals[name])
-        for each in witnesses:
-            if each.show_conversion(self.shape, ask):
-                raise RefusedError(refusals[each.column.name])
-
     def _check_sources(self, updates: Sequence[Step], *, lost: bool) -> None:
         """`lost`: they have changed a dropped column."""
         for name, doubt in self._sources.items():
@@ -291,14 +278,16 @@ class LoggedTable:
                 raise RefusedError(f"{self.shape.table} {doubt}")
 
     def _check_backfill(self, run: Run, before: list[Image], after: list[Image]) -> None:
-        """Filling a new column in bulk and then dropping an old one is how data is converted."""
+        """Filling a new column and then dropping an old one is how data is converted."""
         table = self.shape.table
         if self._decoders.of(table, run.table_map, run.point).dropped:
-            for at in (*self.added, *self._filled):
-                if sum(old[at] != new[at] for old, new in zip(before, after, strict=False)) > 1:
-                    self._later.unread[table] = (
-                        f"its new column {self.columns[at].name} may have been filled from "
-                        f"{self._dropped}, which was then dropped"
+            for at in self._new:
+                if any(
+                    new[at] not in {"", old[at]} for old, new in zip(before, after, strict=False)
+                ):
+                    raise RefusedError(
+                        f"{table} was altered since: its new column {self.columns[at].name} may "
+                        f"have been filled from {self._dropped}, which was then dropped"
                     )
 
     def _check_nulls(self, change: Change) -> None:
