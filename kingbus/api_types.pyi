@@ -719,6 +719,7 @@ RecoveryPlanData = TypedDict(
         "only": OnlyData | None,
         "dependent_transactions": NotRequired[int],
         "dependent_gtid_set": NotRequired[str],
+        "chain_gtid_set": NotRequired[str],
         "doubtful_gtid_set": NotRequired[str],
         "left_out_tables": NotRequired[dict[str, list[str]]],
         "backup_file_time": NotRequired[str | None],

@@ -41,10 +41,13 @@ from kingbus.statements.statement import (
 ROWS_MAX: Final = 1_000_000
 """The most rows that are tracked individually, in about 70 MB. Beyond that, every row of their
 table counts."""
+_HELD_BYTES_MAX: Final = 32 << 20
 
 STATEMENT: Final = "statement"
 """A kind in `Tracer.left_out_changes`, for tables of statements that may change others too."""
 ANY: Final = Table(ALL_TABLES, ALL_TABLES)
+ONE_OF_MANY: Final = "*"
+"""Stands for GTIDs in `causes`, which each later transaction would otherwise get a copy of."""
 
 
 class Dependence(IntEnum):
@@ -79,7 +82,7 @@ class _Trace:
     is_vacated: bool = False
     """The table was renamed. Another one that gets this name may be a copy of it."""
     changed: ChangedRows
-    """The rows that the source has with other values, or alone."""
+    """The rows that the source has updated or inserted."""
     removed: ChangedRows
     """The rows that the source has deleted."""
 
@@ -335,6 +338,34 @@ class Tracer:
         names = {table.name.casefold() for table in self._traces if table.name != ALL_TABLES}
         names = read_among(names, text, sql_mode=sql_mode)
         return [trace for table, trace in self._traces.items() if table.name.casefold() in names]
+
+
+class ChainTracer(Tracer):
+    """Leaves out each dependent transaction too, and so finds those that depend on it in turn.
+
+    It misses some if it got only part of a transaction, or could not hold all of it.
+    """
+
+    def __init__(self, only: TablePatterns | None = None) -> None:
+        super().__init__(only)
+        self._held: list[tuple[bytes, bool]] = []
+        self._held_bytes = 0
+
+    def begin(self, *, left_out: str = "") -> Dependency:
+        self._held, self._held_bytes = [], 0
+        return super().begin(left_out=left_out)
+
+    def take(self, event: bytes, *, is_whole: bool = True) -> None:
+        super().take(event, is_whole=is_whole)
+        if self._left_out:
+            return
+        self._held_bytes += len(event)
+        if self._held_bytes <= _HELD_BYTES_MAX:
+            self._held.append((event, is_whole))
+        if self._finding.dependence is Dependence.DEPENDENT:
+            super().begin(left_out=ONE_OF_MANY)
+            for held, was_whole in self._held:
+                super().take(held, is_whole=was_whole)
 
 
 def _judge_statement(trace: _Trace, found: Statement) -> Dependence:

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 import numpy as np
+import trio
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
@@ -19,7 +20,7 @@ from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.payload import is_whole as is_whole_inside
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.recovery.dependence import Dependence, Dependency, Tracer
+from kingbus.recovery.dependence import ONE_OF_MANY, ChainTracer, Dependence, Dependency, Tracer
 from kingbus.recovery.left_out import is_many
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
@@ -34,8 +35,7 @@ from kingbus.statements.statement import ALL_TABLES, Table
 
 TABLES_MAX: Final = 20
 """With more tables, reading every transaction is cheaper than looking for each table."""
-_ONE_OF_MANY: Final = "*"
-"""As a cause. Each later transaction would otherwise get a copy of all their names."""
+_CHAIN_SECONDS_MAX: Final = 60.0
 
 _Gtid = tuple[bytes, str, int]
 
@@ -72,6 +72,26 @@ async def find_dependents(
     await read_from(log, left_out, end, reader.needs, reader.take)
     reader.finish()
     return reader.found
+
+
+async def find_chain(
+    log: Readable, left_out: GtidSet, end: LogEnd, only: TablePatterns | None = None
+) -> GtidSet:
+    """The dependents, their dependents and so on; none if they are too many or take too long."""
+    chain = GtidSet()
+
+    def needs(gtids: GtidSet, contents: Contents | None) -> bool:
+        return not is_many(reader.found.dependent) and reader.needs(gtids, contents)
+
+    with trio.move_on_after(_CHAIN_SECONDS_MAX):
+        while not is_many(chain):  # usually twice: the second reading finds nothing
+            reader = _Reader(left_out.union(chain), end.executed, 0, ChainTracer(only))
+            await read_from(log, left_out, end, needs, reader.take)
+            reader.finish()
+            if not reader.found.dependent:
+                return chain
+            chain.update(reader.found.dependent)
+    return GtidSet()
 
 
 async def read_from(
@@ -194,7 +214,7 @@ class _Reader:
             return False
         name = ""
         if self.left_out.contains_gtid(*gtid):
-            name = _ONE_OF_MANY if self._are_many else format_gtid(*gtid)
+            name = ONE_OF_MANY if self._are_many else format_gtid(*gtid)
         self._open = gtid, committed, self._tracer.begin(left_out=name)
         return True
 

@@ -355,6 +355,17 @@ def test_the_rows_of_what_is_left_out_are_looked_up(world: World, flavor: str) -
     assert "rows of shop.items" in said.partition("Warning:")[2], said
     said = without("TRUNCATE shop.bag", "DELETE FROM shop.p WHERE id = 4")
     assert "may have taken along rows of shop.bag" in said, said
+    scene.write(
+        "SET sql_log_bin = 0",
+        "CREATE TABLE shop.old (id INT PRIMARY KEY, v VARCHAR(9), f FLOAT, j JSON, b BLOB)",
+        "INSERT INTO shop.old VALUES (1, '', PI(), JSON_ARRAY(1.50, NOW()), REPEAT('é', 9000))",
+        "SET sql_log_bin = 1",
+    )
+    scene.restore("before", gtids := scene.back_up("before"))
+    options = ("--backup-gtids", gtids, "--without", scene.write("DELETE FROM shop.old"))
+    narrowing = scene.write("ALTER TABLE shop.old MODIFY v VARCHAR(3)")
+    assert "column v of shop.old was narrowed" in scene.recover(*options, code=1).stderr
+    assert "holds exactly" in scene.recover(*options, "--before", narrowing).stdout
     if scene.is_mariadb:  # MySQL may log the cascade, which then depends on the mistake
         said = without("UPDATE shop.items SET v = 0", "DELETE FROM shop.p WHERE id = 5")
         assert "holds exactly" in said, said

@@ -26,7 +26,7 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_time
 from kingbus.recovery.by_hand import by_hand
 from kingbus.recovery.dependence import Dependence
-from kingbus.recovery.dependents import Dependents, Later, find_dependents
+from kingbus.recovery.dependents import Dependents, Later, find_chain, find_dependents
 from kingbus.recovery.left_out import from_request, is_many, named, pieces, unpacked
 from kingbus.recovery.plan import (
     LEFT_OUT_MAX,
@@ -151,6 +151,8 @@ class RecoveryPlanData(Data):
     only: OnlyData | None
     dependent_transactions: int
     dependent_gtid_set: str
+    chain_gtid_set: str = ""
+    """The dependent transactions, their dependents and so on; empty if too many, or unknown."""
     doubtful_gtid_set: str
     left_out_tables: dict[str, list[str]]
     """By the kind of change."""
@@ -210,6 +212,8 @@ async def plan(
         later = await find_dependents(log, omitted, end, listed_max=request.listed, only=only)
         if only is not None:
             filtered = await only_data(log, only, lacking(backup, end.executed), end)
+    are_few = later.dependent and not is_many(later.dependent)
+    chain = await find_chain(log, omitted, end, only) if are_few else GtidSet()
     source, choice = state.source, state.choice
     earlier = state.maybe_left_out.intersect(end.executed).subtract(backup).subtract(omitted)
     statements, node = list[str](), request.listener or next(iter(addresses), "")
@@ -237,6 +241,7 @@ async def plan(
         only=filtered,
         dependent_transactions=later.dependent.count(),
         dependent_gtid_set=str(later.dependent),
+        chain_gtid_set=str(chain),
         doubtful_gtid_set=str(later.doubtful),
         left_out_tables={
             kind: [str(table) for done, table in later.left_out_changes if done == kind]

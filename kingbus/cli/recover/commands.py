@@ -129,6 +129,7 @@ def plan(
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
     from kingbus.procedures.restore import checks
+    from kingbus.procedures.restore.migrations import read_migrations
     from kingbus.procedures.restore.planning import (
         PLAN_SECONDS_MAX,
         backup_fields,
@@ -140,7 +141,9 @@ def plan(
     )
     from kingbus.procedures.restore.scope import checked_scope
     from kingbus.procedures.restore.selection import of_added
+    from kingbus.procedures.restore.verification import wanted_by
     from kingbus.procedures.restore.warnings import of_backup, of_end, of_holes
+    from kingbus.procedures.undo.history import History
     from kingbus.recovery.left_out import for_request, packed
     from kingbus.recovery.plan import lacking, text_of
 
@@ -201,7 +204,12 @@ def plan(
         )
         if scope is not None and scope.added:
             found = plan_with({**body, "only": [*tables, *scope.added]})
+        doubts: Sequence[tuple[str, str]] = ()
+        if restored is not None and found["complete"]:
+            history = History(api, channel)
+            doubts = read_migrations(history, restored, found, left_out, wanted_by(scope)).doubts
     warnings = [*filter(None, [behind]), *of_backup(named, found), *of_holes(holes)]
+    warnings += (f"{doubt}. `recover run` needs --accept-dependent" for _, doubt in doubts)
     warnings += scope.warnings if scope else []
     warnings += of_end({**found, "certain": True})
     if scope is not None and scope.added:

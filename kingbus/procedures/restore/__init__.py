@@ -8,7 +8,9 @@
 | `checks`, `warnings` | what forbids a recovery, and what the operator must know |
 | `start` | whether the server stands where its GTID set says |
 | `samples`, `logged_rows`, `row_conditions` | compares some of its rows with the log |
-| `mistakes`, `touched_rows`, `lookups` | looks up all rows that the mistake has touched |
+| `mistakes`, `touched_rows`, `lookups`, `likeness` | looks up all rows of the mistake |
+| `event_sorter` | reads events for both comparisons |
+| `migrations` | narrowed and converted columns after what is left out |
 | `scope`, `selection`, `copy_back` | the tables of `--only`, and how they get to the source |
 | `renames` | the other names of the tables of `--only` |
 | `steps`, `nodes` | the next step, and the node to attach to |

@@ -11,18 +11,16 @@ from typing import Final
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import table_id
 from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.binlog.table_map import table_names
+from kingbus.procedures.restore.event_sorter import EventSorter
 from kingbus.procedures.undo.log.changes import Image, filled
 from kingbus.procedures.undo.log.decoders import Decoders
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.shapes import Shape
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
-from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.parser import Effect
-from kingbus.statements.statement import QUERIES, Statement, Table, is_begin, statement_of
+from kingbus.statements.statement import Statement, Table
 
 TABLES_MAX: Final = 50
 ROWS_MAX: Final = 200
@@ -74,12 +72,13 @@ class LoggedRows:
         self._later: dict[Table, dict[Key, LoggedRow]] = {}
         self._hidden: set[Table] = set()
         self._is_over = False
-        self._maps: dict[int, tuple[Table, bytes]] = {}
+        self._sorter = EventSorter(self._read_rows, self._read_statement)
         self._cutter = EventCutter(self._read)
         self._bytes = 0
 
     def begin(self, gtid: str, *, has_checksums: bool) -> None:
-        self._cutter, self._maps = EventCutter(self._read, gtid), {}
+        self._sorter.begin()
+        self._cutter = EventCutter(self._read, gtid)
         self._cutter.has_checksums = has_checksums
 
     def take(self, data: bytes) -> None:
@@ -104,15 +103,8 @@ class LoggedRows:
         self._bytes += len(event)
         if self._bytes > _UNPACKED_BYTES_MAX or type_ == EventType.INCIDENT:
             self._lose_all()
-        if self._is_over:
-            return
-        if type_ == EventType.TABLE_MAP:
-            names = (each.decode(errors="replace") for each in table_names(event)[:2])
-            self._maps[table_id(event)] = Table(*names), event
-        elif type_ in ROW_EVENTS and (mapped := self._maps.get(table_id(event))):
-            self._read_rows(*mapped, event)
-        elif type_ in QUERIES and not is_begin(event):
-            self._read_statement(statement_of(event))
+        if not self._is_over:
+            self._sorter.read(event)
 
     def _read_statement(self, statement: Statement) -> None:
         # A change that is logged as a statement may reach any table. Rows before a ROLLBACK may

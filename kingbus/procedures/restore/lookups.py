@@ -6,8 +6,9 @@ Many rows are compared at once by their digests. Only those that differ are aske
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
 
-from kingbus.procedures.restore.row_conditions import ROUNDED
+from kingbus.procedures.restore.likeness import fingerprint, is_like
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.touched_rows import TouchedRow, key_places, places_of
 from kingbus.procedures.undo.shapes import Shape, in_sql, quoted
@@ -17,6 +18,8 @@ from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import Table
 from kingbus.texts import plain
+
+_QUERY_CHARACTERS: Final = 500_000
 
 
 class Lookup:
@@ -30,7 +33,7 @@ class Lookup:
         self._compared = [
             at
             for at, column in enumerate(self._columns)
-            if at in self._key or not (column.is_generated or column.type in ROUNDED)
+            if at in self._key or not column.is_generated
         ]
 
     def name_of(self, row: TouchedRow) -> str:
@@ -77,9 +80,7 @@ class Lookup:
     def _counts(self, places: Sequence[int], rows: Sequence[TouchedRow]) -> list[int]:
         """How many rows the server has with each one's values at these places."""
         images, names = [row.former or row.left for row in rows], [c.quoted for c in self._columns]
-        listed = ",".join(self._digest(places, image) for image in images)
-        ((joined,),) = self._target.ask_patiently(f"SELECT CONCAT_WS(',', {listed})")
-        digests, own = joined.split(","), self._digest(places, names)
+        digests, own = list(self._digests(places, images)), self._digest(places, names)
         if self._key and set(places).issuperset(self._key):
             where = _among(_at(names, self._key), (_at(image, self._key) for image in images))
         else:
@@ -88,17 +89,26 @@ class Lookup:
         counts = Counter(dict(self._target.ask_patiently(query)))
         return [counts[digest] for digest in digests]
 
+    def _digests(self, places: Sequence[int], images: Sequence[Image]) -> Iterator[str]:
+        listed = ""
+        for count, image in enumerate(images, 1):
+            listed += f",{self._digest(places, image)}"
+            if len(listed) > _QUERY_CHARACTERS or count == len(images):
+                ((joined,),) = self._target.ask_patiently(f"SELECT CONCAT_WS(','{listed})")
+                yield from joined.split(",")
+                listed = ""
+
     def _digest(self, places: Sequence[int], values: Sequence[str]) -> str:
-        exact = (self._columns[at].exact(values[at]) for at in places)
-        terms = ",".join(f"IFNULL(HEX(CONCAT({each})),'-')" for each in exact)
-        return f"SHA2(CONCAT_WS(',',{terms or 0}),224)"
+        parts = (fingerprint(self._columns[at], values[at]) for at in places)
+        terms = ",".join(f"IFNULL(CONCAT({each}),'-')" for each in parts)
+        return f"LEFT(SHA2(CONCAT_WS(',',{terms or 0}),224),24)"
 
     def _is_right(self, row: TouchedRow) -> str:
         """SQL that also accepts what cascades have done to a row whose parent the mistake kept."""
         former, left, shape = row.former, row.left, self._shape
         changed = [at for at, value in enumerate(left) if value != former[at]]
         terms = {
-            at: f"{column.exact(column.quoted)} <=> {column.exact(former[at])}"
+            at: is_like(column, former[at])
             for at, column in enumerate(self._columns)
             if former[at] and (at in self._compared or at in changed)
         }

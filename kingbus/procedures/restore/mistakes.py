@@ -17,6 +17,7 @@ from kingbus.procedures.selection import Selection
 from kingbus.procedures.summary import Summary
 from kingbus.procedures.undo.history import Found, History
 from kingbus.procedures.undo.log.decoders import Decoders
+from kingbus.procedures.undo.log.later_ddl import LoggedDdl
 from kingbus.procedures.undo.log.timeline import Timeline
 from kingbus.procedures.undo.migrations import read_timeline
 from kingbus.procedures.undo.shapes import Shape
@@ -66,13 +67,22 @@ class MistakeCheck:
             for shape in touched.shapes.values():
                 yield from self._of_rows(touched, shape, set())
 
-    def of_left_out(self, gtids: GtidSet, applied: GtidSet) -> Iterator[str]:
-        """For transactions that are left out. `applied` are all the others up to the end."""
+    def of_left_out(
+        self, gtids: GtidSet, applied: GtidSet, earlier: Sequence[LoggedDdl]
+    ) -> Iterator[str]:
+        """`applied` are all other transactions up to the end; `earlier` is from `Migrations`."""
         history, target, summary = self._history, self._target, Summary()
         found = history.select(Selection(gtids=gtids), summary, GtidSet())
         timeline = read_timeline(
-            history, found, summary.tables, applied, ignores_case=target.ignores_case()
+            history,
+            found,
+            summary.tables,
+            applied,
+            ignores_case=target.ignores_case(),
+            known=earlier,
         )
+        if timeline.unseen:
+            yield f"the tables of the mistake could not be followed: {timeline.unseen}"
         tables = _Tables(target, found, timeline, self._wanted)
         present = set(filter(self._wanted, target.tables()))
         with closing(TouchedRows(tables.decoder_of)) as touched:
@@ -90,6 +100,12 @@ class MistakeCheck:
                 f"what is left out changed keys to which {some(children)} refers. Rows that were "
                 "written there afterwards may now belong to another parent"
             )
+        for child in {key.child for key in touched.orphaned if key.on_delete} & present:
+            if _was_replaced(timeline, child):
+                yield (
+                    f"{plain(str(child))} was replaced by a copy after the mistake, so it lacks "
+                    "any rows that the mistake deleted there by a cascade"
+                )
         for parent, child in self._parents_of_unlogged(touched, present).items():
             former = timeline.former(parent, timeline.start) or parent
             for name in timeline.course(former, timeline.start).names:
@@ -191,6 +207,16 @@ class _Tables:
         self._columns[table] = shape.columns
         table_map = self._maps.setdefault(table_map[BODY_AT:], table_map)  # the headers all differ
         return shape, self._decoders.of(table, table_map, point)
+
+
+def _was_replaced(timeline: Timeline, table: Table) -> bool:
+    """Whether the table took another's place after the mistake, as in an online schema change."""
+    start = timeline.start
+    if former := timeline.former(table, start):
+        course = timeline.course(former, start)
+        if course.shadows or former == table:
+            return bool(course.shadows)
+    return timeline.tables.name_at(table, start, start) is not None
 
 
 def _gone(target: Target, statement: Statement, wanted: Callable[[Table], bool]) -> list[str]:

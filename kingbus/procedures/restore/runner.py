@@ -137,6 +137,7 @@ class Recovery:
             plan = self.planner.plan_from(status, start)
         if not self._options.accepts_dependent:
             warnings.check_dependents(plan)
+        self.verification.check_migrations(plan, scope)
         if lacking(start, GtidSet.parse(plan["end"])):
             self._addresses(plan["addresses"])
         self.verification.compare_start(status, plan, scope, start=start, backup=backup)

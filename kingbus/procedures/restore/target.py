@@ -310,6 +310,10 @@ class Target:
     def forget_shapes(self) -> None:
         self._catalogue = None
 
+    def definition(self, table: Table) -> str:
+        """The CREATE TABLE of a table whose `shape` was asked for."""
+        return _text(self.ask(f"SHOW CREATE TABLE {in_sql(table)}")[0]["Create Table"])
+
     def are_true(self, conditions: Sequence[str]) -> list[bool]:
         """Evaluate conditions on tables whose `shape` was asked for."""
         found: list[bool] = []

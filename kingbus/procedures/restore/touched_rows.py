@@ -6,24 +6,23 @@ from collections.abc import Callable, Iterator
 from itertools import zip_longest
 from typing import Final, NamedTuple
 
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import table_id
-from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.binlog.table_map import table_names
+from kingbus.procedures.restore.event_sorter import EventSorter
+from kingbus.procedures.restore.likeness import shortened
 from kingbus.procedures.restore.row_conditions import ROUNDED
 from kingbus.procedures.undo.log.changes import filled
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.shapes import Shape
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ABSENT, ExactTable, Image, Rows
-from kingbus.rows.layout import ROW_EVENTS
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.parser import Effect
-from kingbus.statements.statement import DELETE, QUERIES, Statement, Table, is_begin, statement_of
+from kingbus.statements.statement import DELETE, Statement, Table
 
-_BATCH_CHARACTERS: Final = 100_000
-_LITERAL_CHARACTERS_MAX: Final = 20_000
-"""Longer values are not compared, so that a query fits into the smallest usual packet."""
+_BATCH_CHARACTERS: Final = 150_000
+_SCAN_CHARACTERS: Final = 3_000_000
+"""The batches of a table without a key are larger, because each takes a scan."""
+_ROW_CHARACTERS: Final = 40
+"""What a row counts for in a batch, besides its values."""
 
 DecoderOf = Callable[[str, Table, bytes], tuple[Shape, ExactTable] | None]
 """From a GTID, a logged name and its map: the server's table, and a decoder for its columns."""
@@ -64,8 +63,8 @@ class TouchedRows:
         self._decoder_of = decoder_of
         self._altered: set[Table] = set()
         self._why_blind = ""
-        self._maps: dict[int, tuple[Table, bytes]] = {}
-        self._cutter = EventCutter(self._read)
+        self._sorter = EventSorter(self._read_rows, self._read_statement)
+        self._cutter = EventCutter(self._sorter.read)
         self._file = sqlite3.connect("")
         self._file.execute(
             "CREATE TABLE touched (name, key, former, last, copies, PRIMARY KEY (name, key))"
@@ -75,7 +74,8 @@ class TouchedRows:
         self._file.close()
 
     def begin(self, gtid: str, *, has_checksums: bool) -> None:
-        self._cutter.name, self._cutter.has_checksums, self._maps = gtid, has_checksums, {}
+        self._cutter.name, self._cutter.has_checksums = gtid, has_checksums
+        self._sorter.begin()
 
     def take(self, data: bytes) -> None:
         self._cutter.take(data)
@@ -86,6 +86,7 @@ class TouchedRows:
     def batches(self, table: Table) -> Iterator[list[TouchedRow]]:
         """The rows of one of `shapes`, except those that the mistake both made and removed."""
         batch, size = list[TouchedRow](), 0
+        limit = _BATCH_CHARACTERS if key_places(self.shapes[table]) else _SCAN_CHARACTERS
         for former, left, copies in self._file.execute(
             "SELECT former, last, copies FROM touched"
             " WHERE name = ? AND (copies > 0 OR last <> '[]')",
@@ -93,22 +94,12 @@ class TouchedRows:
         ):
             row = TouchedRow(json.loads(former), json.loads(left), copies)
             batch.append(row._replace(copies=1) if row.former and row.left else row)
-            size += len(former) + len(left)
-            if size > _BATCH_CHARACTERS:
+            size += len(former) + len(left) + _ROW_CHARACTERS
+            if size > limit:
                 yield batch
                 batch, size = [], 0
         if batch:
             yield batch
-
-    def _read(self, event: bytes) -> None:
-        type_ = event[EVENT_TYPE_AT]
-        if type_ == EventType.TABLE_MAP:
-            names = (each.decode(errors="replace") for each in table_names(event)[:2])
-            self._maps[table_id(event)] = Table(*names), event
-        elif type_ in ROW_EVENTS and (mapped := self._maps.get(table_id(event))):
-            self._read_rows(*mapped, event)
-        elif type_ in QUERIES and not is_begin(event):
-            self._read_statement(statement_of(event))
 
     def _read_statement(self, statement: Statement) -> None:
         if statement.effect is Effect.WRITES or statement.has_unknown_tables:
@@ -165,11 +156,15 @@ class TouchedRows:
         for pair in pairs:
             before, after = (
                 [
-                    ABSENT if at in unknown or len(value) > _LITERAL_CHARACTERS_MAX else value
+                    ABSENT if at in unknown else value if at in places else shortened(value)
                     for at, value in enumerate(image)
                 ]
                 for image in pair
             )
+            if ABSENT in before and any(
+                was and was != now and not shortened(was) for was, now in zip(*pair, strict=False)
+            ):
+                raise InexactError("it changed a JSON document that is too large for a query")
             old, new = ([image[at] for at in places if image] for image in (before, after))
             if not places or ABSENT in old or ABSENT in new:
                 for image, copies in ((before, 1), (after, -1)):

@@ -16,7 +16,8 @@ from kingbus.procedures.restore import (
     warnings,
 )
 from kingbus.procedures.restore.backup import BackupState
-from kingbus.procedures.restore.planning import Planner, RecoveryOptions, given_up_in
+from kingbus.procedures.restore.migrations import Migrations, read_migrations, up_to_end
+from kingbus.procedures.restore.planning import Planner, RecoveryOptions
 from kingbus.procedures.restore.samples import Sample
 from kingbus.procedures.restore.scope import Scope
 from kingbus.procedures.restore.start import check_sample
@@ -27,6 +28,10 @@ from kingbus.recovery.dependence import STATEMENT
 from kingbus.recovery.plan import lacking
 from kingbus.search.question import transactions
 from kingbus.statements.statement import ALL_TABLES, Table
+
+
+def wanted_by(scope: Scope | None) -> Callable[[Table], bool]:
+    return lambda table: scope is None or selection.has(scope.patterns, table)
 
 
 class Verification:
@@ -45,6 +50,7 @@ class Verification:
         self._options = options
         self._planner = planner
         self._report = report
+        self._migrations = Migrations()
         self.is_compared = False
         """Whether the server's rows were counted and compared with its dump."""
         self.at_start = self.at_end = self.of_mistake = Sample()
@@ -82,6 +88,19 @@ class Verification:
             self.warn(evidence.check_discarded(status, self._options.discarded))
         elif evidence.is_older(status, backup) and not holds_dump:
             self.warn(warnings.of_older(status.executed.subtract(own)))
+
+    def check_migrations(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
+        """Raise TargetError if a column is narrowed or converted after what is left out."""
+        self._migrations = read_migrations(
+            self._history, self._target, plan, self._planner.left_out, wanted_by(scope)
+        )
+        for gtid, doubt in self._migrations.doubts:
+            if not self._options.accepts_dependent:
+                raise TargetError(
+                    doubt,
+                    hint=f"to apply it: --accept-dependent. To end there instead: --before {gtid}",
+                )
+            self.warn(doubt)
 
     def compare_start(
         self,
@@ -164,7 +183,7 @@ class Verification:
         check = mistakes.MistakeCheck(
             self._history,
             self._target,
-            lambda table: scope is None or selection.has(scope.patterns, table),
+            wanted_by(scope),
             has_backup=bool(plan["from"]),
         )
         if left_out or (following and plan["from"]):
@@ -173,9 +192,8 @@ class Verification:
             # After what is left out, the source's rows differ from the server's on purpose.
             self.warnings += check.of_following(transactions(following), compares_rows=not left_out)
             if left_out:
-                applied = self._history.received().subtract(given_up_in(plan)).subtract(left_out)
-                applied = applied.subtract(lacking(GtidSet.parse(plan["end"]), applied))
-                self.warnings += check.of_left_out(left_out, applied)
+                applied = up_to_end(self._history, plan).subtract(left_out)
+                self.warnings += check.of_left_out(left_out, applied, self._migrations.earlier)
             self.of_mistake = Sample(rows=check.rows.total(), tables=len(check.rows))
             if backup is not None and backup.may_be_ahead:
                 first = mistakes.first_of(self._history, left_out.union(transactions(following)))

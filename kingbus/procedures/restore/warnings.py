@@ -107,8 +107,11 @@ def check_dependents(plan: RecoveryPlanData) -> None:
     if not found:
         return
     hint = "see them all: kingbus recover plan --list-dependent. To apply them: --accept-dependent"
-    if not is_many(found):
-        hint += f". To leave them out too: --without {found}"
+    chain = GtidSet.parse(plan["chain_gtid_set"]) if "chain_gtid_set" in plan else found
+    if chain and not is_many(chain):
+        more = chain.subtract(found).count()
+        also = f", and {more:,} more depending on them" if more else ""
+        hint += f". To leave them out too{also}: --without {chain}"
     raise TargetError(
         f"{_counted(found)} on what is left out, and would bring its changes back or go wrong "
         f"without it: {_first(found)}",
@@ -185,4 +188,4 @@ def _counted(gtids: GtidSet) -> str:
 def _first(gtids: GtidSet) -> str:
     """The first one by its GTID, which a set would not show as such."""
     first, more = next(iter(each_gtid(gtids))), gtids.count() - 1
-    return first + f" and {more:,} more" * (more > 0)
+    return f"{first} and {more:,} more" if more else first

@@ -6,6 +6,7 @@ from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.undo.history import Found, History, is_after
+from kingbus.procedures.undo.log.later_ddl import LoggedDdl
 from kingbus.procedures.undo.log.timeline import Timeline
 
 
@@ -16,10 +17,11 @@ def read_timeline(
     executed: GtidSet,
     *,
     ignores_case: bool,
+    known: Sequence[LoggedDdl] = (),
 ) -> Timeline:
     """For transactions, oldest first, that change the tables with these `names`.
 
-    Earlier DDL is only read if later DDL calls for it.
+    Earlier DDL is only read if later DDL calls for it, and none is `known`.
     """
     schemas = {_schema_of(name) for name in names}
     hits, unseen = history.later_ddl(own[0], executed)
@@ -38,11 +40,13 @@ def read_timeline(
         for course in courses
         if course.needs_earlier or any(step.statement.may_drop_constraint for step in course.steps)
     ]
-    if wanting:
+    if wanting and not known:
         is_own = any(str(name) in names for course in wanting for name in course.names)
         earlier = history.earlier_ddl(own[0], executed, reads_archive=is_own)
+        known = history.logged_ddl(earlier, schemas)
+    if known:
         timeline = Timeline(ignores_case=ignores_case)
-        for ddl in (*history.logged_ddl(earlier, schemas), *later):
+        for ddl in (*known, *later):
             timeline.add(ddl)
 
     timeline.start, timeline.unseen = len(timeline.ddl) - len(later), unseen

@@ -11,7 +11,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.restore.evidence import cascading
 from kingbus.procedures.restore.warnings import of_untraced
 from kingbus.recovery import dependence
-from kingbus.recovery.dependents import Dependents, find_dependents
+from kingbus.recovery.dependents import Dependents, find_chain, find_dependents
 from kingbus.search.ends import find_end
 from kingbus.statements.statement import Table
 from tests.support.changes import KINDS, TABLE_MAP, begin, query, run, table_map
@@ -38,7 +38,13 @@ def add_rows(file: BinlogFile, kind: str, table: str, *images: Image) -> None:
 
 
 def found_in(
-    log: Sequence[Transaction], left_out: str = "1", *, end: int = 0, size: int = 3, listed: int = 9
+    log: Sequence[Transaction],
+    left_out: str = "1",
+    *,
+    end: int = 0,
+    size: int = 3,
+    listed: int = 9,
+    chained: bool = False,
 ) -> Dependents:
     """Transactions are numbered from 1, and the second file begins with the third."""
     node, files = RelayNode(), [BinlogFile("binlog.000001", UUID_A, gtids(""))]
@@ -63,6 +69,8 @@ def found_in(
 
     async def main() -> Dependents:
         last = await find_end(node.relay, after=gtids(f"a:{end or len(log)}"))
+        if chained:
+            return Dependents(dependent=await find_chain(node.relay, gtids(f"a:{left_out}"), last))
         return await find_dependents(node.relay, gtids(f"a:{left_out}"), last, listed_max=listed)
 
     return trio.run(main)
@@ -196,6 +204,23 @@ def test_exactly_those_that_change_its_rows_depend_on_an_update(
     later = enumerate(steps[mistake:], start=mistake + 1)
     wanted = [number for number, keys in later if set(keys) & set(steps[mistake - 1])]
     assert numbers(found_in(log, str(mistake), size=size).dependent) == wanted
+    chain = [mistake]
+    while more := numbers(found_in(log, ":".join(map(str, chain))).dependent):
+        chain = sorted(chain + more)
+    assert numbers(found_in(log, str(mistake), size=size, chained=True).dependent) == chain[1:]
+
+
+@pytest.mark.parametrize(
+    "log",
+    [
+        [WRONG, insert(1, "a", "u") + delete(1, "wrong"), OTHER, update(1, "a", "b", "u")],
+        [WRONG, "ALTER TABLE t DROP PARTITION p", insert(1, "a", "u"), insert(5)],
+    ],
+)
+@pytest.mark.parametrize("size", [2, 100])
+def test_nothing_depends_on_a_chain_that_is_left_out(log: list[Transaction], size: int) -> None:
+    assert numbers(found_in(log, size=size, chained=True).dependent) == [2, 4]
+    assert not found_in(log, "1-2:4", size=size).dependent
 
 
 @pytest.mark.parametrize("table", ["t", "user", "role"])

@@ -1,0 +1,111 @@
+"""The migrations that a recovery applies to tables whose changes it leaves out.
+
+A node knows no definitions. The restored server has them, also for tables older than the log.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from kingbus.api_types import RecoveryPlanData
+from kingbus.binlog.gtid import GtidSet
+from kingbus.columns.former_types import as_specified, keeps_members, loss
+from kingbus.procedures.restore.planning import given_up_in
+from kingbus.procedures.restore.target import Target
+from kingbus.procedures.selection import Selection
+from kingbus.procedures.summary import Summary
+from kingbus.procedures.undo.history import History, is_after, is_among
+from kingbus.procedures.undo.log.later_ddl import LoggedDdl
+from kingbus.recovery.plan import lacking
+from kingbus.rows.definitions import Definition
+from kingbus.statements.history import TableHistory
+from kingbus.statements.statement import Table, read_statement
+from kingbus.texts import plain
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Migrations:
+    earlier: Sequence[LoggedDdl] = ()
+    """The server's definitions, and the DDL from there to the mistake; empty if it is past that."""
+    doubts: Sequence[tuple[str, str]] = ()
+    """A GTID and a text for each column that is narrowed or converted after the mistake."""
+
+
+def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
+    """The relay's transactions up to the plan's end, including those to leave out."""
+    received = history.received().subtract(given_up_in(plan))
+    return received.subtract(lacking(GtidSet.parse(plan["end"]), received))
+
+
+def read_migrations(
+    history: History,
+    target: Target,
+    plan: RecoveryPlanData,
+    left_out: GtidSet,
+    wanted: Callable[[Table], bool],
+) -> Migrations:
+    """For a server at the start of the plan. Raises KingbusError."""
+    names = {name.casefold() for some in plan.get("left_out_tables", {}).values() for name in some}
+    if not names:
+        return Migrations()
+    ahead = lacking(GtidSet.parse(plan["from"]), up_to_end(history, plan))
+    # Asked for without the holes of a job, which would not fit into the request.
+    hits = [hit for hit in history.ddl_among(ahead.union(left_out)) if not is_among(hit, left_out)]
+    logged = history.logged_ddl(hits, {name.partition(".")[0] for name in names})
+    named = {table for ddl in logged for table in ddl.statement.tables}
+    tables = {table for table in named if str(table).casefold() in names and wanted(table)}
+    if not tables:
+        return Migrations()
+    first = history.select(Selection(gtids=left_out), Summary(), GtidSet())[0]
+    later = {hit["gtid"] for hit in hits if is_after(hit, first)}
+    logged = [*_definitions(target, tables, logged), *logged]
+    known, dialect = _history_of(target, logged), target.dialect
+    blank = Definition(
+        name="", type="", mysql_version=() if dialect.is_mariadb else dialect.version
+    )
+    return Migrations(
+        earlier=[ddl for ddl in logged if ddl.gtid not in later]
+        if ahead.contains(left_out)
+        else (),
+        doubts=[
+            (ddl.gtid, f"{plain(doubt)} by {ddl.gtid}, so the rows of the mistake may not fit")
+            for point, ddl in enumerate(logged)
+            if ddl.gtid in later
+            for table in tables.intersection(ddl.statement.tables)
+            for doubt in _losses(known, table, point, blank)
+        ],
+    )
+
+
+def _history_of(target: Target, logged: Sequence[LoggedDdl]) -> TableHistory:
+    known = TableHistory(ignores_case=target.ignores_case())
+    for ddl in logged:
+        known.add(ddl.statement, ddl.gtid)
+    return known
+
+
+def _definitions(
+    target: Target, tables: set[Table], logged: Sequence[LoggedDdl]
+) -> Iterator[LoggedDdl]:
+    """The server's CREATE TABLE for these tables by any name, as if it were logged first."""
+    known = _history_of(target, logged)
+    for table in target.tables() & {name for each in tables for name in known.names(each)}:
+        if target.shape(table):  # opening a MEMORY table would log a transaction
+            statement = read_statement(target.definition(table), table.schema)
+            if not statement.is_unreadable:
+                yield logged[0]._replace(gtid="", gtid_event=b"", statement=statement)
+
+
+def _losses(known: TableHistory, table: Table, point: int, blank: Definition) -> Iterator[str]:
+    """The columns whose values the statement at this point may change, each with the reason."""
+    course = known.follow(table, point, point + 1)
+    after = known.follow(course.table, point + 1, point + 1).known if course.table else {}
+    for old in course.known.values():
+        new = after.get((course.column(old.name) or "").lower())
+        if new is None or new == old or new.is_generated:
+            continue
+        unnamed = replace(blank, charset=old.charset or new.charset or "utf8mb4")
+        reason = loss(as_specified(old, unnamed), as_specified(new, unnamed))
+        if not (reason or keeps_members(old.members, new.members)):
+            reason = "had its members removed, renamed or reordered"
+        if reason:
+            yield f"column {old.name} of {table} {reason}"
