@@ -351,6 +351,12 @@ def test_the_rows_of_what_is_left_out_are_looked_up(world: World, flavor: str) -
         "UPDATE shop.items SET v = 8 WHERE id = 3",
     )
     assert "holds exactly" in said and "of 2 tables that the mistake touched" in said, said
+    said = without(
+        "DELETE FROM shop.items WHERE id = 1",
+        "ALTER TABLE shop.items ADD cents INT",
+        "UPDATE shop.items SET cents = d * 100",
+    )
+    assert "the default in the new column cents" in said, said
     said = without("DELETE FROM shop.items WHERE id < 3", "DELETE FROM shop.p WHERE id = 2")
     assert "rows of shop.items" in said.partition("Warning:")[2], said
     said = without("TRUNCATE shop.bag", "DELETE FROM shop.p WHERE id = 4")

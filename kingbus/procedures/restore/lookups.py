@@ -77,6 +77,12 @@ class Lookup:
         ):
             yield plain(", ".join(map(str, found)), 100)
 
+    def count_holding(self, column: str, constant: str) -> tuple[int, int]:
+        """How many rows hold this value, and how many hold another. Scans the table."""
+        query = f"SELECT {quoted(column)} <=> {constant}, COUNT(*) FROM {in_sql(self._shape.table)}"
+        counts = Counter(dict(self._target.ask_patiently(f"{query} GROUP BY 1")))
+        return counts[1], counts[0]
+
     def _counts(self, places: Sequence[int], rows: Sequence[TouchedRow]) -> list[int]:
         """How many rows the server has with each one's values at these places."""
         images, names = [row.former or row.left for row in rows], [c.quoted for c in self._columns]

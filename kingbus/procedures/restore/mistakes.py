@@ -24,6 +24,7 @@ from kingbus.procedures.undo.shapes import Shape
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ExactTable
+from kingbus.statements.course import Course, lineages
 from kingbus.statements.statement import Statement, Table
 from kingbus.texts import plain
 
@@ -90,6 +91,8 @@ class MistakeCheck:
             yield from self._of_removals(touched)
             for shape in touched.shapes.values():
                 yield from self._of_rows(touched, shape, present)
+                if deleted := touched.count_deleted(shape.table):
+                    yield from self._of_backfills(shape, deleted, *tables.first[shape.table])
         for table in filter(self._wanted, touched.unread):
             yield (
                 f"the rows of {plain(str(table))} that the mistake touched could not be compared: "
@@ -146,6 +149,32 @@ class MistakeCheck:
                     )
                     return
 
+    def _of_backfills(
+        self, shape: Shape, deleted: int, course: Course, decoder: ExactTable
+    ) -> Iterator[str]:
+        """A migration that filled a new column at the source has missed the `deleted` rows."""
+        columns = lineages(course.steps)
+        drops = [
+            it.displaced_by.point for it in columns if it.displaced_by and it.old and not it.new
+        ]
+        added = {it.new.lower(): it.specs[0][0].point for it in columns if not it.old}
+        for place in sorted(decoder.added):
+            name = decoder.columns[place].name
+            try:
+                default = decoder.default(place)
+            except InexactError:  # the server has computed it for each row
+                continue
+            unfilled, filled = Lookup(self._target, shape).count_holding(name, default)
+            # An application also writes new columns, but hardly in all rows. Half of them are
+            # enough if the column may have replaced one that was dropped afterwards.
+            may_replace = any(point > added.get(name.lower(), point) for point in drops)
+            if unfilled == deleted <= filled or (may_replace and 0 <= unfilled - deleted <= filled):
+                yield (
+                    f"the rows that the mistake deleted from {plain(str(shape.table))} have the "
+                    f"default in the new column {plain(name)}. If a migration filled it, it "
+                    "missed these rows"
+                )
+
     def _parents_of_unlogged(self, touched: TouchedRows, present: set[Table]) -> dict[Table, Table]:
         """The tables whose deletes cascade to rows that cannot be looked up, with such a child.
 
@@ -180,6 +209,8 @@ class _Tables:
         timeline: Timeline,
         wanted: Callable[[Table], bool],
     ) -> None:
+        self.first: dict[Table, tuple[Course, ExactTable]] = {}
+        """Each table's course since its first logged row, and the decoder of that row."""
         self._timeline = timeline
         self._wanted = wanted
         self._shape_of = cache(target.shape)
@@ -206,7 +237,9 @@ class _Tables:
             return None
         self._columns[table] = shape.columns
         table_map = self._maps.setdefault(table_map[BODY_AT:], table_map)  # the headers all differ
-        return shape, self._decoders.of(table, table_map, point)
+        decoder = self._decoders.of(table, table_map, point)
+        self.first.setdefault(table, (self._timeline.course(logged, point), decoder))
+        return shape, decoder
 
 
 def _was_replaced(timeline: Timeline, table: Table) -> bool:

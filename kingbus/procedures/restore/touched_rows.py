@@ -83,6 +83,11 @@ class TouchedRows:
     def end(self) -> None:
         self._cutter.end()
 
+    def count_deleted(self, table: Table) -> int:
+        """By how many rows the mistake has shrunk one of `shapes`."""
+        query = "SELECT TOTAL(copies) FROM touched WHERE name = ?"
+        return max(0, int(self._file.execute(query, (repr(table),)).fetchone()[0]))
+
     def batches(self, table: Table) -> Iterator[list[TouchedRow]]:
         """The rows of one of `shapes`, except those that the mistake both made and removed."""
         batch, size = list[TouchedRow](), 0
