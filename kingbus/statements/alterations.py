@@ -1,5 +1,6 @@
 """What a statement does to the columns and rows of its table, as far as its text tells."""
 
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -33,6 +34,7 @@ _HARMLESS: Final = frozenset(
     | {"AVG_ROW_LENGTH", "MAX_ROWS", "MIN_ROWS", "PACK_KEYS", "CHECKSUM", "DELAY_KEY_WRITE"}
     | {"ENCRYPTED", "ENCRYPTION_KEY_ID", "PAGE_COMPRESSED", "PAGE_COMPRESSION_LEVEL"}
     | {"PAGE_CHECKSUM", "TRANSACTIONAL", "ENGINE_ATTRIBUTE", "SECONDARY_ENGINE", "UPGRADE"}
+    | {"STORAGE", "INSERT_METHOD", "SECONDARY_ENGINE_ATTRIBUTE", "TABLE_CHECKSUM"}
 )
 """The first words of options and clauses that leave all columns and rows as they are."""
 
@@ -55,6 +57,8 @@ class Alteration:
     doubt: str = ""
     """Why rows may not have come through unchanged. New types are judged by `kingbus.columns`."""
     columns: list[ColumnChange] = field(default_factory=list)
+    defaults: set[str] = field(default_factory=set)
+    """The columns whose default ALTER COLUMN sets or drops, in lower case."""
     adds_constraint: bool = False
     """Whether other rows could have made it fail: a unique or foreign key, or a check."""
     changes_key: bool = False
@@ -103,7 +107,6 @@ class _Clauses:
     def __init__(self, reader: StatementReader) -> None:
         self._reader = reader
         self._found = Alteration()
-        self._defaults: set[str] = set()
 
     def read(self) -> Alteration:
         reader, found, head = self._reader, self._found, Parser(self._reader)
@@ -120,9 +123,11 @@ class _Clauses:
             list(clause_keys(reader))
             if reader.has_more:
                 reader.expect(",")
+        # MariaDB lets a statement redefine the column that it adds.
+        clauses = Counter([*found.defaults, *(each.new.lower() for each in found.columns)])
         for change in found.columns:
-            if change.spec and change.new.lower() in self._defaults:
-                change.spec.default = None
+            if change.spec and clauses[change.new.lower()] > 1:
+                change.spec.default, change.spec.is_stamped = None, False
         if "IGNORE" in head.options and (found.adds_constraint or found.columns):
             found.doubt = "IGNORE deletes or changes the rows that do not fit"
         return found
@@ -136,6 +141,8 @@ class _Clauses:
             self._add()
             start = reader.index
             self._options()
+            while reader.take(","):
+                self._options()
             reader.index = start
             while reader.has_more:
                 if reader.advance() in {"SELECT", "TABLE"}:
@@ -159,7 +166,9 @@ class _Clauses:
             found.adds_constraint |= reader.key() in _CONSTRAINTS
             reader.take("COLUMN")
             reader.condition()
-            self._defaults.add(reader.identifier().lower())
+            name = reader.identifier().lower()
+            if reader.key(1) == "DEFAULT":
+                found.defaults.add(name)
         elif reader.take_all("CONVERT", "TO"):
             self._options()
             found.converts = found.adds_constraint = True  # keys may collide in the new collation

@@ -22,8 +22,14 @@ _SYNONYMS: Final = {
 _CONSTANT: Final = re.compile(
     r"(?i)NULL|TRUE|FALSE|[-+]? ?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|0[xb][\da-f]+|[xb]'[\da-f]*'"
 )
-_NOW: Final = ("CURRENT_TIMESTAMP", "NOW", "LOCALTIME", "LOCALTIMESTAMP")
-_PREFIXES: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4")
+_NOW: Final = re.compile(r"(\(*)(?:CURRENT_TIMESTAMP|NOW|LOCALTIME(?:STAMP)?)(?:\((\d?)\))?\)*")
+_EMPTY_JSON: Final = {"JSON_OBJECT": "'{}'", "JSON_ARRAY": "'[]'"}
+_INTRODUCERS: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4", "_LATIN1", "_ASCII")
+_DATE: Final = re.compile(r"'?(?:\d{1,8}|\d+[-/.]\d+[-/.]\d+(?: [0:]+)?)'?")
+_TIME: Final = re.compile(r"'?[-/\d]+(?:[ T]\d+)?(?::\d+)*(?:\.(\d*?)0*)?'?")
+_REAL_AS_FLOAT: Final = 1
+_EMPTY_STRING_IS_NULL: Final = 1 << 32
+"""In MariaDB. MySQL uses this bit of `sql_mode` for something else."""
 _ESCAPES: Final = dict(zip("0bnrtZ%_", [*"\0\b\n\r\t\x1a", r"\%", r"\_"], strict=True))
 _PLAIN: Final = re.compile(r"[\w .,:/@+-]*", re.ASCII)
 
@@ -42,9 +48,9 @@ class ColumnSpec:
     charset: str = ""
     """Empty for the table's."""
     default: str | None = ""
-    """A constant in SQL; empty without a default, and None for one that is computed."""
+    """A constant in SQL; empty without a default, and None if the text does not tell its value."""
     is_stamped: bool = False
-    """Its default is NOW()."""
+    """Its default is NOW(), with as many digits as the column has."""
     is_generated: bool = False
     is_numbered: bool = False
     """AUTO_INCREMENT."""
@@ -73,8 +79,9 @@ def read_column(reader: StatementReader) -> ColumnSpec:
             case "NULL" if reader.key(-2) != "SET":
                 spec.is_nullable = reader.key(-2) != "NOT"
             case "DEFAULT" if reader.key(-2) != "SET":
-                spec.is_stamped = reader.key() in _NOW
-                spec.default = _take_constant(reader)
+                _read_default(reader, spec)
+            case "BY":  # PARTITION BY follows the last clause without a comma
+                reader.finish()
             case "AS":
                 spec.is_generated = True
             case "AUTO_INCREMENT" | "SERIAL":
@@ -88,6 +95,8 @@ def read_column(reader: StatementReader) -> ColumnSpec:
                 spec.after = reader.identifier() if key == "AFTER" else ""
             case _:
                 spec.charset = take_charset(reader, key) or spec.charset
+    if spec.default and not _is_portable(spec.default, spec):
+        spec.default = None
     return spec
 
 
@@ -103,6 +112,8 @@ def take_charset(reader: StatementReader, key: str) -> str:
 def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
     is_national = bool(reader.take("NATIONAL"))
     word = reader.advance().lower()
+    if word == "real" and reader.dialect.sql_mode & _REAL_AS_FLOAT:
+        word = "float"
     spec = ColumnSpec(name=name, type=_SYNONYMS.get(word, word))
     spec.is_unsigned = spec.is_numbered = word == "serial"
     if is_national or word in {"nchar", "nvarchar"}:
@@ -121,6 +132,37 @@ def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
         list(clause_keys(reader))
         has_more = reader.advance() == ","
     return spec
+
+
+def _read_default(reader: StatementReader, spec: ColumnSpec) -> None:
+    start = reader.index
+    spec.default = _take_constant(reader)
+    if reader.take("("):
+        reader.skip_past(")")
+    text = reader.text(start, reader.index).decode(errors="replace")
+    if now := _NOW.fullmatch(text.upper().replace(" ", "")):
+        # Only outside of an expression does a plain NOW() take the column's precision.
+        spec.is_stamped = not any(now.groups()) or int(now[2] or 0) == sum(spec.sizes)
+    elif spec.default == "''" and reader.dialect.sql_mode & _EMPTY_STRING_IS_NULL:
+        spec.default = None
+
+
+def _is_portable(constant: str, spec: ColumnSpec) -> bool:
+    """Whether inserting it gives the default's value in any session, also in a wider column."""
+    if constant == "NULL":
+        return True
+    if constant.startswith("_") and re.search("binary|blob|bit", spec.type + spec.charset):
+        return bytes.fromhex(constant.split("'")[1]).isascii()  # it got the client's own bytes
+    match spec.type:
+        case "enum" | "set":  # a number is a member's name to MySQL, and its index to MariaDB
+            return constant.startswith(("'", "_"))
+        case "date":
+            return bool(_DATE.fullmatch(constant))
+        case "time" | "datetime" | "timestamp":  # the session decides on offsets and rounding
+            found = _TIME.fullmatch(constant)
+            return found is not None and len(found[1] or "") <= sum(spec.sizes)
+    is_exact = spec.type.endswith(("int", "decimal"))
+    return not (is_exact and "e-" in constant.lower())
 
 
 def _next_text(reader: StatementReader) -> str:
@@ -142,17 +184,20 @@ def _take_string(reader: StatementReader) -> str | None:
 
 
 def _take_constant(reader: StatementReader) -> str | None:
-    """Take a default. The result means the same in any character set and `sql_mode`."""
+    """Take a default, and spell it without escapes and in ASCII."""
     if reader.take("("):
         is_name = _next_text(reader).startswith('"')  # with ANSI_QUOTES
         inner = None if is_name or reader.key() == "(" else _take_constant(reader)
         is_all = reader.key() == ")"
         reader.skip_past(")")
         return inner if is_all else None
+    if (name := reader.key()) in _EMPTY_JSON and reader.take_all(name, "(", ")"):
+        return _EMPTY_JSON[name]
     start = reader.index
-    reader.take(*_PREFIXES)
+    introducer = reader.take(*_INTRODUCERS)
     if (text := _take_string(reader)) is not None:
-        if "\ufffd" in text:
+        # The text was decoded in the client's character set, which an introducer overrides.
+        if "\ufffd" in text or (introducer and not text.isascii()):
             return None
         return f"'{text}'" if _PLAIN.fullmatch(text) else f"_utf8mb4 X'{text.encode().hex()}'"
     reader.index = start

@@ -139,10 +139,12 @@ def statement_of(event: bytes) -> Statement:
     head, data = QueryHead.decode(plain, crc_bytes=0), query_text(plain, crc_bytes=0)
     if type_ == EventType.QUERY_COMPRESSED:
         data = uncompressed(data, 0, bytes_max=UNPACKED_BYTES_MAX, head=EVENT_BYTES_MAX)
-    # The mode only decides what a backslash and a bracket mean.
+    # The mode decides what a backslash and a bracket mean, and the types and defaults of columns.
     sql_mode = Query.decode(event).sql_mode if b"\\" in data or b"[" in data else 0
     text, schema = charsets.text_of(data, head.collation), head.schema.decode(errors="replace")
-    return read_statement(text, schema, sql_mode=sql_mode)
+    found = read_statement(text, schema, sql_mode=sql_mode)
+    is_of_table = found.object == "TABLE"
+    return replace(found, sql_mode=Query.decode(event).sql_mode) if is_of_table else found
 
 
 def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:

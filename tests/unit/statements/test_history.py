@@ -2,7 +2,6 @@
 
 import pytest
 
-from kingbus.statements.alterations import alteration_of
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import Table, read_statement
 
@@ -104,20 +103,3 @@ def test_a_conditional_create_is_evidence_only_in_a_new_schema() -> None:
     create = "CREATE TABLE IF NOT EXISTS t (a INT)"
     assert history_of(f"CREATE DATABASE shop; {create}").follow(T, 2).former
     assert not history_of(create).follow(T, 1).former
-
-
-@pytest.mark.parametrize(
-    ("text", "default"),
-    [
-        ("-1.5 NOT NULL", "-1.5"),
-        ("b'01'", "b'01'"),
-        ("('a' 'b')", "'ab'"),
-        (r"'é\n'''", "_utf8mb4 X'c3a90a27'"),
-        ("(1 + a)", None),
-        ("NOW(3)", None),
-    ],
-)
-def test_defaults(text: str, default: str | None) -> None:
-    (change,) = alteration_of(read_statement(f"ALTER TABLE t ADD x INT DEFAULT {text}", "")).columns
-    assert change.spec
-    assert change.spec.default == default

@@ -1,0 +1,87 @@
+"""The text of an ALTER TABLE tells what existing rows got in a new column, or leaves it open."""
+
+import pytest
+
+from kingbus.statements.alterations import Alteration, alteration_of
+from kingbus.statements.column_specs import ColumnSpec
+from kingbus.statements.statement import read_statement
+
+REAL_AS_FLOAT, EMPTY_STRING_IS_NULL = 1, 1 << 32
+
+
+def read(text: str, sql_mode: int = 0) -> Alteration:
+    return alteration_of(read_statement(text, "shop", sql_mode=sql_mode))
+
+
+def added(definition: str, sql_mode: int = 0) -> ColumnSpec:
+    spec = read(f"ALTER TABLE t ADD x {definition}", sql_mode).columns[0].spec
+    assert spec
+    return spec
+
+
+@pytest.mark.parametrize(
+    ("definition", "default"),
+    [
+        ("INT DEFAULT -1.5 NOT NULL", "-1.5"),
+        ("INT DEFAULT b'01'", "b'01'"),
+        ("TEXT DEFAULT ('a' 'b')", "'ab'"),
+        (r"TEXT DEFAULT 'é\n'''", "_utf8mb4 X'c3a90a27'"),
+        ("CHAR(1) DEFAULT _latin1'a'", "'a'"),
+        ("BLOB DEFAULT '{}'", "_utf8mb4 X'7b7d'"),
+        ("JSON DEFAULT (json_array())", "'[]'"),
+        ("ENUM('0','1') DEFAULT '1'", "'1'"),
+        ("DATE DEFAULT null", "NULL"),
+        ("DATE DEFAULT '2020-01-01'", "'2020-01-01'"),
+        ("TIMESTAMP DEFAULT 0", "0"),
+        ("DATETIME(1) DEFAULT '2020-01-01 10:00:00.500'", "'2020-01-01 10:00:00.500'"),
+    ],
+)
+def test_constant_defaults(definition: str, default: str) -> None:
+    assert added(definition).default == default
+
+
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "INT DEFAULT (1 + a)",
+        "INT DEFAULT 15e-1",
+        "JSON DEFAULT (JSON_ARRAY(a))",
+        "ENUM('0','1') DEFAULT 1",
+        "SET('2','1') DEFAULT TRUE",
+        "VARBINARY(9) DEFAULT 'é'",
+        "VARCHAR(9) DEFAULT _utf8mb4'é'",
+        "DATE DEFAULT '2020-01-01 10:00:00'",
+        "TIME DEFAULT '10:00:00.6'",
+        "TIMESTAMP DEFAULT '2020-01-01 00:00:00-05:00'",
+        "DATETIME(6) DEFAULT NOW(2)",
+        "DATETIME(6) DEFAULT (NOW())",
+        "DATETIME DEFAULT (NOW() + INTERVAL 1 DAY)",
+        "DATETIME DEFAULT NOW(), ALTER x DROP DEFAULT",
+        "INT DEFAULT 1, MODIFY X INT DEFAULT 2",
+    ],
+)
+def test_defaults_that_the_text_does_not_tell(definition: str) -> None:
+    spec = added(definition)
+    assert (spec.default, spec.is_stamped) == (None, False)
+
+
+@pytest.mark.parametrize("default", ["NOW(3)", "(now( 3 ))", "CURRENT_TIMESTAMP ON UPDATE NOW()"])
+def test_the_time_of_the_statement(default: str) -> None:
+    spec = added(f"DATETIME(3) DEFAULT {default} FIRST")
+    assert (spec.default, spec.is_stamped, spec.after) == (None, True, "")
+
+
+def test_sql_mode_decides_types_and_defaults() -> None:
+    assert [added("REAL", mode).type for mode in (0, REAL_AS_FLOAT)] == ["double", "float"]
+    assert added("CHAR DEFAULT ''").default == "''"
+    assert added("CHAR DEFAULT ''", EMPTY_STRING_IS_NULL).default is None
+
+
+def test_what_follows_the_columns() -> None:
+    assert not read("ALTER TABLE t ADD x INT PARTITION BY KEY (id)").changes_key
+    assert read("CREATE TABLE t (a TEXT) ENGINE=InnoDB, CHARSET=latin1").charset == "latin1"
+
+
+def test_changed_defaults_are_listed() -> None:
+    clauses = "ALTER A SET DEFAULT 1, ALTER COLUMN b DROP DEFAULT, ALTER c SET INVISIBLE"
+    assert read(f"ALTER TABLE t {clauses}, ALTER INDEX d VISIBLE").defaults == {"a", "b"}
