@@ -133,6 +133,10 @@ def test_a_lost_former_key_costs_only_its_own_files(world: World, modern: Instal
     done = run_kingbus(*restore, "--first-file", readable)
     assert done.returncode == 0, done.stderr
 
+    done = run_kingbus("archive", "decrypt", *config, "--to", str(world.directory / "plain"))
+    assert done.returncode == 1 and f"{locked} is left out" in done.stderr
+    assert_same_binlog(world.directory / "plain" / readable, source.binlog_path(readable))
+
     done = run_kingbus("archive", "verify", *config)
     assert done.returncode == 1
     for entry in re.findall(rf"(catalogue/\S+): needs key {old.key_id}", done.stdout):

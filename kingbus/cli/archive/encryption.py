@@ -15,7 +15,7 @@ from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.chunks import CHUNK_BYTES, SUFFIXES
 from kingbus.archive.directory import DirectoryStore
 from kingbus.archive.encrypting_store import EncryptingStore
-from kingbus.archive.errors import ArchiveError, DamagedError
+from kingbus.archive.errors import ArchiveError, DamagedError, FormerKeyError
 from kingbus.archive.pieces import PIECES
 from kingbus.archive.store import Store
 from kingbus.archive.verify import by_name, chain_faults
@@ -92,7 +92,7 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
 
 
 def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
-    """Write these files, or all. Damage spares the other files, and then raises DamagedError."""
+    """Write these files, or all. Damage or a lost key spares the others, and is then raised."""
     catalogue = Catalogue(store)
     catalogue.take(catalogue.load())
     files, objects = by_name(catalogue.files()), store.names(FILES)
@@ -108,21 +108,26 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
     faults: list[str] = []
     if not names:
         faults += catalogue.damaged.values()
+    if not names and not locked:  # an entry that cannot be read would look like a gap
         chain = chain_faults(catalogue.files(), {file.key for file in files.values()})
         faults += [f"{each.file}: {each.problem}" for each in chain]
     if not contents and not faults:
         raise locked or ArchiveError(f"{store.shown} has no archived file")
+    lacking = None if names else locked
     for name in dict.fromkeys(names or contents):
         try:
             say(str(_write(directory, *contents[name])))
         except DamagedError as error:
             faults.append(str(error))
+        except FormerKeyError as error:
+            complain(f"{name} is left out: it needs key {error.key_id}")
+            lacking = error
     for fault in faults[1:]:
         complain(fault)
     if faults:
         raise DamagedError(f"the archive is damaged: {faults[0]}")
-    if locked and not names:
-        raise locked
+    if lacking:
+        raise lacking
 
 
 def _file(store: Store, file: ArchivedFile) -> Iterator[bytes]:
