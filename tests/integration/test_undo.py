@@ -10,7 +10,10 @@ import pytest
 from typer.testing import CliRunner
 
 from kingbus.cli.recover.commands import recover_group
+from kingbus.inputs.addresses import Address
 from kingbus.procedures.undo import rights
+from kingbus.procedures.undo.session import Session
+from kingbus.security.secrets import Secret
 from kingbus.statements.statement import Table
 from tests.support.installations import MARIADB, MYSQL_57, Installation
 from tests.support.privileges import create_user, grant_as_advised
@@ -425,6 +428,29 @@ def online_schema_changes(shop: Shop) -> None:
         shop.run("DROP TABLE c")
 
 
+def copies_by_other_tools(shop: Shop) -> None:
+    shop.run("CREATE TABLE o (id INT KEY, n INT); INSERT o VALUES (1, 1), (2, 2)")
+    chunk = shop.mistake("CREATE TABLE next LIKE o; INSERT next SELECT * FROM o")
+    own, other = shop.mistake("UPDATE o SET n = 0"), shop.mistake("DELETE FROM t")
+    shop.undo(chunk, own, "--apply", refused="copy shop.o to shop.next")
+    assert shop.undo(chunk, own, "--table", "shop.o", "--apply")["applied"]
+    shop.undo(chunk, other, "--apply", refused="copy shop.o to shop.next")
+    shop.round_trip("INSERT o VALUES (3, 3)", "INSERT next VALUES (3, 3)")
+    shop.run("RENAME TABLE o TO former, next TO o; DROP TABLE former")
+    shop.undo(chunk, other, "--apply", refused="copy shop.o to shop.next")
+
+    shop.run("CREATE TABLE lhmn_o LIKE o")
+    write = "replace into `lhmn_o` (`id`, `n`) /* migration */ values (`NEW`.`id`, `NEW`.`n`)"
+    remove = "delete ignore from `lhmn_o` /* migration */ where `lhmn_o`.`id` = OLD.`id`"
+    for kind, body in ("insert", write), ("update", write), ("delete", remove):
+        shop.run(f"create trigger lhmt_{kind} after {kind} on o for each row {body}")
+    gtid = shop.mistake("UPDATE o SET id = id + 10")
+    shop.undo(gtid, "--run-triggers", "--apply", refused="do not follow changed keys")
+    shop.run("DROP TRIGGER lhmt_insert; DROP TRIGGER lhmt_update; DROP TRIGGER lhmt_delete")
+    shop.run("DROP TABLE lhmn_o")
+    assert shop.undo(gtid, "--apply")["applied"] and shop.run("SELECT * FROM o") == [(1, 1), (2, 2)]
+
+
 def triggers_that_write_elsewhere(shop: Shop) -> None:
     shop.run(
         "CREATE TABLE pay (id INT KEY, at TIMESTAMP NULL, n INT);"
@@ -526,6 +552,9 @@ def a_dry_run_waits_for_no_row(shop: Shop) -> None:
             other.cursor().execute(f"SELECT * FROM shop.{table} FOR UPDATE")
         assert shop.undo(plain)["rows_to_lock"] == 2100
         assert shop.undo(mixed)["rows_to_lock"] == 8
+    address = Address.parse(f"127.0.0.1:{shop.source.port}")
+    with contextlib.closing(Session(address, user="dba", password=Secret("pw"))) as session:
+        assert session.ask_briefly("SELECT 1 FROM shop.n WHERE SLEEP(60)") is None
     shop.run("DELETE FROM t WHERE id = 1")
     assert shop.undo(plain, refused="row that is gone")["tables"][0]["changed"] == 2100
     if shop.is_mariadb or shop.run("SELECT @@version >= '8'")[0][0]:
@@ -540,13 +569,14 @@ def unusual_tables(shop: Shop) -> None:
         "w VARCHAR(65523) CHARSET latin1 DEFAULT 'w '",
         ",".join(f"w{n} CHAR(252) CHARSET latin1 NOT NULL DEFAULT 'w'" for n in range(32))
         + ", x BINARY(30)",
+        ",".join(f"w{n} SMALLINT DEFAULT {n}" for n in range(1015)),
         "w VARCHAR(9) DEFAULT 'w', FULLTEXT (w), z INT(4) ZEROFILL DEFAULT 7",
         "e ENUM('\N{CAT}', '\N{DOG}') CHARSET utf8mb4 NOT NULL, d DATE NOT NULL DEFAULT 0",
     ]
     if shop.is_mariadb or shop.run("SELECT @@version >= '8'")[0][0]:
         tables += [
             "b INT NOT NULL DEFAULT (a + 1) CHECK (b > 0), h INT INVISIBLE DEFAULT (a)",
-            "e ENUM('x', 'y') NOT NULL DEFAULT (IF(a, 'y', 'x')), s SET('1', '2') DEFAULT (id)",
+            "e ENUM('?', 'y') NOT NULL DEFAULT (IF(a, 'y', '?')), s SET('1', '2') DEFAULT (id)",
             "g POINT NOT NULL DEFAULT (POINT(a, a)), SPATIAL (g), j JSON DEFAULT (JSON_ARRAY(a))",
         ]
     if shop.is_mariadb:
@@ -813,6 +843,7 @@ def test_undo(world: World, installed: Callable[[], Installation]) -> None:
             triggers_that_keep_copies,
             triggers_that_write_elsewhere,
             online_schema_changes,
+            copies_by_other_tools,
             rows_that_a_cascade_has_moved,
             children_of_a_row_with_anothers_key,
             a_row_and_its_successor,

@@ -216,6 +216,7 @@ def _show(report: UndoReport) -> None:
     _show_rows(report)
     say(*report.later_work())
     say(*(f"Warning: {warning}" for warning in report.warnings))
+    say(*(f"Not checked without --apply: {each}" for each in report.unchecked))
     if report.refused:
         return
     if report.skipped_file:
@@ -225,7 +226,6 @@ def _show(report: UndoReport) -> None:
     if report.applied:
         say(f"Undone: {rows}{skipped}.")
     elif report.planned:
-        say(*(f"Not checked without --apply: {each}" for each in report.unchecked))
         locked = rows_text(report.rows_to_lock or 0)
         say(f"--apply will lock {locked} until it commits, and any rows that they refer to.")
         say(f"Would undo {rows}{skipped}. Nothing was changed: add --apply to do it.")

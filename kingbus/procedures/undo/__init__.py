@@ -8,7 +8,7 @@
 | `migrations` | the DDL that has changed them since |
 | `conversions`, `rebuilds`, `witnesses` | whether it has changed stored values |
 | `triggers` | the order that their triggers call for, and what these write |
-| `shadow_tables` | the copies that online schema changes make of them |
+| `shadow_tables`, `unknown_copies` | the copies that online schema changes make of them |
 | `rights` | the privileges that it needs |
 | `plans`, `preparation` | its options, and what it reads before it compares rows |
 | `checks`, `hazards`, `errors` | what forbids an undo |

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from kingbus.procedures.selection import Selection
 from kingbus.procedures.undo import hazards
-from kingbus.procedures.undo.shapes import Catalogue
+from kingbus.procedures.undo.shapes import Catalogue, Shape
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.statements.statement import Table
 
@@ -35,6 +35,8 @@ class Plan:
     is_last: bool = False
     """They are the last ones that the server has executed."""
     of_ddl: list[hazards.Hazard] = field(default_factory=list)
+    originals: dict[Table, list[Shape]] = field(default_factory=dict)
+    """The tables of which one of the mistake's may be a copy; see `unknown_copies`."""
     catalogue: Catalogue | None = None
     is_written_since: Callable[[Table], bool] = lambda _: False
 

@@ -29,6 +29,7 @@ from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.shadow_tables import ShadowTables
 from kingbus.procedures.undo.shapes import Catalogue, Shape
 from kingbus.procedures.undo.table_work import TableWork
+from kingbus.procedures.undo.unknown_copies import find_originals
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.statements.statement import DELETE, Table
@@ -77,6 +78,8 @@ class Preparation:
         ]
         shapes = [shape for shape in shapes if shape.table not in journals]
         mistake.uses = {table: use for table, use in mistake.uses.items() if table not in journals}
+        if "connection" not in self._options.selection.conditions:
+            self._plan.originals = find_originals(mistake, shapes, catalogue, session.ask)
         searched, executed = executed, session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         _check_quiet(history, executed.subtract(searched), shapes)

@@ -12,15 +12,16 @@ from typing import Final
 
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.hazards import moved_keys
+from kingbus.procedures.undo.reports import rows_text
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.shapes import in_sql, quoted
-from kingbus.procedures.undo.stage_tables import create_stage
 from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, pairs
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 
+_CHECK_VIOLATED: Final = 3819
 _CHECK: Final = re.compile(r"(?m)^  CONSTRAINT `(.*?)` CHECK (.*?),?$")
 
 
@@ -78,14 +79,31 @@ class Preview:
         except ServerRefusedError:  # it has partitions or a FULLTEXT index, for example
             self.unchecked.append(f"whether the rows fit the constraints and partitions of {table}")
             return
-        try:
-            session.run(SERVERS_ZONE, work.stage.copy_wanted(copy), UTC_ZONE)
-        except ServerRefusedError as error:
-            reason, names = str(error), self._checks_of(in_sql(table))
-            for condition, given in self._checks_of(copy).items():  # MySQL renames them in a copy
+        error = self._fill(work, copy)
+        # Each statement has its own snapshot, so these rows may never have existed side by side.
+        if error and (count := work.drop_overtaken()):
+            self.unchecked.append(
+                f"the constraints of {table} for {rows_text(count)} written during the dry run"
+            )
+            error = self._fill(work, copy)
+        if error is None:
+            return
+        reason = str(error)
+        if error.code == _CHECK_VIOLATED:  # MySQL renames constraints in a copy
+            names = self._checks_of(in_sql(table))
+            for condition, given in self._checks_of(copy).items():
                 reason = reason.replace(f"'{given}'", f"'{names.get(condition, given)}'")
-            reason = reason.replace(name, table.name)
-            raise RefusedError(f"{table} would not take its former rows: {reason}") from error
+        reason = reason.replace(name, table.name)
+        raise RefusedError(f"{table} would not take its former rows: {reason}") from error
+
+    def _fill(self, work: TableWork, copy: str) -> ServerRefusedError | None:
+        try:
+            self._session.run(SERVERS_ZONE, work.stage.copy_wanted(copy))
+        except ServerRefusedError as error:
+            return error
+        finally:
+            self._session.run(UTC_ZONE)
+        return None
 
     def _checks_of(self, table: str) -> dict[str, str]:
         """The names of its CHECK constraints, by their conditions."""
@@ -165,7 +183,7 @@ class Preview:
             name = quoted(table.schema, f"#kingbus_b{self._generation}_{len(self._balances)}")
             own = f"n BIGINT AUTO_INCREMENT PRIMARY KEY, sign INT, KEY k ({', '.join(columns)})"
             self._session.run(
-                create_stage(name, own, work.logged, places), *work.stage.balance(name, places)
+                work.stage.tables.create(name, own, places), *work.stage.balance(name, places)
             )
             self._balances[side] = name
         return (

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import IO, Final
 
+from kingbus.errors import KingbusError
 from kingbus.procedures.progress import Update, phase
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.checks import Checks
@@ -24,6 +25,7 @@ from kingbus.procedures.undo.shapes import Catalogue, Trigger, in_sql
 from kingbus.procedures.undo.skipped_rows import write_skipped
 from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, count_orphans
 from kingbus.procedures.undo.table_work import TableWork
+from kingbus.procedures.undo.unknown_copies import check_copies
 from kingbus.rows.sessions import LAX_MODE
 from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.statements.programs import tables_used
@@ -72,6 +74,7 @@ class Undo:
             work.load(advance)
             keys = work.shape.children if work.has_replaced_rows else ()
             work.written_children = [key for key in keys if self._plan.is_written_since(key.child)]
+        check_copies(self._plan)
         if session.has_lax_values:  # they are copied on, and the result is verified
             session.run(LAX_MODE)
         if not options.applies:
@@ -114,11 +117,11 @@ class Undo:
         else:
             raise RefusedError("a long chain of foreign keys leads to rows that have changed since")
         preview.check()
-        report.unchecked = preview.unchecked
+        report.unchecked += preview.unchecked
         report.rows_to_lock = sum(
             found.insert + found.delete + found.update + found.changed + found.undone
             if work.shape.key
-            else found.insert + work.count_rows()
+            else found.insert + work.estimate_rows()
             for work, found in zip(tables, report.tables, strict=True)
         )
 
@@ -164,6 +167,12 @@ class Undo:
         bar(total=len(self._plan.tables) * (3 if locks else 1), completed=0)
         for work in _shown(bar, "comparing", self._plan.tables):
             self._report.tables.append(work.compare(locks=locks, limit=self._options.limit))
+        self._report.unchecked = [
+            f"whether rows of {work.shape.table} have changed since or are undone already: it has "
+            "no key, and a scan takes too long"
+            for work in self._plan.tables
+            if work.is_unscanned
+        ]
         self._checks.judge()
 
     def _change(self, bar: Update) -> None:
@@ -234,7 +243,7 @@ class Undo:
         catalogue = self._read_catalogue()
         for work in self._plan.tables:
             if catalogue.shape(work.shape.table) != work.shape:
-                raise RefusedError(
+                raise KingbusError(
                     f"{work.shape.table} was altered a moment ago", hint="repeat the command"
                 )
 

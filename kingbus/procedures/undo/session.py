@@ -20,7 +20,6 @@ from kingbus.statements.statement import Table
 
 DUPLICATE: Final = frozenset((1022, 1062, 1586))
 NO_PARENT: Final = frozenset((1216, 1452))
-ROW_TOO_LARGE: Final = 1118
 DEADLOCK: Final = 1213
 _HINTS: Final = {
     **dict.fromkeys(
@@ -31,6 +30,9 @@ _HINTS: Final = {
 _DENIED_HINT: Final = "grant that; an undo also reads the tables that foreign keys lead to"
 _LOGIN_SECONDS_MAX: Final = 30.0
 _ANSWER_SECONDS_MAX: Final = 6 * 3600
+_BRIEF_SECONDS_MAX: Final = 1
+_TIMED_OUT: Final = frozenset((1028, 1969, 3024))
+"""MySQL 5.7 reports an aborted sort instead."""
 _STATEMENT_BYTES: Final = 1 << 20
 _PAGE_ROWS: Final = 5000
 _LONG_VALUE: Final = re.compile(r"(?:_(\w+) ?)?([Xx]?)'([^']*)'")
@@ -76,6 +78,20 @@ class Session:
     def ask(self, query: str, arguments: Sequence[Any] = ()) -> list[tuple[Any, ...]]:
         with self._used() as client:
             return client.rows(query, arguments)
+
+    def ask_briefly(self, query: str) -> list[tuple[Any, ...]] | None:
+        """None if the SELECT takes too long. An ALTER waits for it, and all writers behind that."""
+        if self.is_mariadb:
+            query = f"SET STATEMENT max_statement_time = {_BRIEF_SECONDS_MAX} FOR {query}"
+        else:
+            limit = f"/*+ MAX_EXECUTION_TIME({_BRIEF_SECONDS_MAX * 1000}) */"
+            query = f"SELECT {limit}{query.removeprefix('SELECT')}"
+        try:
+            return self.ask(query)
+        except ServerError as error:
+            if error.code not in _TIMED_OUT:
+                raise
+            return None
 
     def run(self, *statements: str) -> int:
         """Run the statements, and return the number of changed rows."""

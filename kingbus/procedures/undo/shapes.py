@@ -28,6 +28,10 @@ class Trigger:
     is_opaque: bool = False
     """Its dialect calls procedures by their names alone."""
 
+    @property
+    def reads_old(self) -> bool:
+        return bool(re.search(r'(?i)\bOLD[`"]?\.', self.body))
+
     def may_write_to(self, table: Table) -> bool:
         """A guess by the words of its body, which misses what it calls."""
         name = re.escape(table.name.replace("`", "``"))
@@ -112,6 +116,10 @@ class Catalogue:
                 f"{table} is system-versioned, and its history cannot be rewritten",
                 hint="a query with FOR SYSTEM_TIME ALL shows its former rows",
             )
+
+    def is_readable(self, table: Table) -> bool:
+        """Whether it is an ordinary table that this user may read."""
+        return self.grants.allow("SELECT", table) and "BASE TABLE" in self._listed(table).values()
 
     def any_shape(self, table: Table) -> Shape:
         """That of a table that exists, whatever its engine. Raises InexactError."""

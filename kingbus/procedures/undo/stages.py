@@ -7,6 +7,8 @@ real table `t`, so values are only ever copied and compared within one type.
     l  the values that the mistake left          f  the former values of updated rows
     w  whole rows as they are wanted in the end  h  the keys that the planned rows hold now
     m  marks on rows that leave the plan         d  digests, for a table without a key
+
+If the real table is too wide for that, `l2`, `f2` and `w2` take every second column.
 """
 
 # ruff: noqa: S608 - names are quoted, and values are literals of `kingbus.rows`
@@ -18,12 +20,13 @@ from typing import Final
 from kingbus.procedures.undo.log.changes import Change, Fate, compared
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.shapes import in_sql, quoted
-from kingbus.procedures.undo.stage_tables import create_stage
+from kingbus.procedures.undo.stage_tables import StageTables
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 _KEPT, _PUT_BACK, _CLOCK = "012"
 """In a mask. A clock, such as ON UPDATE CURRENT_TIMESTAMP, is put back unless it has moved on."""
+_ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
 _ONE: Final = "LIMIT 1 LOCK IN SHARE MODE"
 """Locks the parents that a query finds, as the server's own check would."""
 TIMES: Final = frozenset({"datetime", "timestamp", "date"})
@@ -69,32 +72,42 @@ class Staging:
         referring = logged.places.keys() & {c for key in logged.shape.parents for c in key.columns}
         self._held = sorted({*self._key, *referenced, *(logged.places[c] for c in referring)})
         schema = logged.shape.table.schema
-        self._names = {each: quoted(schema, f"#kingbus_{each}{number}") for each in "plfwhmd"}
+        self.tables = StageTables(logged, number)
+        self._names = {each: quoted(schema, f"#kingbus_{each}_{number}") for each in _ALIASES}
         self._names["t"] = in_sql(logged.shape.table)
 
     # -- loading ----------------------------------------------------------------------------
 
-    def create(self, *, is_wide: bool) -> Iterator[str]:
+    def create(self) -> Iterator[str]:
         def table(alias: str, more: str = "", places: Iterable[int] = ()) -> str:
             own = f"n BIGINT NOT NULL PRIMARY KEY{more}"
-            return create_stage(self._names[alias], own, self._logged, places, is_wide=is_wide)
+            return self.tables.create(self._names[alias], own, places)
 
         mask = f"mask VARBINARY({len(self._all)})"
         facts = "copies BIGINT, model BIGINT, fate TINYINT, tied BOOL, written BOOL"
+        yield from self.tables.create_model()
         yield table("p", f", kind BINARY(6), {mask}, {facts}")
         yield table("m", ", mark TINYINT")
         yield table("d", ", digest BIGINT, KEY (digest)")
-        for alias in "lfwh":
-            yield table(alias, places=self._held if alias == "h" else self._all)
+        for alias in self._pieces("lfwh"):
+            yield table(alias, places=self._places(alias))
+
+    def drop(self) -> str:
+        return f"DROP TEMPORARY TABLE IF EXISTS {', '.join(self._names[it] for it in _ALIASES)}"
+
+    def inserts(self) -> dict[str, str]:
+        """For `Session.load`, with the rows of `values`."""
+        return {alias: self.insert(alias) for alias in self._pieces("plfwm")}
 
     def insert(self, alias: str) -> str:
         """The beginning of an INSERT of all columns."""
         if alias == "t":
             columns = ", ".join(self._columns[at].quoted for at in self._written)
             return f"INSERT INTO {self._names['t']} ({columns})"
-        places = self._held if alias == "h" else self._all
-        columns = f" (n{''.join(f', c{at}' for at in places)})" * (alias in "lfwh")
-        return f"INSERT INTO {self._names[alias]}{columns}"
+        if alias in "pmd":
+            return f"INSERT INTO {self._names[alias]}"
+        columns = "".join(f", c{at}" for at in self._places(alias))
+        return f"INSERT INTO {self._names[alias]} (n{columns})"
 
     def values(self, number: int, change: Change) -> Iterator[tuple[str, str]]:
         """The temporary tables that get a row for this change, and its values."""
@@ -122,10 +135,12 @@ class Staging:
         self._count = number + 1
         facts = f"{change.copies},{number - change.copy},{change.fate},{change.is_tied:d}"
         yield "p", f"{number},'{kind}','{mask}',{facts},{change.is_written:d}"
-        if former:
-            yield "f" if left else "w", f"{number},{','.join(former)}"
-        if left:
-            yield "l", f"{number},{','.join(left)}"
+        for alias, image in ("f" if left else "w", former), ("l", left):
+            if image and self.tables.is_wide:
+                yield alias, ",".join((str(number), *image[::2]))
+                yield f"{alias}2", ",".join((str(number), *image[1::2]))
+            elif image:
+                yield alias, f"{number},{','.join(image)}"
         if change.is_broken:
             yield "m", f"{number},{Mark.BETWEEN}"
         elif change.fate == Fate.MOVED:
@@ -133,18 +148,36 @@ class Staging:
 
     # -- comparing --------------------------------------------------------------------------
 
-    def compare(self, lock: str, written: Iterable[ForeignKey]) -> Iterator[str]:
-        """Mark the rows that are not as the mistake left them, and work out the wanted ones.
+    def compare(self, lock: str) -> Iterator[str]:
+        """Mark the rows that are not as the mistake left them; without a key, prepare `scans`."""
+        yield self.drop_marked()
+        if self._key:
+            yield from self._compare_by_key(lock)
+            return
+        for alias in "lw":
+            yield (  # one stands for all equal rows, or the join would square their number
+                f"{self.insert('d')} SELECT p.n, {self._digest(alias)}"
+                f" FROM {self._from('p' + alias)} WHERE p.model = p.n"
+            )
+
+    def scans(self, lock: str) -> Iterator[str]:
+        """The queries for the marks of a table without a key. Each reads all of it."""
+        for alias, expected, undone in (("l", "p.copies", "0"), ("w", "0", "p.copies")):
+            yield (
+                f"SELECT p.n, IF(IFNULL(x.copies, 0) = {undone}, {Mark.UNDONE}, {Mark.AMBIGUOUS})"
+                f" {self._counted(alias, lock)} <> {expected}"
+            )
+
+    def plan(self, written: Iterable[ForeignKey]) -> Iterator[str]:
+        """Mark the rows whose changes only the log shows, and work out the wanted ones.
 
         `written` lead from children that may have been attached since.
         """
         yield self.drop_marked()
-        yield from self._compare_by_key(lock) if self._key else self._compare_by_values(lock)
-        yield self.drop_marked()
         for fate, mark in ((Fate.REWRITTEN, Mark.REWRITTEN), (Fate.ADOPTED, Mark.ADOPTED)):
             yield f"{self.insert('m')} SELECT n, {mark} FROM {self._from('p')} WHERE fate = {fate}"
         for key in written:
-            own = [f"l.c{self._logged.places[name]}" for name in key.referenced]
+            own = self.named_columns("l", key.referenced)
             yield (
                 f"INSERT IGNORE INTO {self._names['m']} SELECT DISTINCT p.n, {Mark.INHERITED}"
                 f" FROM {self._from('pl')} STRAIGHT_JOIN {in_sql(key.child)} c"
@@ -159,15 +192,17 @@ class Staging:
                 f"{self.insert('h')} SELECT p.n, {held}"
                 f" FROM {self._from('pl')} {found} WHERE {_PART}"
             )
-        if self._masked:
+        for piece in self._pieces("w") if self._masked else ():
             yield (
-                f"{self.insert('w')} SELECT p.n, {self._list('t', self._all)}"
+                f"{self.insert(piece)} SELECT p.n, {self._list('t', self._places(piece))}"
                 f" FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{UPDATE}' AND {_PART}"
             )
         for at in sorted(self._masked):
             yield (
-                f"UPDATE {self._from('pflw')} SET w.c{at} = f.c{at}"
-                f" WHERE {_mask(at)} <> '{_KEPT}' AND {self._same('w', 'l', [at])}"
+                f"UPDATE {self._from('pflw')}"
+                f" SET {self._column('w', at)} = {self._column('f', at)}"
+                f" WHERE {_mask(at)} = '{_PUT_BACK}'"
+                f" OR {_mask(at)} = '{_CLOCK}' AND {self._same('w', 'l', [at])}"
             )
 
     def _compare_by_key(self, lock: str) -> Iterator[str]:
@@ -193,19 +228,6 @@ class Staging:
                 f" WHERE {_PART} AND ({absent} OR NOT {self._same_in_mask('t', 'l')}){lock}"
             )
 
-    def _compare_by_values(self, lock: str) -> Iterator[str]:
-        for alias in "lw":
-            yield (  # one stands for all equal rows, or the join would square their number
-                f"{self.insert('d')} SELECT p.n, {self._digest(alias)}"
-                f" FROM {self._from('p' + alias)} WHERE p.model = p.n"
-            )
-        for alias, expected, undone in (("l", "p.copies", "0"), ("w", "0", "p.copies")):
-            yield (
-                f"{self.insert('m')} SELECT p.n,"
-                f" IF(IFNULL(x.copies, 0) = {undone}, {Mark.UNDONE}, {Mark.AMBIGUOUS})"
-                f" {self._counted(alias, lock)} <> {expected}"
-            )
-
     def index_held(self) -> tuple[str, ...]:
         """Prepares `mark_taken`."""
         return (
@@ -222,16 +244,18 @@ class Staging:
                     f"REPLACE INTO {self._names['m']} SELECT p.n, {Mark.TAKEN}"
                     f" FROM {self._from('pw')} STRAIGHT_JOIN {self._from('t')}"
                     f" ON {self._equal('t', 'w', places)} LEFT JOIN {self._by_digest()}"
-                    f" LEFT JOIN {self._by_number('h', 'd')} AND {self._same('t', 'h', self._key)}"
-                    f" WHERE {_PART} GROUP BY p.n HAVING COUNT(h.n) = 0{lock}"
+                    f" {self._by_number('h', 'd', 'LEFT JOIN')}"
+                    f" AND {self._same('t', 'h', self._key)}"
+                    f" WHERE {_PART} AND {_writes(places)} GROUP BY p.n HAVING COUNT(h.n) = 0{lock}"
                 )
                 # A job may have deleted a row, and then the one that was made in its place.
                 if len(self._logged.use.gtids) > 1 and not set(places) >= set(self._key):
-                    given = " AND ".join(f"NOT w.c{at} <=> NULL" for at in places)
+                    given = " AND ".join(f"NOT {self._column('w', at)} <=> NULL" for at in places)
                     yield (
                         f"REPLACE INTO {self._names['m']} SELECT MIN(p.n), {Mark.TAKEN}"
                         f" FROM {self._from('pw')} WHERE {given}"
-                        f" GROUP BY {self._list('w', places)} HAVING COUNT(*) > 1"
+                        f" GROUP BY {self._list('w', places)}"
+                        f" HAVING COUNT(*) > 1 AND MAX({_writes(places)})"
                     )
 
     def drop_marked(self) -> str:
@@ -251,8 +275,8 @@ class Staging:
     def name_marked(self, limit: int) -> str:
         return (
             f"SELECT m.mark, IF(l.n IS NULL, {self._shown('w')}, {self._shown('l')})"
-            f" FROM {self._from('m')} LEFT JOIN {self._by_number('l', 'm')}"
-            f" LEFT JOIN {self._by_number('w', 'm')}"
+            f" FROM {self._from('m')} {self._by_number('l', 'm', 'LEFT JOIN')}"
+            f" {self._by_number('w', 'm', 'LEFT JOIN')}"
             f" ORDER BY m.mark = {Mark.UNDONE}, m.n LIMIT {limit}"
         )
 
@@ -276,7 +300,13 @@ class Staging:
             return f"{text} AS c{at}"
 
         row = ", ".join(map(value, literals, self._logged.named))
-        return f"SELECT {self._shown('l')} FROM (SELECT {row}) l"
+        return f"SELECT {self._shown('x')} FROM (SELECT {row}) x"
+
+    def count_removed_in(self, table: str, condition: str) -> str:
+        """How many rows the undo removes, and how many of them match a row `r` of another table."""
+        matches = f"EXISTS (SELECT 1 FROM {table} r WHERE {condition})"
+        rows = f"{self._from('pl')} WHERE {_PART} AND p.kind = '{DELETE}'"
+        return f"SELECT COUNT(*), IFNULL(SUM({matches}), 0) FROM {rows}"
 
     # -- for a dry run ----------------------------------------------------------------------
 
@@ -302,6 +332,18 @@ class Staging:
     def copy_wanted(self, table: str) -> str:
         return self._insert_wanted().replace(self._names["t"], table, 1)
 
+    def mark_overtaken(self) -> Iterator[str]:
+        """Mark the updated rows that others have written since they were compared."""
+        if self._masked:
+            kept = " AND ".join(
+                f"({_writes([at])} OR {self._same('t', 'w', [at])})" for at in self._written
+            )
+            yield (
+                f"{self.insert('m')} SELECT p.n, {Mark.CHANGED} FROM {self._from('plw')}"
+                f" {self._join('l', 'LEFT JOIN')}"
+                f" WHERE {_PART} AND NOT ({kept} AND {self._same_in_mask('t', 'l')})"
+            )
+
     def held_rows(self, condition: str) -> str:
         rows = f"{self._from('phl')} WHERE {_PART} AND {condition}"
         return f"SELECT p.n, p.kind, {self._shown('l')} FROM {rows}"
@@ -309,11 +351,10 @@ class Staging:
     def referring_rows(self, key: ForeignKey, condition: str) -> str:
         """Wanted rows that get a parent by this key."""
         places = [self._logged.places[name] for name in key.columns]
-        written = " OR ".join(f"{_mask(at)} <> '{_KEPT}'" for at in places)
-        given = " AND ".join(f"w.c{at} IS NOT NULL" for at in places)
+        given = " AND ".join(f"{self._column('w', at)} IS NOT NULL" for at in places)
         return (
             f"SELECT p.n, {self._shown('w')} FROM {self._from('pw')}"
-            f" WHERE {_PART} AND ({written}) AND {given} AND {condition}"
+            f" WHERE {_PART} AND {_writes(places)} AND {given} AND {condition}"
         )
 
     # -- changing ---------------------------------------------------------------------------
@@ -326,7 +367,7 @@ class Staging:
 
     def update_rows(self) -> str:
         places = sorted((self._masked | self._self_updating()).intersection(self._written))
-        assigned = ", ".join(f"{self._column('t', at)} = w.c{at}" for at in places)
+        assigned = ", ".join(f"{self._column('t', at)} = {self._column('w', at)}" for at in places)
         return f"UPDATE {self._from('plw')} {self._join('l')} SET {assigned}"
 
     def insert_rows(self, kind: str, among: Sequence[int] = ()) -> str:
@@ -334,7 +375,7 @@ class Staging:
 
     def inserted_times(self, at: int) -> str:
         """For `Session.pages`: the rows that come back, each with its time in this column."""
-        time = f"IFNULL(UNIX_TIMESTAMP(w.c{at}), 0)"
+        time = f"IFNULL(UNIX_TIMESTAMP({self._column('w', at)}), 0)"
         return f"SELECT p.n, {time} FROM {self._from('pw')} WHERE p.kind = '{INSERT}'"
 
     # -- correcting what triggers did; `among` are numbers of rows, and all if there are none ---
@@ -346,7 +387,9 @@ class Staging:
         )
 
     def correct_rows(self, among: Sequence[int] = ()) -> str:
-        assigned = ", ".join(f"{self._column('t', at)} = w.c{at}" for at in self._written)
+        assigned = ", ".join(
+            f"{self._column('t', at)} = {self._column('w', at)}" for at in self._written
+        )
         rows = f"{self._from('pw')} {self._join('w')}"
         return f"UPDATE {rows} SET {assigned} WHERE {self._is_wrong(among)}"
 
@@ -365,7 +408,7 @@ class Staging:
     def wrong_times(self) -> str:
         """Likewise those of wrong rows, each with the time that one of its columns should have."""
         times = "".join(
-            f"IF({self._same('t', 'w', [at])}, NULL, UNIX_TIMESTAMP(w.c{at})), "
+            f"IF({self._same('t', 'w', [at])}, NULL, UNIX_TIMESTAMP({self._column('w', at)})), "
             for at in self._written
             if self._columns[at].type in TIMES
         )
@@ -416,7 +459,7 @@ class Staging:
         if self._key:
             rows = f"{self._from('pw')} {self._join('w')}"
             if -1 not in places:
-                written = " OR ".join(f"{_mask(at)} <> '{_KEPT}'" for at in places)
+                written = _writes(places)
         return f"FROM {rows} {_orphans(key, own, written)}"
 
     def with_orphans(self, key: ForeignKey) -> str:
@@ -453,11 +496,26 @@ class Staging:
     def _from(self, aliases: str) -> str:
         """In a fixed order, because the server has no statistics of temporary tables."""
         first, rest = aliases[0], aliases[1:]
-        joins = (f" STRAIGHT_JOIN {self._by_number(a, first)}" for a in rest)
+        joins = (f" {self._by_number(a, first)}" for a in rest)
         return f"{self._names[first]} {first}{''.join(joins)}"
 
-    def _by_number(self, alias: str, other: str) -> str:
-        return f"{self._names[alias]} {alias} FORCE INDEX (PRIMARY) ON {alias}.n = {other}.n"
+    def _by_number(self, alias: str, other: str, how: str = "STRAIGHT_JOIN") -> str:
+        return " ".join(
+            f"{how} {self._names[each]} {each} FORCE INDEX (PRIMARY) ON {each}.n = {other}.n"
+            for each in self._pieces(alias)
+        )
+
+    def _pieces(self, aliases: str) -> list[str]:
+        """These temporary tables, and the second halves that they have."""
+        return [*aliases, *(f"{each}2" for each in aliases if self._is_split(each))]
+
+    def _is_split(self, alias: str) -> bool:
+        return self.tables.is_wide and alias in "lfw"
+
+    def _places(self, piece: str) -> Sequence[int]:
+        if self._is_split(piece[0]):
+            return self._all[1::2] if piece.endswith("2") else self._all[::2]
+        return self._held if piece == "h" else self._all
 
     def _by_digest(self) -> str:
         return f"{self._names['d']} d FORCE INDEX (digest) ON d.digest = {self._digest('t')}"
@@ -470,7 +528,7 @@ class Staging:
     def _by_values(self, alias: str) -> str:
         return (
             f"{self._from('t')} STRAIGHT_JOIN {self._by_digest()}"
-            f" STRAIGHT_JOIN {self._by_number(alias, 'd')}"
+            f" {self._by_number(alias, 'd')}"
             f" AND {self._same('t', alias, self._written)}"
         )
 
@@ -483,7 +541,9 @@ class Staging:
         )
 
     def _column(self, alias: str, at: int) -> str:
-        return f"{alias}.{self._columns[at].quoted}" if alias in "tu" else f"{alias}.c{at}"
+        if alias in "tu":
+            return f"{alias}.{self._columns[at].quoted}"
+        return f"{alias}2.c{at}" if at % 2 and self._is_split(alias) else f"{alias}.c{at}"
 
     def _list(self, alias: str, places: Iterable[int]) -> str:
         return ", ".join(self._column(alias, at) for at in places)
@@ -541,6 +601,12 @@ def count_orphans(key: ForeignKey) -> str:
 
 def _mask(at: int) -> str:
     return f"SUBSTRING(p.mask, {at + 1}, 1)"
+
+
+def _writes(places: Iterable[int]) -> str:
+    """Whether the undo writes one of these columns. An inserted row has no mask, so it does."""
+    each = (f"{_mask(at)} <> '{_KEPT}'" for at in places)
+    return f"({' OR '.join(each)})"
 
 
 def _among(numbers: Sequence[int]) -> str:

@@ -4,11 +4,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
+from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.hazards import moved_keys
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.reports import TableReport
-from kingbus.procedures.undo.session import DUPLICATE, ROW_TOO_LARGE, Session
+from kingbus.procedures.undo.session import DUPLICATE, Session
 from kingbus.procedures.undo.shapes import quoted
 from kingbus.procedures.undo.stages import TIMES, Mark, Staging
 from kingbus.rows.sessions import LAX_MODE, STRICT_MODE
@@ -55,6 +56,8 @@ class TableWork:
         """Whether a key has passed from one row to another; known after `load`."""
         self.written_children: list[ForeignKey] = []
         """Then: the keys of those children that others have written to since."""
+        self.is_unscanned = False
+        """Whether a dry run has given up comparing a table without a key."""
         self._permit = permit
         self._is_compared = False
         self._marked: dict[int, int] = {}
@@ -128,14 +131,20 @@ class TableWork:
                 yield from self.stage.values(number, change)
 
         self._session.run(f"USE {quoted(self.shape.table.schema)}")
-        try:  # strict mode refuses some definitions, such as an ENUM with a value twice
-            self._session.run(LAX_MODE, *self.stage.create(is_wide=False), STRICT_MODE)
-        except ServerError as error:
-            if error.code != ROW_TOO_LARGE:
-                raise
-            self._session.run(*self.stage.create(is_wide=True), STRICT_MODE)
-        self._session.load({alias: self.stage.insert(alias) for alias in "plfwm"}, rows())
+        self._session.run(LAX_MODE)  # strict mode refuses an ENUM with a value twice, for example
+        self._create_stages()
+        self._session.run(STRICT_MODE)
+        self._session.load(self.stage.inserts(), rows())
         self.name_new_rows()
+
+    def _create_stages(self) -> None:
+        try:
+            self._session.run(*self.stage.create())
+        except ServerError as error:
+            if not self.stage.tables.avoid(error.code):
+                raise
+            self._session.run(self.stage.drop())
+            self._create_stages()
 
     def compare(self, *, locks: bool, limit: int) -> TableReport:
         """Without `locks` nothing is rolled back, so a later call goes on from the earlier one."""
@@ -147,7 +156,10 @@ class TableWork:
                     session.run(part)
 
         if locks or not self._is_compared:
-            run(stage.compare(lock, self.written_children))
+            run(stage.compare(lock))
+            if not self.shape.key:
+                self._scan(lock)
+            run(stage.plan(self.written_children))
         else:
             session.run(stage.drop_marked())
         self._is_compared = True
@@ -182,6 +194,16 @@ class TableWork:
             rows=[{"key": key, "reason": reasons[mark]} for mark, key in named],
         )
 
+    def _scan(self, lock: str) -> None:
+        """MySQL limits the time of a plain SELECT only, so a dry run tries that first."""
+        queries = list(self.stage.scans(lock))
+        if not lock:
+            found = [self._session.ask_briefly(f"{query} LIMIT 1") for query in queries]
+            self.is_unscanned = None in found
+            if self.is_unscanned or not any(found):
+                return
+        self._session.run(*(f"{self.stage.insert('m')} {query}" for query in queries))
+
     def check(self, *, is_proven_undone: bool) -> None:
         """Refuse what no option makes right. The proof is that of other tables."""
         table = self.shape.table
@@ -208,6 +230,19 @@ class TableWork:
             raise RefusedError(
                 f"rows of {table} have taken each other's keys, which a foreign key has passed on"
             )
+        if UPDATE in self.planned and self.stage.moves(self.shape.key):
+            self._check_copies()
+
+    def _check_copies(self) -> None:
+        """The triggers of LHM, for one, would leave a row in the copy under its wrong key too."""
+        table, own = self.shape.table, self.shape.triggers
+        for copy in triggers.copies(table, own, ()):
+            if not any(t.kind == UPDATE and t.may_write_to(copy) and t.reads_old for t in own):
+                raise RefusedError(
+                    f"the triggers that copy {table} to {copy} do not follow changed keys",
+                    hint=f"stop that schema change, drop its triggers and {copy}, and repeat the "
+                    "command",
+                )
 
     def check_parents(self, *, changed: Collection[str]) -> None:
         """`changed` are the tables in which some rows would not be undone."""
@@ -259,6 +294,22 @@ class TableWork:
 
     def count_rows(self) -> int:
         return int(self._session.ask(self.stage.count_rows())[0][0])
+
+    def estimate_rows(self) -> int:
+        """The server's statistics stand in for a count that takes too long."""
+        session, table = self._session, self.shape.table
+        found = session.ask_briefly(self.stage.count_rows()) or session.ask(
+            "SELECT IFNULL(MAX(table_rows), 0) FROM information_schema.tables"
+            " WHERE table_schema = %s AND table_name = %s",
+            (table.schema, table.name),
+        )
+        return int(found[0][0])
+
+    def drop_overtaken(self) -> int:
+        """At the end of a dry run: forget the rows that were written meanwhile, and count them."""
+        for statement in self.stage.mark_overtaken():
+            self._session.run(*self.stage.in_parts(statement))
+        return self._session.run(self.stage.drop_marked())
 
     def apply(self, *, is_disturbed: bool) -> None:
         """In the order that frees unique values before they are needed.
@@ -381,8 +432,8 @@ class TableWork:
         if not self.planned:
             return
         stage, shape = self.stage, self.shape
-        triggers = ", ".join(trigger.name for trigger in shape.triggers)
-        cause = f"; see trigger {triggers}" if triggers else ""
+        names = ", ".join(trigger.name for trigger in shape.triggers)
+        cause = f"; see trigger {names}" if names else ""
         checks = [(stage.wrong_rows(), f"would not have its former values{cause}")]
         if is_disturbed and DELETE in self.planned:
             checks.append((stage.unremoved_rows(), "would be put there again by a trigger"))

@@ -1,0 +1,123 @@
+"""Refuses an undo that has caught the chunks of a table's copy among other transactions.
+
+Without triggers or a known name, only the rows tell: the undo would remove them from one table
+while they stay in a similar one. That may also be a job's own doing, so the operator must choose.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kingbus.errors import KingbusError
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.plans import Plan
+from kingbus.procedures.undo.shapes import Ask, Catalogue, Shape, in_sql, quoted
+from kingbus.procedures.undo.table_work import TableWork
+from kingbus.statements.history import is_shadow_name
+from kingbus.statements.statement import INSERT, Table
+
+_SHARED_MIN: Final = 0.8
+"""Of the columns of the narrower table."""
+
+
+def find_originals(
+    mistake: Mistake, shapes: Sequence[Shape], catalogue: Catalogue, ask: Ask
+) -> dict[Table, list[Shape]]:
+    """The tables that resemble those which were filled separately. Raises KingbusError."""
+    filled = set(_filled_separately(mistake))
+    if not filled:
+        return {}
+    timeline = mistake.timeline
+    for table in filled:
+        for point, name in mistake.uses[table].names.items():
+            if not name.meets(table) and timeline.tables.name_at(table, point, point):
+                raise _refusal(name, table)  # it was swapped in since
+    columns: dict[Table, set[str]] = defaultdict(set)
+    for schema, each, column in ask(
+        "SELECT table_schema, table_name, column_name FROM information_schema.columns"
+        " WHERE table_schema IN %s",
+        (tuple({table.schema for table in filled}),),
+    ):
+        columns[Table(schema, each)].add(column.lower())
+
+    def may_be_original(other: Table, copy: Shape) -> bool:
+        own, theirs = columns.get(copy.table, set()), columns[other]
+        return (
+            len(own & theirs) >= max(2, _SHARED_MIN * min(len(own), len(theirs)))
+            and other != copy.table
+            and timeline.former(other, timeline.start) == other
+            and not is_shadow_name(other, copy.table)
+            and not any(trigger.may_write_to(other) for trigger in copy.triggers)
+            and catalogue.is_readable(other)
+        )
+
+    return {
+        shape.table: [catalogue.any_shape(it) for it in columns if may_be_original(it, shape)]
+        for shape in shapes
+        if shape.table in filled
+    }
+
+
+def check_copies(plan: Plan) -> None:
+    """For loaded tables. Raises KingbusError."""
+    works = {work.shape.table: work for work in plan.tables}
+    for table, originals in plan.originals.items():
+        copy = works[table]
+        for shape in originals:
+            other = works.get(shape.table)
+            # Rows that the undo removes from both tables are counted both ways.
+            count = _count_shared(copy, shape, other)
+            if count and (other is None or count > _count_shared(other, copy.shape, copy)):
+                raise _refusal(table, shape.table)
+
+
+def _filled_separately(mistake: Mistake) -> Iterator[Table]:
+    """Tables with inserts that some transactions change alone, and others not at all."""
+    if len(mistake.uses) < 2:
+        return
+    only: dict[str, Table | None] = {}
+    for table, use in mistake.uses.items():
+        for gtid in use.gtids:
+            only[gtid] = None if gtid in only else table
+    alone = set(only.values())
+    for table, use in mistake.uses.items():
+        if INSERT in use.kinds and table in alone and len(use.gtids) < len(only):
+            yield table
+
+
+def _count_shared(work: TableWork, shape: Shape, other: TableWork | None) -> int:
+    """How many of the rows to be removed another table has; a sample, unless it is undone too."""
+    places = work.logged.places
+    if not shape.key or not places.keys() >= set(shape.key):
+        return 0
+    own = {it.name.lower(): (it.declared, it.charset) for it in work.shape.columns}
+    conditions = []
+    for column in shape.columns:
+        name = column.name.lower()
+        if name not in places or column.is_hidden:
+            continue
+        theirs, (value,) = f"r.{quoted(name)}", work.stage.named_columns("l", [name])
+        if name in shape.key:
+            if column.charset != "binary":
+                value = f"CONVERT({value} USING {column.charset}) COLLATE {column.collation}"
+            conditions.append(f"{theirs} = {value}")
+        elif own[name] == (column.declared, column.charset) and not column.is_generated:
+            if other and other.stage.moves([name]):
+                continue  # the mistake may not have reached the copy yet
+            exact = work.logged.columns[places[name]].exact
+            conditions.append(f"{exact(theirs)} <=> {exact(value)}")
+    query, count = work.stage.count_removed_in(in_sql(shape.table), " AND ".join(conditions)), 0
+    for removed, shared in work.read(query):
+        count += int(shared)
+        if removed and other is None:
+            break
+    return count
+
+
+def _refusal(copy: Table, table: Table) -> KingbusError:
+    return KingbusError(
+        f"some of these transactions seem to copy {table} to {copy}, as an online schema change "
+        "does, and the copy would lose those rows",
+        hint="select only the mistake, by --table, --connection or its GTIDs; if the copying was "
+        f"wrong too, undo it separately with --table {copy}",
+    )
