@@ -4,6 +4,7 @@ Also finds the events that this is made of, for all packets of a batch at once. 
 is searched for.
 """
 
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, Self
@@ -22,7 +23,9 @@ from kingbus.binlog.events import (
     QUERY_STATUS_LENGTH,
     TABLE_ID_BYTES,
 )
+from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import HEADER_BYTES
+from kingbus.binlog.mariadb_gtid import is_key
 from kingbus.binlog.packet_layout import EVENT_AT
 from kingbus.binlog.table_map import BODY_AT
 from kingbus.pb import record_pb2
@@ -128,6 +131,30 @@ class Contents:
             has_annotations=stored.has_annotations,
             has_compressed=stored.has_compressed,
         )
+
+
+def may_have_statement(gtids: GtidSet, contents: Contents | None, words: Sequence[bytes]) -> bool:
+    """Whether `statements_with` may find something in a part of the log."""
+    if contents is None:
+        return True
+    if contents.has_compressed and (not gtids or any(map(is_key, gtids.uuids()))):
+        return True  # MariaDB compresses statements too, MySQL only rows
+    return any(map(contents.may_say, words))
+
+
+def statements_with(
+    words: Sequence[bytes], batch: ServedBatch, packets: Numbers, *, crc_bytes: int
+) -> Iterator[tuple[int, bytes]]:
+    """Those of these statements that are compressed or have one of the words, with their events.
+
+    The words are in lower case. An event of 16 MiB or more is cut off.
+    """
+    for packet in packets.tolist():
+        start, end = batch.offsets[packet : packet + 2].tolist()
+        event = bytes(batch.packets[start + EVENT_AT : end - crc_bytes])
+        is_compressed = batch.event_type(packet) == EventType.QUERY_COMPRESSED
+        if is_compressed or any(map(event.lower().__contains__, words)):
+            yield packet, event
 
 
 def contents_of(batch: ServedBatch, count: int, *, has_checksums: bool) -> Contents:

@@ -25,6 +25,7 @@ class Code(StrEnum):
     NOT_LOGGED = "not-logged"
     NO_CONNECTION = "no-connection"
     CONNECTION_REUSED = "connection-reused"
+    RENAMES_UNREAD = "renames-unread"
 
 
 Limits = dict[Code, str]

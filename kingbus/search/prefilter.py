@@ -207,13 +207,19 @@ def _is(table: Table, schema: bytes, name: bytes) -> bool:
 
 def _names(tables: tuple[Table, ...]) -> list[bytes]:
     """Texts, one of which is in every statement about the tables; none if that is uncertain."""
+    names = names_in_text(tables)
+    # Servers log any call of a function that writes as a SELECT, also that by DO or SET.
+    return [*names, b"database", b"schema", b"select"] if names else []
+
+
+def names_in_text(tables: tuple[Table, ...]) -> list[bytes]:
+    """The tables' names as a statement in lower case has them; none if that is uncertain."""
     if not tables or any(table.name == ALL_TABLES for table in tables):
         return []
     # Other character sets and quotation marks are encoded differently.
     if not all(letter.isascii() and letter not in '`"]' for letter in "".join(map(str, tables))):
         return []
-    # Servers log any call of a function that writes as a SELECT, also that by DO or SET.
-    return [*(table.name.lower().encode() for table in tables), b"database", b"schema", b"select"]
+    return [table.name.lower().encode() for table in tables]
 
 
 def _words(text: str) -> list[bytes]:

@@ -177,6 +177,11 @@ async def answer(log: Readable, question: Question, report: Report) -> Answered:
             reported_at = trio.current_time()
     await results.flush()
     limits = await outside(log, question)
+    if search.unread:
+        limits[Code.RENAMES_UNREAD] = (
+            "a table that was renamed later may be found only by the name that it had at the "
+            f"time, because the later log cannot be read: {search.unread}"
+        )
     if question.criteria.connection:
         limits[Code.NO_CONNECTION] = no_connection(search.unnamed)
         limits[Code.CONNECTION_REUSED] = await results.reuse()

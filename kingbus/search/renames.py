@@ -1,7 +1,8 @@
 """Finds the other names of the tables in a search, before the search itself reads the log.
 
-A first pass looks for renames. Only if one leads to the tables does a second pass read the DDL of
-all those names, from which `TableHistory` tells when each name meant one of the tables.
+A first pass looks for a rename of the tables themselves, and usually finds none. If there is
+one, a second pass reads all renames to find their chains. A third reads the DDL of those names,
+from which `TableHistory` tells when each name meant one of the tables.
 """
 
 from bisect import bisect_left
@@ -14,22 +15,23 @@ from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import is_key
-from kingbus.relay.contents import Contents
+from kingbus.errors import KingbusError
+from kingbus.relay.contents import Contents, may_have_statement, statements_with
 from kingbus.relay.served_rows import Readable
 from kingbus.relay.walk import Needs, Step, Steps
 from kingbus.search.criteria import Criteria
-from kingbus.search.prefilter import Relevant, may_match
-from kingbus.search.scanner import events_in
+from kingbus.search.prefilter import Relevant, may_match, names_in_text
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import DDL, Statement, Table, statement_of
 
 STATEMENTS_MAX: Final = 50_000
 """The newest so many are kept in each pass."""
 
-_RENAMES: Final = Criteria(kind=DDL, text="rename")
+RENAMING: Final = (b"rename",)
+NAMING: Final = (*RENAMING, b"create", b"drop")
+"""Each statement that gives or takes a table's name has one of these words."""
+
 _Place = tuple[int, int]
 """A file's ordinal, and a position."""
 
@@ -41,7 +43,8 @@ class Renames:
         self._log = log
         self._criteria = criteria
         self._walk = walk
-        self._wanted = _RENAMES
+        self._words: tuple[bytes, ...] = RENAMING
+        self._wanted = Criteria(tables=criteria.tables)
         self._steps = walk(self._needs)
         self._read: deque[tuple[_Place, Statement]] = deque(maxlen=STATEMENTS_MAX)
         self._places: list[_Place] = []
@@ -50,54 +53,66 @@ class Renames:
         self._files: set[int] = set()
         self.criteria = criteria
         """With all names, once the passes are over."""
+        self.unread = ""
+        """Why a part of the log could not be read."""
 
     def may_match(self, ordinal: int) -> bool:
         """Whether the search needs a file. This spares it a second look at the notes."""
-        return ordinal in self._files or self.criteria != self._criteria
+        return ordinal in self._files or self.criteria != self._criteria or bool(self.unread)
 
     def criteria_at(self, ordinal: int, position: int) -> Criteria:
         """With the names that apply to the transaction that begins there."""
         return self._by_point[bisect_left(self._places, (ordinal, position))]
 
     async def step(self) -> bool:
-        """Read a part of the log; False after the last one. Raises what reading raises."""
+        """Read a part of the log; False after the last one."""
         self._has_match = False
-        if (step := await self._steps.next()) is not None:
+        try:
+            step = await self._steps.next()
+        except KingbusError as error:  # the search may not need this file; if it does, it fails
+            step, self.unread = None, str(error)
+        if step is not None:
             if self._has_match or step.parts:
                 self._files.add(step.file.ordinal)
             if step.parts:
                 await self._log.in_thread(partial(self._read.extend, self._statements(step)))
-            return True
-        if self._wanted is not _RENAMES:
+            is_first = self._words is RENAMING and self._wanted.tables
+            if not (is_first and self._read):
+                return True
+        if not self._read:
+            return False
+        if self._words is NAMING:
             await self._log.in_thread(self._follow)
-        elif self._read and (names := await self._log.in_thread(self._linked)):
-            self._wanted, self._steps = Criteria(tables=names, kind=DDL), self._walk(self._needs)
-            self._read.clear()
-            return True
-        return False
+            return False
+        if self._wanted.tables:
+            self._wanted = Criteria()
+        elif names := await self._log.in_thread(self._linked):
+            self._words, self._wanted = NAMING, Criteria(tables=names)
+        else:
+            return False
+        self._steps = self._walk(self._needs)
+        self._read.clear()
+        return True
 
     def _needs(self, gtids: GtidSet, contents: Contents | None) -> bool:
         self._has_match = self._has_match or may_match(self._criteria, contents)
-        if contents is None:
-            return True
-        # Only MariaDB compresses DDL.
-        if contents.has_compressed and (not gtids or any(map(is_key, gtids.uuids()))):
-            return True
-        return contents.statements != 0 and may_match(
-            self._wanted, Contents(statements=contents.statements)
-        )
+        if not may_have_statement(gtids, contents, self._words):
+            return False
+        names = names_in_text(self._wanted.tables) or [b""]
+        if self._words is NAMING:
+            names += [b"database", b"schema"]
+        return may_have_statement(gtids, contents, names)
 
     def _statements(self, step: Step) -> Iterator[tuple[_Place, Statement]]:
         crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
-        relevant, word = Relevant(self._wanted, crc_bytes=crc_bytes), self._wanted.text.encode()
+        verbs = {"CREATE", "DROP"} if self._words is NAMING else set()
+        relevant = Relevant(replace(self._wanted, kind=DDL), crc_bytes=crc_bytes)
         for row, batch in step.parts:
-            for packet in relevant.statements(batch, row.row.packets).tolist():
-                event, _, _ = next(events_in(batch, packet, packet + 1, crc_bytes=crc_bytes))
-                if event[4] == EventType.QUERY and word not in event.lower():
-                    continue
+            packets = relevant.statements(batch, row.row.packets)
+            for packet, event in statements_with(self._words, batch, packets, crc_bytes=crc_bytes):
                 with suppress(MalformedEventError):
                     found = statement_of(event)
-                    if (found.renames or found.verb in {"CREATE", "DROP"}) and any(
+                    if (found.renames or found.verb in verbs) and any(
                         self._wanted.allows(each, DDL) for each in found.tables
                     ):
                         text = found.text if found.object == "TRIGGER" else ""

@@ -51,6 +51,11 @@ class Search:
     def progress(self) -> Progress:
         return Progress(read=0, size=0) if self._steps is None else self._steps.progress
 
+    @property
+    def unread(self) -> str:
+        """Why renames could not be followed to the end of the log; "" if they were."""
+        return self._renames.unread if self._renames else ""
+
     async def step(self) -> Sequence[Found] | None:
         """The results of the next part of the log; None after the end, or when the limit is
         reached.

@@ -88,6 +88,28 @@ async def test_a_table_is_found_by_any_of_its_names(
     assert numbers(answer) == wanted
 
 
+@pytest.mark.parametrize(("renamed", "warns"), [("orders", True), ("visits", False)])
+async def test_a_damaged_later_file_does_not_fail_a_search(renamed: str, warns: bool) -> None:
+    """It is read only if its notes allow for a rename of the table."""
+    node, files = RelayNode(), [new_file(number + 1, number) for number in range(3)]
+    change(files[0], 1, [("delete", "shop.orders", 1)])
+    run(files[1], 2, f"RENAME TABLE {renamed} TO b")
+    files[0].rotate("binlog.000002")
+    files[1].rotate("binlog.000003")
+    node.hold(*files, size=3)
+    archived = ArchivedNode(node)
+    await archived.archive_all()
+    archived.purge(2)
+    log = await whole_log(node.relay, archived.archiver)
+    for key, data in archived.store.objects.items():
+        archived.store.objects[key] = data.replace(b"RENAME", b"BROKEN")
+    criteria = Criteria(tables=(ORDERS,), gtids=gtids("a:1"))
+    search, every = Search(log, criteria, limit=9, follows_renames=True), list[Found]()
+    while (part := await search.step()) is not None:
+        every += part
+    assert (numbers(every), bool(search.unread)) == ([1], warns)
+
+
 async def test_rows_that_were_loaded_by_a_statement() -> None:
     """Whatever the schema is called."""
     node, file = RelayNode(), new_file(1, 0)
