@@ -32,6 +32,10 @@ _Held = tuple[bytes, int]
 """An event, and the position of its end."""
 
 
+class NeedsEarlierLogError(Exception):
+    """The event was not taken, because earlier triggers decide about it. Raised only once."""
+
+
 def is_wanted(patterns: TablePatterns, table_map: BytesLike) -> bool:
     """Whether the user may see the table of this event. Raises UnfilterableError."""
     database, table = map(_name, table_names(table_map)[:2])
@@ -51,7 +55,8 @@ class EventFilter:
 
     def __init__(self, patterns: TablePatterns, out: Outbox) -> None:
         self._patterns = patterns
-        self._statements = StatementFilter(patterns)
+        self.statements = StatementFilter(patterns)
+        self._has_asked = False  # for the earlier log
         self._out = out
         self.is_begun = False
         """Inside a transaction that ends with an event of its own."""
@@ -252,6 +257,9 @@ class EventFilter:
             self._take_frame(query, text, end, frame)
             return
         verdict = self._verdict(query, text)
+        if verdict.assumes_no_trigger and not self._has_asked:
+            self._has_asked = True
+            raise NeedsEarlierLogError
         if verdict.action is Action.REFUSE:
             raise (WrongTablesError if verdict.is_lasting else UnfilterableError)(verdict.reason)
         if verdict.action is Action.DROP:
@@ -282,7 +290,7 @@ class EventFilter:
     def _verdict(self, query: Query, text: bytes) -> Ruling:
         if renamed := self._savepoints.renamed(text, query.sql_mode):
             return Ruling(Action.REPLACE, text=renamed, database="")
-        return self._statements.judge(query, text, self._out.server_version)
+        return self.statements.judge(query, text, self._out.server_version)
 
     def _add_empty(self, event: BytesLike, end: int) -> None:
         """An empty transaction in place of a statement that was a transaction by itself."""

@@ -6,7 +6,7 @@ refused, also those of an unknown kind. BEGIN, COMMIT, XA and savepoints are the
 """
 
 import hashlib
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final
@@ -24,6 +24,7 @@ from kingbus.statements.reader import (
     logged_dialects,
     unreadable,
 )
+from kingbus.statements.side_effects import SideEffects
 from kingbus.statements.statement import DDL, parse
 from kingbus.statements.table_definitions import (
     ForeignKey,
@@ -62,8 +63,8 @@ class Ruling:
     """The other tables of the foreign keys for which it is refused. Not for the user to see."""
     other_names: Sequence[Name] = field(default=(), compare=False, repr=False)
     """The names outside the list that a table is renamed from or to. Not for the user to see."""
-    programmed: Sequence[Name] = field(default=(), compare=False, repr=False)
-    """The view that it defines, or the table that gets a trigger."""
+    assumes_no_trigger: bool = field(default=False, compare=False)
+    """It is left out because the log has shown no trigger on its table."""
 
 
 class _LastingError(RefusedStatementError):
@@ -75,7 +76,6 @@ _DROP: Final = Ruling(Action.DROP)
 
 _WITHOUT_ROWS: Final = PROGRAMS | SERVER_OBJECTS
 """Views and stored programs can quote any table, and what they change is logged as rows."""
-_PROGRAMMED_MAX: Final = 10_000
 _AS_STATEMENT: Final = (
     "it has a change that is logged as a statement, which can reach any table through triggers, "
     "views and functions; binlog_format=ROW prevents that, except for MariaDB tables that are "
@@ -88,11 +88,11 @@ class StatementFilter:
 
     def __init__(self, patterns: TablePatterns) -> None:
         self._patterns = patterns
-        self._programmed: set[str] = set()
+        self.side_effects = SideEffects()
 
     def judge(self, query: Query, text: bytes, server_version: str) -> Ruling:
         """`text` is that of the query."""
-        verdict = judge(
+        return judge(
             text,
             database=query.database.decode(errors="surrogateescape"),
             patterns=self._patterns,
@@ -100,15 +100,8 @@ class StatementFilter:
             charset=query.charset,
             was_not_run=query.was_not_run(server_version),
             opened=query.opened_databases,
-            programmed=self._programmed,
+            side_effects=self.side_effects,
         )
-        if len(self._programmed) < _PROGRAMMED_MAX:
-            self._programmed.update(map(_folded, verdict.programmed))
-        return verdict
-
-
-def _folded(name: Name) -> str:
-    return f"{name.db}.{name.table}".casefold()
 
 
 def judge(
@@ -120,20 +113,21 @@ def judge(
     charset: int,
     was_not_run: bool = False,
     opened: Sequence[str] = (),
-    programmed: Container[str] = (),
+    side_effects: SideEffects | None = None,
 ) -> Ruling:
     """Decide what to send of a statement.
 
     `database`, `sql_mode`, `charset` (the client's; 0 if unknown), `was_not_run` and the `opened`
-    databases are those of its `Query`. `programmed` are the known views and tables with triggers.
+    databases are those of its `Query`. The statement is added to `side_effects`.
     """
+    side_effects = side_effects or SideEffects()
     try:
-        verdict, *others = (
-            _Judge(StatementReader(text, database, dialect), patterns).verdict(
-                was_not_run, opened, programmed
-            )
+        judges = [
+            _Judge(StatementReader(text, database, dialect), patterns, side_effects)
             for dialect in logged_dialects(text, sql_mode, charset)
-        )
+        ]
+        side_effects.take(judges[0].statement)
+        verdict, *others = (each.verdict(was_not_run, opened) for each in judges)
     except RefusedStatementError as error:
         return _refusal(error)
     if any(other != verdict for other in others):
@@ -174,20 +168,21 @@ def _tied(own: Name, what: str) -> RefusedStatementError:
 class _Judge:
     """Judges one reading of one statement. The reader only serves to rewrite it."""
 
-    def __init__(self, reader: StatementReader, patterns: TablePatterns) -> None:
+    def __init__(
+        self, reader: StatementReader, patterns: TablePatterns, side_effects: SideEffects
+    ) -> None:
+        self._side_effects = side_effects
         self._reader = reader
         self._patterns = patterns
-        self._statement = parse(reader)
+        self.statement = parse(reader)
 
-    def verdict(
-        self, was_not_run: bool, opened: Sequence[str], programmed: Container[str]
-    ) -> Ruling:
-        statement = self._statement
+    def verdict(self, was_not_run: bool, opened: Sequence[str]) -> Ruling:
+        statement = self.statement
         verb, what = statement.verb, statement.object
         if statement.kind not in {"", DDL} or statement.effect is Effect.CALLS:
-            return self._change(was_not_run, opened, programmed)
+            return self._change(was_not_run, opened)
         if what in _WITHOUT_ROWS and (verb, what) != ("DROP", "VIEW"):
-            return replace(_DROP, programmed=statement.names)  # whatever follows these words
+            return _DROP  # whatever follows these words
         if statement.is_unreadable or (statement.effect is Effect.NONE and verb):
             raise unreadable()
         if not what:  # accounts and caches, or a comment that MariaDB logs in place of an event
@@ -205,11 +200,9 @@ class _Judge:
             raise _LastingError(message)
         return self._patterns.matches(name.db, name.table)
 
-    def _change(
-        self, was_not_run: bool, opened: Sequence[str], programmed: Container[str]
-    ) -> Ruling:
+    def _change(self, was_not_run: bool, opened: Sequence[str]) -> Ruling:
         """Leave out a change that is logged as a statement, if it stays among other tables."""
-        statement = self._statement
+        statement = self.statement
         kind = bookkeeping_of(self._reader, statement, was_not_run=was_not_run)
         if kind is Bookkeeping.EMPTYING:
             return _KEEP if self._is_own(statement.names[0]) else _DROP
@@ -218,27 +211,29 @@ class _Judge:
         shared = {db.casefold() for db in opened if self._has_tables_in(db)}
         if kind is Bookkeeping.RDS or (opened and not shared):
             return _DROP
-        if kind is Bookkeeping.CHECKSUM and _folded(statement.names[0]) not in programmed:
+        known, table = self._side_effects, statement.names[0]
+        if kind is Bookkeeping.CHECKSUM and not known.of_writing(table.db, table.table):
             # The tool makes its table without triggers. A database that the statement opens
             # without naming it shows that somebody has added one.
             reach = reach_in(self._reader)
-            named = {table.schema.casefold() for table in (*statement.tables, *reach.sources)}
-            if not reach.functions and shared <= named:
-                return _DROP
+            named = {each.schema.casefold() for each in (*statement.tables, *reach.sources)}
+            reads_view = any(known.of_reading(each.schema, each.name) for each in reach.sources)
+            if not (reach.functions or reads_view) and shared <= named:
+                return replace(_DROP, assumes_no_trigger=True)
         raise RefusedStatementError(_AS_STATEMENT)
 
     def _has_tables_in(self, db: str) -> bool:
         return self._patterns.has_any_of(db) or self._is_own(Name(db, ""))
 
     def _database(self) -> Ruling:
-        assert self._statement.subject is not None
-        db = self._statement.subject.db
+        assert self.statement.subject is not None
+        db = self.statement.subject.db
         self._reader.finish()
         return _KEEP if self._has_tables_in(db) else _DROP
 
     def _list(self) -> Ruling:
         """Judge a statement that does the same to each table of a list."""
-        reader, statement = self._reader, self._statement
+        reader, statement = self._reader, self.statement
         is_view, names = statement.object == "VIEW", list(statement.names)
         is_drop = statement.verb == "DROP" and statement.object != "INDEX"
         must_exist = is_drop and "EXISTS" not in statement.options
@@ -265,12 +260,14 @@ class _Judge:
             return _KEEP
         away: dict[tuple[str, str], Name] = {}
         steps: list[tuple[Name, Name]] = []
+        touching = [name for pair in pairs if any(map(self._is_own, pair)) for name in pair]
+        others = [name for name in touching if not self._is_own(name)]
         for old, new in pairs:
             here = old if self._is_own(old) else away.pop((old.db, old.table), None)
             if self._is_own(new):
                 if here is None:
                     refusal = _refusal(_crossing(new, "takes over the rows of a table"))
-                    return replace(refusal, other_names=[old])
+                    return replace(refusal, other_names=others)
                 steps.append((here, new))
             elif here is old:
                 alias = _alias(f"{new.db}.{new.table}")
@@ -280,11 +277,8 @@ class _Judge:
                 away[new.db, new.table] = here
         if not steps:
             return _DROP
-        others = [Name(*name) for name in away]
         if len(steps) == len(away):  # to this user, they are simply gone
-            is_conditional = (
-                self._statement.verb == "RENAME" and "EXISTS" in self._statement.options
-            )
+            is_conditional = self.statement.verb == "RENAME" and "EXISTS" in self.statement.options
             drop = b"DROP TABLE IF EXISTS" if is_conditional else b"DROP TABLE"
             gone = _replacement(drop, b",".join(old.written for old, _ in steps))
             return replace(gone, other_names=others)
@@ -294,7 +288,7 @@ class _Judge:
         return _replacement(head, b", ".join(a.written + b" TO " + b.written for a, b in steps))
 
     def _table(self) -> Ruling:
-        reader, statement = self._reader, self._statement
+        reader, statement = self._reader, self.statement
         table, *others = statement.names
         new_names = [new for _, new in statement.renames]
         is_own = self._is_own(table)
@@ -326,7 +320,7 @@ class _Judge:
         is_copy = is_working_copy(table.table)
         if not is_copy and only_renews(self._reader, outward, body):
             return replace(_DROP, loses_keys=True)
-        is_copied = is_copy and self._statement.verb == "CREATE" and all(key.name for key in keys)
+        is_copied = is_copy and self.statement.verb == "CREATE" and all(key.name for key in keys)
         if not is_copied and any(key.is_numbered for key in outward):
             # The replica would number later keys differently, so a DROP could hit the wrong one.
             return _refusal(_crossing(table, "gets an unnamed foreign key to a table"), parents)

@@ -18,9 +18,10 @@ from kingbus.binlog.header import EVENT_SIZE_AT, EVENT_TYPE_AT, HEADER_BYTES, By
 from kingbus.binlog.payload import PayloadReader
 from kingbus.binlog.receive_buffer import PACKET_HEADER, PACKET_LENGTH_MAX
 from kingbus.filtering import kinds
-from kingbus.filtering.event_filter import EventFilter
+from kingbus.filtering.event_filter import EventFilter, NeedsEarlierLogError
 from kingbus.filtering.outbox import CHUNK_BYTES, Outbox, Overrun, Packets, UnfilterableError
 from kingbus.filtering.row_runs import EVENT_AT, RowRuns
+from kingbus.filtering.statements import StatementFilter
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import Query, completed_xid
 
@@ -52,7 +53,15 @@ class UnknownXid:
     position: int
 
 
-Step = Packets | Overrun | Pause | UnknownXid
+@dataclass(frozen=True, slots=True)
+class UnknownTriggers:
+    """`statements` should now get the `side_effects` of the log before `position`."""
+
+    statements: StatementFilter
+    position: int
+
+
+Step = Packets | Overrun | Pause | UnknownXid | UnknownTriggers
 
 
 class FilteredStream:
@@ -190,7 +199,11 @@ class FilteredStream:
                 if xid and xid not in self.emptied:
                     yield from self.out.take()
                     yield UnknownXid(xid, self._start)
-        self._events.take(event, size, self.position)
+        try:
+            self._events.take(event, size, self.position)
+        except NeedsEarlierLogError:
+            yield UnknownTriggers(self._events.statements, self._start)
+            self._events.take(event, size, self.position)
         self._work += 1
         if self._work >= STEP_EVENTS:
             yield from self._pause()

@@ -10,6 +10,7 @@
 | `alterations` | what the clauses of an ALTER TABLE do to columns and rows |
 | `column_specs` | the definition of one column |
 | `reach` | the functions that a change calls, and the tables or views that it reads |
+| `side_effects` | the views and triggers that the log has shown |
 | `bookkeeping` | the changes that servers and tools log as statements in any format |
 | `built_ins` | the words before a parenthesis that are no stored function |
 | `table_definitions` | the tables that a definition refers to |

@@ -176,6 +176,35 @@ def test_a_replica_keeps_its_place_and_gets_past_a_refusal(
 
 
 @pytest.mark.thorough
+def test_a_dump_knows_earlier_triggers_on_a_checksum_table(world: World) -> None:
+    source = world.server(servers.mariadb(), "source", server_id=1, extra=("binlog_format=ROW",))
+    replica = world.server(servers.mariadb(), "replica", server_id=2)
+    node = _relay(world, source, "mariadb").nodes[0]
+    for statement in (
+        "CREATE DATABASE shop",
+        "CREATE DATABASE other",
+        "CREATE TABLE shop.t (id INT)",
+        "CREATE TABLE other.plain (db TEXT, tbl TEXT, chunk INT, n INT)",
+        "CREATE TABLE other.new LIKE other.plain",
+        "CREATE TRIGGER other.x AFTER INSERT ON other.new FOR EACH ROW INSERT shop.t VALUES (1)",
+        "FLUSH LOCAL BINARY LOGS",
+        "RENAME TABLE other.new TO other.sums",
+        "SET binlog_format = STATEMENT",
+    ):
+        source.execute(statement)
+    replica.change_source(
+        host="127.0.0.1", port=node.listen_port, user="shop", password=PASSWORD, auto_position=True
+    )
+    replica.start_replica()
+    for table in ("plain", "sums"):
+        replica.wait_for_gtids(source.gtid_executed())
+        replica.stop_replica()
+        source.execute(f"REPLACE INTO other.{table} (db, tbl, chunk, n) SELECT 'a', 'b', 1, 1")
+        replica.start_replica()
+    wait_for(lambda: "as a statement" in _status(replica, "Last_IO_Error"), what="the refusal")
+
+
+@pytest.mark.thorough
 def test_a_dump_starts_anywhere_in_a_transaction_of_many_batches(world: World) -> None:
     source = world.server(servers.modern(), "source", server_id=1)
     for database in ("shop", "other"):

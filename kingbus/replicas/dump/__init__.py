@@ -11,6 +11,7 @@
 | `made_events`, `adapter` | artificial events, and events that a client does not know |
 | `emptier` | empty transactions for those that a recovery of MariaDB leaves out |
 | `output` | the packets of a dump |
-| `filtered_output`, `transaction_bounds`, `prepared_search` | dumps with `--tables` |
+| `filtered_output`, `transaction_bounds` | dumps with `--tables` |
+| `prepared_search`, `trigger_search` | what those look up in the earlier log |
 | `shared_sender`, `next_packets` | what is sent to all dumps at the end of the log together |
 """

@@ -18,7 +18,7 @@ from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.header import EVENT_TYPE_AT, FIRST_POSITION, EventHeader
 from kingbus.filtering.outbox import Overrun, Packets, filler
 from kingbus.filtering.row_runs import EVENT_AT
-from kingbus.filtering.stream import FilteredStream, Pause, UnknownXid
+from kingbus.filtering.stream import FilteredStream, Pause, UnknownTriggers, UnknownXid
 from kingbus.pb.command_pb2 import EventBatch
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable
@@ -28,10 +28,13 @@ from kingbus.replicas.dump.output import DumpSink, Output
 from kingbus.replicas.dump.prepared_search import PreparedSearch
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.dump.session import DumpSession
+from kingbus.replicas.dump.trigger_search import side_effects_before
 
 MARK_BYTES: Final = 64 << 20
 """Inside a transaction, clients other than servers get heartbeats only at multiples of this
 position. Debezium resumes by a count of events, heartbeats included, so all dumps must be equal."""
+_HOLD_SECONDS: Final = 2.0
+"""How long a search holds back the start of a transaction, which it may refuse."""
 
 
 class FilteredOutput(Output):
@@ -54,6 +57,7 @@ class FilteredOutput(Output):
         self._request = request
         self._session = session
         self._names = session.made
+        self._file = 0  # the ordinal of the file that is being sent
         self._tables = request.tables
         self._relay = relay
         self._adapter = Adapter(request)
@@ -87,7 +91,7 @@ class FilteredOutput(Output):
     def note_file(self) -> None:
         """The following packets are of the file that the session has just begun."""
         # The session is ahead of what is sent: it has the next file's name before the last batch.
-        self._names = copy(self._session.made)
+        self._names, self._file = copy(self._session.made), self._session.file
         out, request = self.stream.out, self._request
         file = self._relay.state.file(self._session.file)
         out.server_version = file.start.server_version if file is not None else ""
@@ -131,6 +135,8 @@ class FilteredOutput(Output):
                 self._correct(step.position)
             elif isinstance(step, UnknownXid):
                 await self._look_up(step)
+            elif isinstance(step, UnknownTriggers):
+                await self._look_up_triggers(step)
             else:
                 await self._pause()
             step = await self._relay.in_thread(advance) if step is Pause.LONG else advance()
@@ -143,10 +149,27 @@ class FilteredOutput(Output):
         await self._keep_alive()
         await trio.lowlevel.checkpoint()
 
-    async def _look_up(self, unknown: UnknownXid) -> None:
+    def _earlier_log(self) -> Readable:
         second = self._request.second_reader
-        log = self._relay if second is None else second()
-        search = PreparedSearch(log, self._tables, unknown.xid, self._pause)
+        return self._relay if second is None else second()
+
+    async def _look_up_triggers(self, unknown: UnknownTriggers) -> None:
+        held_until = trio.current_time() + _HOLD_SECONDS
+
+        async def pause() -> None:
+            if trio.current_time() > held_until:  # no heartbeat can pass what is held back
+                for step in self.stream.out.take():
+                    if isinstance(step, Packets):
+                        await self._send_packets(step, ask=False)
+                    else:
+                        self._correct(step.position)
+            await self._pause()
+
+        end = self._file, unknown.position
+        unknown.statements.side_effects = await side_effects_before(self._earlier_log(), end, pause)
+
+    async def _look_up(self, unknown: UnknownXid) -> None:
+        search = PreparedSearch(self._earlier_log(), self._tables, unknown.xid, self._pause)
         emptied = await search.was_emptied(self._session.file, unknown.position)
         self.stream.emptied[unknown.xid] = emptied
 

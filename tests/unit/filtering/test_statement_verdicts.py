@@ -178,6 +178,15 @@ def test_a_change_is_left_out_unless_it_may_reach_the_tables() -> None:
         (sums, b"", Action.DROP),
         (b"CREATE TRIGGER x AFTER DELETE ON t FOR EACH ROW CALL y()", b"", Action.DROP),
         (sums, b"", Action.REFUSE),
+        (b"RENAME TABLE t TO u, v TO t", b"", Action.DROP),
+        (sums, b"", Action.DROP),
+        (b"RENAME TABLE t TO v, u TO t", b"", Action.DROP),
+        (b"DROP TABLE T", b"", Action.DROP),
+        (sums, b"", Action.REFUSE),
+        (b"DROP TRIGGER x", b"", Action.DROP),
+        (sums, b"", Action.DROP),
+        (b"CREATE VIEW w AS SELECT f()", b"", Action.DROP),
+        (b"REPLACE INTO t (db, tbl, chunk, n) SELECT 1, 1, 1, COUNT(*) FROM w", b"", Action.REFUSE),
     ):
         found = statements.judge(Query(b"", status, b"p", text), text, "8.4.0")
         assert found.action is action, (text, status)

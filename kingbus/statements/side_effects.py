@@ -1,0 +1,80 @@
+"""Remembers logged views and triggers, which take a change to tables that it does not name."""
+
+from typing import Final
+
+from kingbus.statements.reader import Name
+from kingbus.statements.statement import ALL_TABLES, Statement
+
+PROGRAMS_MAX: Final = 100_000
+"""With more, every name counts as having a trigger."""
+WORDS: Final = (b"trigger", b"view", b"rename", b"drop")
+"""Each statement that matters has one of these. Only the first two create something."""
+
+_VIEW: Final = ""
+"""Stands among the triggers of a name that is a view."""
+
+
+class SideEffects:
+    """Takes statements in the order of the log.
+
+    The server may or may not ignore case. So a name is looked up in any spelling, but is only
+    forgotten in its own.
+    """
+
+    def __init__(self) -> None:
+        self._known: dict[tuple[str, str], set[tuple[str, str, str]]] = {}
+        """By folded name: the schema and table as they were written, and a trigger."""
+        self._count = 0
+
+    @property
+    def words(self) -> tuple[bytes, ...]:
+        """Those of `WORDS` that matter now."""
+        return WORDS if self._known else WORDS[:2]
+
+    def of_writing(self, db: str, table: str) -> bool:
+        """Whether this is a view, or a table with a trigger."""
+        return self._count >= PROGRAMS_MAX or _folded(db, table) in self._known
+
+    def of_reading(self, db: str, table: str) -> bool:
+        """Whether this is a view, which may call functions."""
+        return any(trigger == _VIEW for _, _, trigger in self._known.get(_folded(db, table), ()))
+
+    def take(self, statement: Statement) -> None:
+        verb, what, subject = statement.verb, statement.object, statement.subject
+        if self._count >= PROGRAMS_MAX or "TEMPORARY" in statement.options:
+            return
+        if verb == "DROP" and what == "TRIGGER" and subject:
+            self._forget(Name(subject.db, ALL_TABLES), subject.table)
+        elif verb == "DROP" and what in {"TABLE", "VIEW", "DATABASE"}:
+            for name in statement.names:
+                self._forget(name, _VIEW if what == "VIEW" else None, keeps_view=what == "TABLE")
+        elif what in {"TRIGGER", "VIEW"} and subject and statement.names:
+            self._add(statement.names[0], _VIEW if what == "VIEW" else subject.table)
+        for old, new in statement.renames:
+            moved = list(self._known.get(_folded(old.db, old.table), ()))
+            self._forget(old)
+            for _, _, trigger in moved:
+                self._add(new, trigger)
+
+    def _add(self, name: Name, trigger: str) -> None:
+        own = self._known.setdefault(_folded(name.db, name.table), set())
+        if (entry := (name.db, name.table, trigger)) not in own:
+            own.add(entry)
+            self._count += 1
+
+    def _forget(self, name: Name, only: str | None = None, *, keeps_view: bool = False) -> None:
+        """Forget what a table or schema has, or `only` one trigger."""
+        key, is_schema = _folded(name.db, name.table), name.table == ALL_TABLES
+        for each in [it for it in self._known if it[0] == key[0]] if is_schema else [key]:
+            own = self._known.get(each, set())
+            for db, table, trigger in list(own):
+                is_named = db == name.db and (is_schema or table == name.table)
+                if is_named and only in {None, trigger} and not (keeps_view and trigger == _VIEW):
+                    own.remove((db, table, trigger))
+                    self._count -= 1
+            if not own:
+                self._known.pop(each, None)
+
+
+def _folded(db: str, table: str) -> tuple[str, str]:
+    return db.casefold(), table.casefold()
