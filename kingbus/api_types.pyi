@@ -634,6 +634,8 @@ class OnlyData(TypedDict):
     other_names: list[OtherNameData]
     names_at_end: dict[str, str]
     later_names: dict[str, str]
+    names_doubt: str
+    new_schemas: list[str]
 
 class OtherNameData(TypedDict):
     table: str

@@ -8,6 +8,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES
@@ -19,23 +20,25 @@ from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns, is_workin
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.dependents import read_from
 from kingbus.recovery.plan import LEFT_OUT_MAX, lacking
-from kingbus.relay.contents import Contents
+from kingbus.relay.contents import may_have_statement, statements_with
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
 from kingbus.relay.served_rows import Readable, Row
 from kingbus.search.criteria import Criteria
 from kingbus.search.prefilter import Relevant
+from kingbus.search.renames import NAMING, RENAMING
 from kingbus.search.scanner import events_in
 from kingbus.statements.history import TableHistory
 from kingbus.statements.parser import PROGRAMS
 from kingbus.statements.query_events import Query
-from kingbus.statements.statement import ALL_TABLES, Statement, Table, statement_of
+from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table, statement_of
 
 REFUSED_MAX: Final = LEFT_OUT_MAX + 1
 """So many cannot be left out, so the recovery is impossible whatever follows."""
 DEFINITIONS_MAX: Final = 1000
 _NAMES_MAX: Final = 100_000
 _HISTORY_MAX: Final = 20_000
+_NAMED: Final = frozenset({"TABLE", "SEQUENCE", "DATABASE"})
 
 
 @dataclass(slots=True, kw_only=True)
@@ -57,6 +60,10 @@ class Survey:
     """For listed names that were given up on the way, what their tables are called at the end."""
     later_names: dict[str, str] = field(default_factory=dict)
     """Today's names of tables that were renamed after the end, if either name is listed."""
+    names_doubt: str = ""
+    """Why those two may be incomplete."""
+    new_schemas: set[str] = field(default_factory=set)
+    """The schemas that are created on the way, in lower case."""
 
 
 async def survey_filter(
@@ -67,17 +74,20 @@ async def survey_filter(
     Raises PurgedWhileReadingError, InstallingError and StoreError.
     """
     reader = _Reader(patterns, gtids)
-    await read_from(log, gtids, end, _has_statements, reader.take)
+    await read_from(log, gtids, end, partial(may_have_statement, words=[b""]), reader.take)
     later = lacking(end.executed, log.state.executed)
     reader.pass_end(later)
-    with suppress(KingbusError):  # a damaged file after the end must not prevent the recovery
-        await read_from(log, later, None, _has_statements, reader.take)
+    try:
+        # Renames are rare, and without one the other statements after the end do not matter.
+        await read_from(log, later, None, partial(may_have_statement, words=RENAMING), reader.peek)
+        if reader.has_later_rename:
+            await read_from(
+                log, later, None, partial(may_have_statement, words=NAMING), reader.take
+            )
+    except KingbusError as error:  # a damaged file after the end must not prevent the recovery
+        reader.found.names_doubt = f"the log after the end cannot be read: {error}"
     await log.in_thread(reader.follow_renames)
     return reader.found
-
-
-def _has_statements(_gtids: GtidSet, contents: Contents | None) -> bool:
-    return contents is None or contents.has_compressed or contents.statements != 0
 
 
 class _Reader:
@@ -85,6 +95,7 @@ class _Reader:
 
     def __init__(self, patterns: TablePatterns, gtids: GtidSet) -> None:
         self.found = Survey(unseen=set(patterns.unmatched(())))
+        self.has_later_rename = False
         self._patterns = patterns
         self._filter = StatementFilter(patterns)
         self._gtids = gtids
@@ -97,7 +108,7 @@ class _Reader:
 
     def take(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
         crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
-        relevant = Relevant(Criteria(), crc_bytes=crc_bytes)
+        relevant = Relevant(Criteria(kind="" if self._end is None else DDL), crc_bytes=crc_bytes)
         for row, batch in parts:
             for packet in relevant.statements(batch, row.row.packets).tolist():
                 if len(self.found.refused) >= REFUSED_MAX:
@@ -109,6 +120,18 @@ class _Reader:
                     with suppress(MalformedEventError):  # the dump ends at it
                         self._statement(format_gtid(*gtid), event, file.start.server_version)
             self._last = batch.transaction_before(row.row.packets) or self._last
+
+    def peek(self, file: FileRow, parts: Sequence[tuple[Row, ServedBatch]]) -> None:
+        """Set `has_later_rename` if these parts rename a table from or to a listed name."""
+        crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
+        relevant = Relevant(Criteria(kind=DDL), crc_bytes=crc_bytes)
+        for row, batch in parts:
+            packets = relevant.statements(batch, row.row.packets)
+            for _, event in statements_with(RENAMING, batch, packets, crc_bytes=crc_bytes):
+                with suppress(MalformedEventError):
+                    names = (name for pair in statement_of(event).renames for name in pair)
+                    if any(self._patterns.matches(name.db, name.table) for name in names):
+                        self.has_later_rename = True
 
     def pass_end(self, later: GtidSet) -> None:
         """Go on with these transactions, of which only the renames matter."""
@@ -131,22 +154,34 @@ class _Reader:
         return pattern.lower() if self._patterns.ignore_case else pattern
 
     def _note_names(self, gtid: str, statement: Statement) -> None:
-        is_of_names = statement.verb in {"CREATE", "DROP"} and statement.object == "TABLE"
-        if (is_of_names or statement.renames) and self._history.now < _HISTORY_MAX:
-            point = self._history.now
-            self._renamed += [(Table(old.db, old.table), point) for old, _ in statement.renames]
-            self._history.add(replace(statement, text=""), label=gtid)
-        is_conditional = "EXISTS" in statement.options
-        if len(self._is_new) >= _NAMES_MAX or (is_of_names and is_conditional):
-            return  # that is logged whether the table exists or not
+        is_of_names = statement.verb in {"CREATE", "DROP"} and statement.object in _NAMED
+        if not (is_of_names or statement.renames):
+            return
+        if (point := self._history.now) >= _HISTORY_MAX:
+            self.found.names_doubt = f"over {_HISTORY_MAX:,} statements create or drop tables"
+            return
+        self._renamed += [(Table(old.db, old.table), point) for old, _ in statement.renames]
+        self._history.add(replace(statement, text=""), label=gtid)
+
+    def _note_new(self, statement: Statement) -> None:
+        """Note the tables and schemas that a server need not have at the start."""
+        if len(self._is_new) + len(self.found.new_schemas) >= _NAMES_MAX:
+            return
+        does, is_conditional = (statement.verb, statement.object), "EXISTS" in statement.options
+        if does == ("CREATE", "DATABASE") and statement.subject:
+            self.found.new_schemas.add(statement.subject.db.lower())
+        # A conditional statement is logged whether the table exists or not.
+        is_fresh = does == ("DROP" if is_conditional else "CREATE", "TABLE")
         targets = {new for _, new in statement.renames}
         for name in statement.names:
-            is_new = name in targets or (is_of_names and statement.verb == "CREATE")
-            self._is_new.setdefault(self._pattern(name.db, name.table), is_new)
+            self._is_new.setdefault(self._pattern(name.db, name.table), is_fresh or name in targets)
 
     def _statement(self, gtid: str, event: bytes, server_version: str) -> None:
         statement = statement_of(event)
-        self._note_names(gtid, statement)
+        if "TEMPORARY" not in statement.options:
+            self._note_names(gtid, statement)
+            if self._end is None:
+                self._note_new(statement)
         if not statement.kind or self._end is not None:
             return
         query, patterns = Query.decode(event), self._patterns

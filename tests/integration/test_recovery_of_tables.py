@@ -194,6 +194,31 @@ def test_tables_are_followed_through_renames(world: World, flavor: str, name: st
 
 
 @pytest.mark.thorough
+def test_a_table_is_followed_through_other_schemas(world: World) -> None:
+    """Its former name is another table's today, which the copy must leave alone."""
+    scene = Scene(world, "modern")
+    backup = scene.restore()
+    mistake = scene.write(
+        "DROP TABLE IF EXISTS crm.load",
+        "CREATE TABLE IF NOT EXISTS crm.load LIKE shop.t",
+        "INSERT INTO crm.load VALUES (7, 7)",
+        "RENAME TABLE shop.t TO crm.spare, crm.load TO shop.t",
+        "DELETE FROM shop.t",
+    )
+    scene.write("CREATE DATABASE attic", "RENAME TABLE shop.t TO attic.t, crm.spare TO shop.t")
+    options = f"{backup} --before {mistake} --only attic.t"
+    advice = printed("on the server: (.*); and repeat", scene.recover(options, code=1))
+    for statement in advice.split("; "):
+        scene.restored.execute(statement)
+    said = scene.recover(options)
+    assert "replace attic.t at the source" in said
+    recovered = scene.restored.checksums()
+    scene.copy_back(said)
+    assert [scene.source.value(f"SELECT SUM(v) FROM {db}.t") for db in ("attic", "shop")] == [7, 3]
+    assert scene.restored.checksums() == recovered
+
+
+@pytest.mark.thorough
 def test_a_dropped_schema_comes_back_with_its_history(world: World) -> None:
     scene = Scene(world, "mariadb")
     scene.write(

@@ -36,7 +36,8 @@ class OnlyData(Data):
     `definitions` are the views, stored programs and foreign keys whose changes are not applied,
     each with the GTID of its last change. `parents` are the patterns of other tables whose foreign
     keys make transactions unfilterable, each with whether it is created on the way. `names_at_end`
-    leads from former names to those at the end, and `later_names` from those to today's.
+    leads from former names to those at the end, and `later_names` from those to today's;
+    `names_doubt` says why they may be incomplete. `new_schemas` are created on the way.
     """
 
     ignores_case: bool
@@ -47,6 +48,8 @@ class OnlyData(Data):
     other_names: list[OtherNameData]
     names_at_end: dict[str, str]
     later_names: dict[str, str]
+    names_doubt: str
+    new_schemas: list[str]
 
 
 class FilteredServerData(Data):
@@ -76,6 +79,8 @@ async def only_data(
         ],
         names_at_end=found.names_at_end,
         later_names=found.later_names,
+        names_doubt=found.names_doubt,
+        new_schemas=sorted(found.new_schemas),
     )
 
 

@@ -321,18 +321,20 @@ def _copying(
     from kingbus.procedures.restore.copy_back import cautions, commands, new_names
     from kingbus.procedures.restore.evidence import some
 
+    of_names = [f"Caution: {text}" for text in recovery.cautions]
     if not recovery.wanted:
-        return []
+        return of_names
     source = Address(host="SOURCE", port=3306)
     with suppress(AdminApiError, ValueError):  # a relay that was restored has none
         status = api.get_binlog_syncer_status(channel=channel)
         source = Address.parse(status["current_addr"] or status["mysql_addr"])
-    tables, followed = recovery.wanted, new_names(recovery.renamed, server, only)
+    tables, followed = recovery.wanted, new_names(recovery.renamed, recovery.wanted, only)
     others = {old: new for old, new in recovery.renamed.items() if old not in followed}
     names = some([str(followed.get(table, table)) for table in tables])
     return [
         f"Compare your data. The commands below replace {names} at the source:",
         "rows, triggers and foreign keys, and with them whatever was changed there after that end.",
+        *of_names,
         *(
             f"Caution: {text}"
             for text in cautions(

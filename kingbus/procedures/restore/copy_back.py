@@ -1,8 +1,7 @@
 """The shell commands that copy recovered tables to the source, and what they would spoil there."""
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from kingbus.inputs.addresses import Address
@@ -18,33 +17,42 @@ _DUMPS_HISTORY: Final = (10, 11)
 
 
 def new_names(
-    renamed: Mapping[Table, Table], restored: Target, only: Sequence[str]
+    renamed: Mapping[Table, Table], tables: Collection[Table], only: Sequence[str]
 ) -> dict[Table, Table]:
-    """Those of the source's later renames that the commands follow.
+    """Those of the source's later renames that the commands for these `tables` follow.
 
     A table that was asked for by its earlier name keeps it: the rename may be the mistake.
     """
-    asked, taken = TablePatterns.of(only, ignore_case=True), restored.tables_and_sequences()
-    return {
-        old: new
-        for old, new in renamed.items()
-        if old.schema == new.schema and new not in taken and not has(asked, old)
+    asked = TablePatterns.of(only, ignore_case=True)
+    kept = {table for table in tables if table not in renamed or has(asked, table)}
+    return {old: new for old, new in renamed.items() if not has(asked, old) and new not in kept}
+
+
+def _steps(renamed: Mapping[Table, Table], tables: Collection[Table]) -> list[tuple[Table, Table]]:
+    """The steps of a RENAME on a server with these tables. Those in the way are moved aside."""
+    aside = {
+        new: Table(new.schema, f"_kingbus_aside_{number}")
+        for number, new in enumerate(renamed.values())
+        if new in tables
     }
+    return [*aside.items(), *((aside.get(old, old), new) for old, new in renamed.items())]
 
 
-def _renaming(pairs: Iterable[tuple[Table, Table]]) -> str:
-    steps = ", ".join(f"{in_sql(old)} TO {in_sql(new)}" for old, new in pairs)
-    return f"SET sql_log_bin=0; RENAME TABLE {steps}"
+def _renaming(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) -> str:
+    absent = sorted({new.schema for _, new in steps}.difference(schemas))
+    creates = "".join(f"CREATE DATABASE IF NOT EXISTS {sql_name(name)}; " for name in absent)
+    pairs = ", ".join(f"{in_sql(old)} TO {in_sql(new)}" for old, new in steps)
+    return f"SET sql_log_bin=0; {creates}RENAME TABLE {pairs}"
 
 
 def commands(
     tables: Sequence[Table], restored: Target, source: Address, renamed: Mapping[Table, Table]
 ) -> Iterator[str]:
-    """The lines of a command for each schema of these sorted tables; `renamed` are `new_names`."""
+    """The lines of a command for each schema of these tables; `renamed` are `new_names`."""
     is_mariadb = restored.dialect.is_mariadb
     dump, client = ("mariadb-dump", "mariadb") if is_mariadb else ("mysqldump", "mysql")
     # With its GTID set, a dump is refused by the source, and would be kept from the replicas.
-    options = "--single-transaction" + " --set-gtid-purged=OFF" * (not is_mariadb)
+    options = "--single-transaction" if is_mariadb else "--single-transaction --set-gtid-purged=OFF"
     if restored.versioned().intersection(tables) and restored.dialect.version >= _DUMPS_HISTORY:
         options += " --dump-history"
 
@@ -53,25 +61,29 @@ def commands(
         place = f"--protocol=TCP --host={shell_word(address.host)} --port={address.port}"
         return f"{place} --user={shell_word(restored.user)} -p"
 
-    def rename(pairs: Iterable[tuple[Table, Table]]) -> str:
-        sql = shell_word(_renaming(pairs), keeps_backticks=True)
+    def rename(steps: Sequence[tuple[Table, Table]]) -> str:
+        sql = shell_word(_renaming(steps, schemas), keeps_backticks=True)
         return f"{client} {login(restored.address)} -e {sql}"
 
-    if renamed:  # also parents, which the dumped foreign keys name
-        yield f"{rename(renamed.items())} &&"
-    for schema, own in groupby(tables, lambda table: table.schema):
-        names = " ".join(
-            map(shell_word, (schema, *(renamed.get(table, table).name for table in own)))
-        )
+    schemas, steps = restored.schemas(), _steps(renamed, restored.tables_and_sequences())
+    if steps:  # also parents, which the dumped foreign keys name
+        yield f"{rename(steps)} &&"
+    by_schema: dict[str, list[str]] = {}
+    for table in (renamed.get(table, table) for table in tables):
+        by_schema.setdefault(table.schema, []).append(table.name)
+    for number, (schema, own) in enumerate(by_schema.items(), 1):
+        names = " ".join(map(shell_word, (schema, *own)))
         file = shell_word("recovered-" + re.sub(r"\W", "_", schema) + ".sql")
         create = f"CREATE DATABASE IF NOT EXISTS {sql_name(schema)}"
-        create += f" COLLATE {restored.collation_of(schema)}"
+        if schema in schemas:
+            create += f" COLLATE {schemas[schema]}"
         # A dump that broke off still begins with DROP TABLE.
         yield f"{dump} {login(restored.address)} {options} {names} > {file} &&"
         yield f"{client} {login(source)} -e {shell_word(create, keeps_backticks=True)} &&"
-        yield f"{client} {login(source)} {shell_word(schema)} < {file}"
-    if renamed:
-        yield rename((new, old) for old, new in renamed.items())
+        load = f"{client} {login(source)} {shell_word(schema)} < {file}"
+        yield f"{load} &&" if number < len(by_schema) else load
+    if steps:
+        yield rename([(new, old) for old, new in reversed(steps)])
 
 
 def cautions(
@@ -87,10 +99,11 @@ def cautions(
     `renamed` are the source's later renames that the commands do not follow.
     """
     if renamed:
+        steps = _steps(renamed, restored.tables_and_sequences())
         yield (
             f"The source has since renamed {some([f'{a} to {b}' for a, b in renamed.items()])}. "
             "The commands use the earlier names. For today's, put those into the commands, and "
-            f"first run here: {_renaming(renamed.items())}"
+            f"first run here: {_renaming(steps, restored.schemas())}"
         )
     if stale := [each for each in unapplied if each.startswith(("trigger ", "a foreign key "))]:
         yield (

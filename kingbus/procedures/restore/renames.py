@@ -14,6 +14,7 @@ from kingbus.procedures.restore.selection import WHOLE, has, option
 from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.plan import one_transaction
 from kingbus.statements.statement import Table
+from kingbus.texts import sql_name
 
 
 def needed(
@@ -29,7 +30,21 @@ def needed(
     for old, new in survey.get("later_names", {}).items():
         if _listing(patterns, new) in unknown and not has(patterns, _table(old)):
             found.append(old)
-    return sorted(set(found)) if len(found) + len(patterns.texts) <= PATTERNS_MAX else []
+    found = sorted(set(found).difference(patterns.texts))
+    return found if len(found) + len(patterns.texts) <= PATTERNS_MAX else []
+
+
+def check_schemas(added: Sequence[str], survey: OnlyData, schemas: Collection[str]) -> None:
+    """Raise TargetError if a table passes through a schema that the server lacks."""
+    known = {name.lower() for name in (*schemas, *survey.get("new_schemas", ()))}
+    used = {_table(name).schema for name in added}
+    if absent := sorted(name for name in used if name.lower() not in known):
+        creates = "; ".join(f"CREATE DATABASE {sql_name(name)}" for name in absent)
+        raise TargetError(
+            f"a table is renamed from or to the schema {some(absent)}, which the server lacks",
+            hint=f"on the server: SET sql_log_bin=0; {creates}; and repeat the command. If the "
+            "schema has a collation of its own at the source, add its COLLATE",
+        )
 
 
 def given_later(survey: OnlyData) -> list[Table]:
@@ -61,12 +76,19 @@ def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again
 
 
 def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> list[Table]:
-    """Those of the `tables` at the end that were asked for, by this name or by another."""
+    """Those of the `tables` at the end that were asked for, by this name or by another.
+
+    A name means its table at the end, or else that of today, or else the last one that had it.
+    """
     absent = _unmatched(asked, tables)
-    later = [(new, old) for old, new in survey.get("later_names", {}).items()]
+    later = {
+        new: old
+        for old, new in survey.get("later_names", {}).items()
+        if _among(old, tables, survey)
+    }
     followed = {
         _among(at_end, tables, survey)
-        for name, at_end in (*survey.get("names_at_end", {}).items(), *later)
+        for name, at_end in (survey.get("names_at_end", {}) | later).items()
         if _listing(asked, name) in absent
     }
     return [each for each in tables if each in followed or asked.pattern_of(each.schema, each.name)]
@@ -79,6 +101,23 @@ def at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]
         for old, new in survey.get("later_names", {}).items()
         if (table := _among(old, tables, survey))
     }
+
+
+def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) -> list[str]:
+    """Why the `wanted` tables may not be those that the operator means."""
+    found = [] if tables else [f"No table matches {option(asked.texts)} at that end."]
+    taken = [
+        f"{new} was {old}"
+        for old, new in survey.get("later_names", {}).items()
+        if _among(new, tables, survey) or (_listing(asked, new) and not _among(old, tables, survey))
+    ]
+    if taken:
+        found.append(
+            f"The source has given names to other tables: today's {some(taken)} at that end."
+        )
+    if doubt := survey.get("names_doubt"):
+        found.append(f"Check that the source has not renamed the tables, because {doubt}")
+    return found
 
 
 def _table(pattern: str) -> Table:

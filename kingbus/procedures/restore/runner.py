@@ -86,6 +86,8 @@ class Recovery:
         """Those of the recovered tables that were asked for."""
         self.renamed: dict[Table, Table] = {}
         """Today's names of the recovered tables that the source has renamed after the end."""
+        self.cautions: list[str] = []
+        """Why the wanted tables may not be those that the operator means."""
         self.unapplied: Sequence[str] = ()
         """See `Scope`."""
 
@@ -182,6 +184,7 @@ class Recovery:
             recovered = [table for table in tables if selection.has(scope.patterns, table)]
             self.wanted = renames.wanted(asked, scope.survey, recovered)
             self.renamed = renames.at_source(scope.survey, recovered)
+            self.cautions = renames.cautions(asked, scope.survey, self.wanted)
 
     def _interrupted(self, status: TargetStatus) -> TargetStatus:
         """The status of a server after an interrupted run, if this run can continue it.

@@ -59,9 +59,7 @@ def checked_scope(
     patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
     tables = target.tables_and_sequences() if target is not None else None
     keys = target.foreign_keys() if target is not None else []
-    is_first = (
-        since == start
-    )  # otherwise an earlier run may have dropped tables or left them behind
+    is_first = since == start  # an earlier run may have dropped tables or left them behind
     while (
         is_first
         and may_add
@@ -74,10 +72,11 @@ def checked_scope(
         added = [*added, *new]
         survey = surveyed()
         patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
-    if tables is not None:
+    if target is not None and tables is not None:
         if is_first:
             later = renames.given_later(survey) if may_add else []
             selection.check_patterns(patterns, survey, tables, later)
+            renames.check_schemas(added, survey, target.schemas())
         selection.check_keys(patterns, keys, selection.needed(patterns, keys, tables))
     again = "" if is_first else selection.restoring_again(reseeded)
     renames.check(patterns, survey, left_out, again=again)

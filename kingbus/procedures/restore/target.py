@@ -266,11 +266,12 @@ class Target:
         query = f"SELECT table_schema AS s, table_name AS t FROM information_schema.{rows}"  # noqa: S608
         return {Table(row["s"], row["t"]) for row in self.ask(query)}
 
-    def collation_of(self, schema: str) -> str:
+    def schemas(self) -> dict[str, str]:
+        """Each with its collation."""
         rows = self.ask(
             "SELECT schema_name AS s, default_collation_name AS c FROM information_schema.schemata"
         )
-        return next(str(row["c"]) for row in rows if row["s"] == schema)
+        return {str(row["s"]): str(row["c"]) for row in rows}
 
     def _is_clone(self) -> bool:
         """Only the plugin knows, and only if it has replaced the data of a running server."""
