@@ -312,6 +312,16 @@ def lost_children(shop: Shop) -> None:
         shop.run(f"ALTER TABLE c {columns}DROP FOREIGN KEY k")
         shop.undo(gtid, "--apply", refused="dropped a constraint")
 
+        shop.run("DROP TABLE c; SET sql_log_bin = 0;" + CHILD.format("ON DELETE CASCADE"))
+        shop.run("SET sql_log_bin = 1; INSERT t (id) VALUES (1); INSERT c VALUES (1, 1)")
+        gtid = shop.mistake("DELETE FROM c")
+        shop.run("ALTER TABLE c DROP FOREIGN KEY k")
+        shop.run("ALTER TABLE c ADD FOREIGN KEY (t) REFERENCES t (id) ON DELETE CASCADE")
+        assert shop.undo(gtid, "--apply")["applied"]
+        gtid = shop.mistake("DELETE FROM t")
+        shop.run("CREATE TABLE c2 LIKE c; DROP TABLE c; RENAME TABLE c2 TO c")
+        shop.undo(gtid, "--apply", refused="shop.c was replaced since")
+
 
 def triggers(shop: Shop) -> None:
     gtid = shop.mistake("DELETE FROM t")

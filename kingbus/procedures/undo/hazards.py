@@ -80,9 +80,18 @@ def of_later_ddl(gtid: str, statement: Statement, schemas: Collection[str]) -> I
     """Yield a hazard if DDL dropped a key in the `schemas` in which rows were deleted."""
     is_near = any(statement.may_name(Table(schema, ALL_TABLES)) for schema in schemas)
     if is_near and statement.may_drop_constraint:
+        tables = ", ".join(map(str, statement.tables)) or "a table"
         yield _unlogged(
-            f"{gtid} has dropped a constraint, which may have changed rows that are not in the log"
+            f"{gtid} has dropped a constraint of {tables}, which may have changed rows that are "
+            "not in the log"
         )
+
+
+def of_replaced(table: Table) -> Hazard:
+    return _unlogged(
+        f"{table} was replaced since, and its former foreign keys may have changed rows that are "
+        "not in the log"
+    )
 
 
 def _unlogged(text: str) -> Hazard:

@@ -6,6 +6,7 @@ from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.undo.history import Found, History, is_after
+from kingbus.procedures.undo.log.former_keys import replaced_tables
 from kingbus.procedures.undo.log.later_ddl import LoggedDdl
 from kingbus.procedures.undo.log.timeline import Timeline
 
@@ -40,6 +41,8 @@ def read_timeline(
         for course in courses
         if course.needs_earlier or any(step.statement.may_drop_constraint for step in course.steps)
     ]
+    replaced = set(replaced_tables(timeline))
+    wanting += [course for course in courses if replaced.intersection(course.names)]
     if wanting and not known:
         is_own = any(str(name) in names for course in wanting for name in course.names)
         earlier = history.earlier_ddl(own[0], executed, reads_archive=is_own)

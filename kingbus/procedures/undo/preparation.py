@@ -18,7 +18,13 @@ from kingbus.procedures.undo.history import (
     time_of,
 )
 from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.former_keys import are_added_since, drops_no_cascade
+from kingbus.procedures.undo.log.former_keys import (
+    are_added_since,
+    drops_no_cascade,
+    had_no_cascade,
+    may_have_referred,
+    replaced_tables,
+)
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.log.mistakes import Mistake
@@ -83,7 +89,7 @@ class Preparation:
         searched, executed = executed, session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         _check_quiet(history, executed.subtract(searched), shapes)
-        self._check_former_keys(mistake, shapes)
+        self._check_former_keys(mistake, shapes, catalogue)
         unseen = timeline.unseen
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {plain(str(lacking), 200)}"
@@ -156,16 +162,35 @@ class Preparation:
                 if doubts := mistake.timeline.course(name, point).doubts:
                     raise RefusedError(f"{name} {doubts[0]}")
 
-    def _check_former_keys(self, mistake: Mistake, shapes: Sequence[Shape]) -> None:
+    def _check_former_keys(
+        self, mistake: Mistake, shapes: Sequence[Shape], catalogue: Catalogue
+    ) -> None:
         """A DELETE cascaded through the foreign keys of its time, which may not be today's."""
         timeline = mistake.timeline
         uses = {table: use for table, use in mistake.uses.items() if DELETE in use.cascading}
         names = {name for table, use in uses.items() for name in (table, *use.names.values())}
         schemas = {name.schema for name in names}
+
+        def may_be_child(table: Table | None) -> bool:
+            return table is None or any(
+                may_have_referred(timeline, catalogue, table, shape)
+                for shape in shapes
+                if shape.table in uses
+            )
+
         for point, ddl in enumerate(timeline.ddl[timeline.start :], timeline.start):
             found = list(hazards.of_later_ddl(ddl.gtid, ddl.statement, schemas))
             if found and not drops_no_cascade(timeline, point, names):
-                self._plan.of_ddl += found
+                tables = () if ddl.statement.has_unknown_tables else ddl.statement.tables
+                if not tables or any(may_be_child(timeline.present(it, point)) for it in tables):
+                    self._plan.of_ddl += found
+        self._plan.of_ddl += [
+            hazards.of_replaced(table)
+            for table in replaced_tables(timeline)
+            if table.schema in schemas
+            and not had_no_cascade(timeline, table, timeline.start, names)
+            and may_be_child(table)
+        ]
         for shape in shapes:
             keys, use = [key for key in shape.children if key.on_delete], uses.get(shape.table)
             if keys and use and are_added_since(timeline, max(use.names), keys):

@@ -8,7 +8,7 @@ A temporary table, the balance, has that difference for the columns of a foreign
 
 import re
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Any, Final
 
 from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.hazards import moved_keys
@@ -127,7 +127,7 @@ class Preview:
             condition = f"{self._parents(key, values)} < 1 AND {self._children(key, values)} > 0"
             if key in cascading:
                 condition += f" AND p.kind = '{DELETE}'"
-            for number, kind, row in work.read(work.stage.held_rows(condition)):
+            for number, kind, row in self._read(work, key, work.stage.held_rows(condition)):
                 if work.shape.key and kind.decode() == DELETE:
                     yield number
                 else:
@@ -150,6 +150,14 @@ class Preview:
                     yield number
                 else:
                     self._note(key.child, row, f"would refer to a row that is gone: {key}")
+
+    def _read(self, work: TableWork, key: ForeignKey, query: str) -> Iterator[tuple[Any, ...]]:
+        """For a query that counts children, of which a few rows may have millions."""
+        for part in work.stage.in_parts(query):
+            if (rows := self._session.ask_briefly(part)) is None:
+                self.unchecked.append(f"{key}, whose rows take too long to count")
+                return
+            yield from rows
 
     def _note(self, table: Table, row: str, what: str) -> None:
         self._broken = self._broken or f"a row of {table} ({row}) {what}"

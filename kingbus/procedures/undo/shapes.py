@@ -159,6 +159,15 @@ class Catalogue:
         """Raises InexactError."""
         return definitions(self._ask, table.schema, table.name, is_mariadb=self._is_mariadb)
 
+    def leading_columns(self, table: Table) -> set[str]:
+        """The first column of each index, in lower case."""
+        found = self._ask(
+            "SELECT column_name FROM information_schema.statistics"
+            " WHERE table_schema = %s AND table_name = %s AND seq_in_index = 1",
+            (table.schema, table.name),
+        )
+        return {name.lower() for (name,) in found if name}
+
     def doubt_of_reading(self, name: Table) -> str:
         """Why a query of this name may change rows; empty if it cannot. It continues "NAME, "."""
         return self._doubt_of_view(name, self._listed(name))

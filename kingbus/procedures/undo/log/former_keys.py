@@ -1,14 +1,17 @@
 """Tells from the logged DDL that no foreign key passed a DELETE on, although keys changed since."""
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.undo.shapes import Catalogue, Shape
 from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.course import lineages
 from kingbus.statements.statement import Statement, Table
 
 _RULE: Final = re.compile(r"(?is)\bDELETE\b.*\b(?:CASCADE|SET)\b")
+_DROPS_INDEX: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|PRIMARY|CONSTRAINT)\b")
 _REBUILT: Final = re.compile(
     r"DROP FOREIGN KEY `_*([^`]+)`, ADD CONSTRAINT `_*\1` FOREIGN KEY \([^)]+\)"
     r" REFERENCES `([^`]+)`\.`([^`]+)`"
@@ -27,9 +30,59 @@ def drops_no_cascade(timeline: Timeline, point: int, parents: Collection[Table])
     names = {name for parent in parents for name in timeline.tables.names(parent)}
     if _rebuilds_keys(timeline, point):
         return not _may_cascade(statement, names)
-    if timeline.course(statement.tables[0], point).former is None:
+    return had_no_cascade(timeline, statement.tables[0], point, parents)
+
+
+def had_no_cascade(
+    timeline: Timeline, child: Table, point: int, parents: Collection[Table]
+) -> bool:
+    """Whether the log has the whole definition of a table, and no key that cascades from these."""
+    if timeline.course(child, point).former is None:
         return False
+    names = {name for parent in parents for name in timeline.tables.names(parent)}
     return not any(_may_cascade(each.statement, names) for each in timeline.ddl[:point])
+
+
+def replaced_tables(timeline: Timeline) -> Iterator[Table]:
+    """Tables that were dropped since with their keys, and whose names went to possible copies."""
+    renames = (pair for ddl in timeline.ddl[timeline.start :] for pair in ddl.statement.renames)
+    for table in dict.fromkeys(Table(new.db, new.table) for _, new in renames):
+        if timeline.course(table, timeline.start).table is None and all(
+            timeline.tables.name_at(table, at, at) for at in (timeline.start, timeline.tables.now)
+        ):
+            yield table
+
+
+def may_have_referred(
+    timeline: Timeline, catalogue: Catalogue, child: Table, parent: Shape
+) -> bool:
+    """Whether two present tables have what a dropped key leaves: indexed columns of one type."""
+    own, theirs = (_key_types(timeline, catalogue, each) for each in (child, parent.table))
+    if own is None or theirs is None:
+        return True
+    if child == parent.table and len(parent.key) == 1:
+        # Neither a row's own id nor that of another parent refers to the table itself.
+        others = [key.columns for key in parent.parents if key.parent != child]
+        own = {name: it for name, it in own.items() if (name,) not in (parent.key, *others)}
+    return not set(own.values()).isdisjoint(theirs.values())
+
+
+def _key_types(timeline: Timeline, catalogue: Catalogue, table: Table) -> dict[str, str] | None:
+    """The columns with which an index may have begun; None if unknown.
+
+    Integers must have one size on both sides of a key. All other types count as alike.
+    """
+    former = timeline.former(table, timeline.start)
+    steps = timeline.course(former, timeline.start).steps if former else ()
+    if any(each.old for each in lineages(steps)) or not catalogue.is_readable(table):
+        return None
+    types = {
+        each.name.lower(): each.type if each.type.endswith("int") else ""
+        for each in catalogue.columns(table)
+    }
+    if not former or any(_DROPS_INDEX.search(step.statement.text) for step in steps):
+        return types
+    return {name: types.get(name, "") for name in catalogue.leading_columns(table)}
 
 
 def are_added_since(timeline: Timeline, point: int, keys: Sequence[ForeignKey]) -> bool:
