@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from kingbus.rows.layout import size_of
 from kingbus.rows.row_counts import Form, Images, TableRows, Values
-from kingbus.statements.alterations import ColumnChange
+from kingbus.statements.alterations import Alteration, ColumnChange
 
 _ORDERS_MAX: Final = 20_000
 _FAMILIES: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})
@@ -53,6 +53,8 @@ class _Generation:
     """With the places of these rows in them; None if there was no room."""
     changes: list[ColumnChange] | None = None
     """Since then; None if the table was not altered."""
+    is_converted: bool = False
+    """Whether CONVERT TO may have widened all of its text columns since."""
     views: dict[Form, dict[_Parts, set[int]]] = field(default_factory=dict)
     """The hashes of those parts of the rows that a later form still has."""
 
@@ -67,10 +69,11 @@ class ChangedRows:
     def __bool__(self) -> bool:
         return bool(self._generations)
 
-    def alter(self, changes: Sequence[ColumnChange]) -> None:
+    def alter(self, alteration: Alteration) -> None:
         """Even an index may add a hidden column."""
         for each in self._generations:
-            each.changes = [*(each.changes or ()), *changes]
+            each.changes = [*(each.changes or ()), *alteration.columns]
+            each.is_converted |= alteration.converts
             self._room.rows += sum(len(it) for view in each.views.values() for it in view.values())
             each.views.clear()
 
@@ -169,7 +172,7 @@ def _paired(order: _Order, old: _Generation, event: Event) -> tuple[_Parts, _Par
         then = old.table.types[former]
         types, sizes = {then[0], now[0]}, (size_of(*then)[0], size_of(*now)[0])
         is_related = len(types) == 1 or any(types <= family for family in _FAMILIES)
-        modified -= then != now
+        modified -= then != now and (any(sizes) or not old.is_converted)
         if modified < 0 or (any(sizes) and not (all(sizes) and is_related)):
             return None
         keeps_bytes = then == now or not any(sizes) or types <= _FAMILIES[0]

@@ -8,7 +8,7 @@ compared, every change of the table counts. A migration that keeps rows depends 
 Must not know where events come from, or what follows from a dependence.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final
@@ -21,7 +21,7 @@ from kingbus.recovery.changed_rows import ChangedRows, Event, Room
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.rows.row_counts import TableRows
 from kingbus.search.descriptions import TEXTS, Tables, rows_query_of
-from kingbus.statements.alterations import ColumnChange, alteration_of
+from kingbus.statements.alterations import Alteration, alteration_of
 from kingbus.statements.history import TableHistory
 from kingbus.statements.parser import Effect
 from kingbus.statements.reach import reach_of
@@ -292,10 +292,10 @@ class Tracer:
             moves[name] = next(filter(new.meets, (name, *names, *arrivals)), new)
         if any(any(map(name.meets, arrivals)) for name in set(names) - set(moves.values())):
             return False
-        self._move(moves, alteration.columns)
+        self._move(moves, alteration)
         return True
 
-    def _move(self, moves: dict[Table, Table], columns: Sequence[ColumnChange]) -> None:
+    def _move(self, moves: dict[Table, Table], alteration: Alteration) -> None:
         """Give tables their names and columns after a migration."""
         for kind, name in list(self.left_out_changes):
             self.left_out_changes[kind, moves.get(name, name)] = None
@@ -303,8 +303,8 @@ class Tracer:
         for name in moves.keys() - traces.keys():
             self._trace_of(name, self._traces.pop(name).causes).is_vacated = True
         for trace in traces.values():
-            trace.changed.alter(columns)
-            trace.removed.alter(columns)
+            trace.changed.alter(alteration)
+            trace.removed.alter(alteration)
         self._traces.update(traces)
         self._by_name.clear()
 

@@ -22,6 +22,7 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.recovery.dependence import ONE_OF_MANY, ChainTracer, Dependence, Dependency, Tracer
 from kingbus.recovery.left_out import is_many
+from kingbus.recovery.plan import LEFT_OUT_MAX
 from kingbus.relay.contents import Contents
 from kingbus.relay.log_end import LogEnd
 from kingbus.relay.served_batch import ServedBatch
@@ -31,7 +32,7 @@ from kingbus.search.commit_times import commit_times
 from kingbus.search.criteria import Criteria
 from kingbus.search.prefilter import Relevant, may_match
 from kingbus.search.scanner import TURN, events_in
-from kingbus.statements.statement import ALL_TABLES, Table
+from kingbus.statements.statement import ALL_TABLES, DDL, Table
 
 TABLES_MAX: Final = 20
 """With more tables, reading every transaction is cheaper than looking for each table."""
@@ -75,7 +76,12 @@ async def find_dependents(
 
 
 async def find_chain(
-    log: Readable, left_out: GtidSet, end: LogEnd, only: TablePatterns | None = None
+    log: Readable,
+    left_out: GtidSet,
+    end: LogEnd,
+    only: TablePatterns | None = None,
+    *,
+    may_have_ddl: bool = True,
 ) -> GtidSet:
     """The dependents, their dependents and so on; none if they are too many or take too long."""
     chain = GtidSet()
@@ -85,11 +91,16 @@ async def find_chain(
 
     with trio.move_on_after(_CHAIN_SECONDS_MAX):
         while not is_many(chain):  # usually twice: the second reading finds nothing
-            reader = _Reader(left_out.union(chain), end.executed, 0, ChainTracer(only))
+            reader = _Reader(left_out.union(chain), end.executed, LEFT_OUT_MAX, ChainTracer(only))
             await read_from(log, left_out, end, needs, reader.take)
             reader.finish()
             if not reader.found.dependent:
                 return chain
+            if not may_have_ddl and any(
+                (each.finding.kind, each.finding.dependence) == (DDL, Dependence.DEPENDENT)
+                for each in reader.found.listed
+            ):
+                break
             chain.update(reader.found.dependent)
     return GtidSet()
 

@@ -355,8 +355,10 @@ def test_the_rows_of_what_is_left_out_are_looked_up(world: World, flavor: str) -
         "DELETE FROM shop.items WHERE id = 1",
         "ALTER TABLE shop.items ADD cents INT",
         "UPDATE shop.items SET cents = d * 100",
+        "CREATE TABLE shop.notes (id INT PRIMARY KEY, n INT)",
+        "ALTER TABLE shop.items DROP n",
     )
-    assert "the default in the new column cents" in said, said
+    assert "the default in the new column cents" in said and "new shop.notes" in said, said
     said = without("DELETE FROM shop.items WHERE id < 3", "DELETE FROM shop.p WHERE id = 2")
     assert "rows of shop.items" in said.partition("Warning:")[2], said
     said = without("TRUNCATE shop.bag", "DELETE FROM shop.p WHERE id = 4")

@@ -46,6 +46,7 @@ from kingbus.servers.dialect import Dialect
 from kingbus.state.choice import decoded, written_by
 from kingbus.state.gaps import before_files
 from kingbus.state.relay_state import RelayState
+from kingbus.statements.statement import DDL
 
 LISTED: Final = 20
 LISTED_MAX: Final = 100_000
@@ -152,7 +153,7 @@ class RecoveryPlanData(Data):
     dependent_transactions: int
     dependent_gtid_set: str
     chain_gtid_set: str = ""
-    """The dependent transactions, their dependents and so on; empty if too many, or unknown."""
+    """The dependents, their dependents and so on; empty unless they can be left out too."""
     doubtful_gtid_set: str
     left_out_tables: dict[str, list[str]]
     """By the kind of change."""
@@ -212,8 +213,11 @@ async def plan(
         later = await find_dependents(log, omitted, end, listed_max=request.listed, only=only)
         if only is not None:
             filtered = await only_data(log, only, lacking(backup, end.executed), end)
-    are_few = later.dependent and not is_many(later.dependent)
-    chain = await find_chain(log, omitted, end, only) if are_few else GtidSet()
+    chain = GtidSet()
+    if later.dependent and not is_many(later.dependent):
+        # Skipping a migration to get rows back would lose all later writes to its table.
+        is_ddl = any(kind == DDL for kind, _ in later.left_out_changes)
+        chain = await find_chain(log, omitted, end, only, may_have_ddl=is_ddl)
     source, choice = state.source, state.choice
     earlier = state.maybe_left_out.intersect(end.executed).subtract(backup).subtract(omitted)
     statements, node = list[str](), request.listener or next(iter(addresses), "")

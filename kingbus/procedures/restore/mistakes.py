@@ -91,8 +91,7 @@ class MistakeCheck:
             yield from self._of_removals(touched)
             for shape in touched.shapes.values():
                 yield from self._of_rows(touched, shape, present)
-                if deleted := touched.count_deleted(shape.table):
-                    yield from self._of_backfills(shape, deleted, *tables.first[shape.table])
+                yield from self._of_migrations(touched, shape, timeline, *tables.first[shape.table])
         for table in filter(self._wanted, touched.unread):
             yield (
                 f"the rows of {plain(str(table))} that the mistake touched could not be compared: "
@@ -149,14 +148,29 @@ class MistakeCheck:
                     )
                     return
 
+    def _of_migrations(
+        self,
+        touched: TouchedRows,
+        shape: Shape,
+        timeline: Timeline,
+        course: Course,
+        decoder: ExactTable,
+    ) -> Iterator[str]:
+        """A migration that moves values has moved those that the mistake left at the source."""
+        if deleted := touched.count_deleted(shape.table):
+            yield from self._of_backfills(shape, deleted, course, decoder)
+        for column, point in _drops(course).items() if deleted or decoder.has_lost_updates else ():
+            if created := [str(each) for each in _created(timeline, point) if self._wanted(each)]:
+                yield (
+                    f"{plain(str(shape.table))} has lost its column {plain(column)}. If a "
+                    f"migration moved it to the new {some(created)}, the mistake is there too"
+                )
+
     def _of_backfills(
         self, shape: Shape, deleted: int, course: Course, decoder: ExactTable
     ) -> Iterator[str]:
         """A migration that filled a new column at the source has missed the `deleted` rows."""
-        columns = lineages(course.steps)
-        drops = [
-            it.displaced_by.point for it in columns if it.displaced_by and it.old and not it.new
-        ]
+        columns, drops = lineages(course.steps), _drops(course).values()
         added = {it.new.lower(): it.specs[0][0].point for it in columns if not it.old}
         for place in sorted(decoder.added):
             name = decoder.columns[place].name
@@ -240,6 +254,20 @@ class _Tables:
         decoder = self._decoders.of(table, table_map, point)
         self.first.setdefault(table, (self._timeline.course(logged, point), decoder))
         return shape, decoder
+
+
+def _drops(course: Course) -> dict[str, int]:
+    """The points at which columns that the mistake had were dropped."""
+    dropped = (each for each in lineages(course.steps) if each.old and not each.new)
+    return {each.old: each.displaced_by.point for each in dropped if each.displaced_by}
+
+
+def _created(timeline: Timeline, until: int) -> Iterator[Table]:
+    """The present tables that were created between the mistake and this point."""
+    for point in range(timeline.start, until):
+        statement = timeline.ddl[point].statement
+        if (statement.verb, statement.object) == ("CREATE", "TABLE"):
+            yield from filter(None, (timeline.present(it, point + 1) for it in statement.tables))
 
 
 def _was_replaced(timeline: Timeline, table: Table) -> bool:

@@ -17,7 +17,7 @@ from kingbus.recovery.dependence import ANY
 from kingbus.recovery.left_out import is_many
 from kingbus.recovery.plan import text_of
 from kingbus.search.question import transactions
-from kingbus.statements.statement import Table
+from kingbus.statements.statement import DDL, Table
 from kingbus.texts import plain
 
 BEHIND_SECONDS: Final = 5
@@ -112,9 +112,15 @@ def check_dependents(plan: RecoveryPlanData) -> None:
         more = chain.subtract(found).count()
         also = f", and {more:,} more depending on them" if more else ""
         hint += f". To leave them out too{also}: --without {chain}"
+    listed = [*(each for stop in plan["stops"] for each in stop["later"]), *plan.get("later", ())]
+    ddl = [each for each in listed if each["kind"] == DDL and not each.get("is_doubtful")]
+    which = _first(found)
+    if ddl and DDL not in plan.get("left_out_tables", {}):
+        which += f". {ddl[0]['gtid']} is DDL on {some(ddl[0]['tables'])}"
+        hint += ". After an online schema change, use kingbus recover undo instead"
     raise TargetError(
         f"{_counted(found)} on what is left out, and would bring its changes back or go wrong "
-        f"without it: {_first(found)}",
+        f"without it: {which}",
         hint=hint,
     )
 
