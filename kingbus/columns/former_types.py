@@ -108,6 +108,11 @@ def is_same_length(then: Definition, now: Definition) -> bool:
     return any(then.octets * width == now.octets * former for former in range(1, width))
 
 
+def is_wider_integer(old: Definition, new: Definition) -> bool:
+    """Then only negative values can be lost, if the new type is unsigned."""
+    return 0 < INTEGER_BITS.get(old.type, 0) < INTEGER_BITS.get(new.type, 0)
+
+
 def loss(old: Definition, new: Definition) -> str:
     """Why a value may not have come through a change of type unchanged; empty if all did."""
     if new.is_unsigned and not old.is_unsigned:

@@ -16,6 +16,7 @@ from kingbus.columns.former_types import (
     as_logged,
     as_specified,
     is_same_length,
+    is_wider_integer,
     keeps_members,
     loss,
     with_logged_width,
@@ -31,6 +32,8 @@ from kingbus.statements.column_specs import ColumnSpec
 from kingbus.statements.course import Course, Lineage, Step, lineages
 
 _CONDITIONS_MAX: Final = 8
+_PADS_CHARS: Final = 1 << 31
+"""PAD_CHAR_TO_FULL_LENGTH in `sql_mode`."""
 _GONE: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
 _ZERO_TIME: Final = "'0000-00-00 00:00:00'"
 _IMPLICIT: Final = {
@@ -227,6 +230,9 @@ class _Mapper:
             for step, reason in self._losses(column, then):
                 raise self._refusal(step, f"column {column.old} {reason}")
             self._check_unlogged(column, then, at)
+            for step, pattern, reason in self._lost_values(column, then):
+                refusal = str(self._refusal(step, f"column {column.old} {reason}"))
+                self._found.lost_values.append((at, re.compile(pattern), refusal))
         return then
 
     def _losses(self, column: Lineage, then: Definition) -> Iterator[tuple[Step, str]]:
@@ -237,13 +243,26 @@ class _Mapper:
                 yield step, "was generated for a time"
             elif spec.is_numbered and (then.is_nullable or not column.old):
                 yield step, "was numbered by AUTO_INCREMENT"
-            elif reason := loss(then, new):
+            elif then.type == "char" != new.type and step.statement.sql_mode & _PADS_CHARS:
+                yield step, "was padded with spaces"
+            elif (reason := loss(then, new)) and not (column.old and is_wider_integer(then, new)):
                 yield step, reason
         known = self._course.known.get(column.old.lower())
         specs = [(column.specs[0][0], known), *column.specs] if known else column.specs
         for (_, old), (step, spec) in pairwise(specs):
             if not keeps_members(old.members, spec.members):
                 yield step, "had its members removed, renamed or reordered"
+
+    def _lost_values(self, column: Lineage, then: Definition) -> Iterator[tuple[Step, str, str]]:
+        """The changes that keep all values but those whose literals match a pattern."""
+        known = self._course.known.get(column.old.lower())
+        for step, spec in column.specs:
+            if spec.is_unsigned and not then.is_unsigned:
+                yield step, "-.*", "was made unsigned"
+            if spec.is_numbered and not (known and known.is_numbered):
+                yield step, "0", "held 0, which AUTO_INCREMENT replaces"
+            if spec.is_nullable is False and self._now(column).is_nullable:
+                yield step, "NULL", "held NULL, which it did not allow for a time"
 
     def _check_unlogged(self, column: Lineage, then: Definition, at: int) -> None:
         """Judge what only the optional metadata of a table map has: members, sign and charset."""
@@ -309,6 +328,8 @@ class _Mapper:
             reason = "has a default that depends on the session's time zone"
         elif value == "NULL" and not now.is_nullable:
             reason, step = "held NULL, which it no longer allows", column.specs[-1][0]
+        elif value == "NULL" and any(it.is_nullable is False for _, it in column.specs):
+            reason = "held NULL, which it did not allow for a time"
         elif is_modified and _is_rounded(value, as_specified(spec, now), now):
             reason = "has a default that its former type may have rounded"
         then = as_specified(spec, now) if is_modified else now

@@ -1,5 +1,6 @@
 """How to decode the rows of a table that was altered since. `kingbus.columns` works it out."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -33,6 +34,8 @@ class ColumnMap:
     """The constant that existing rows got in each added column that is not generated."""
     unknown: dict[str, str] = field(default_factory=dict)
     """For the other added columns, why their values cannot be told."""
+    lost_values: list[tuple[int, re.Pattern[str], str]] = field(default_factory=list)
+    """A logged column, the literals that a statement would have changed, and the refusal."""
     assumptions: list[Assumption] = field(default_factory=list)
     assumed: tuple[str, ...] = ()
     """Warnings that apply whatever the values."""

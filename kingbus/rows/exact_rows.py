@@ -206,6 +206,9 @@ class ExactTable:
             literals = self._formats[at].write_all(values)
         except InexactError as error:
             raise self._inexact(at, str(error)) from error
+        for column, lost, refusal in self._mapping.lost_values if self._mapping else ():
+            if column == at and any(map(lost.fullmatch, literals)):
+                raise AlteredError(refusal)
         if widen := self._wideners.get(at):
             return [each if each == NULL else widen(each) for each in literals]
         return literals

@@ -7,6 +7,7 @@ creates is taken to have been there from the start.
 import re
 from bisect import bisect_right
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -39,7 +40,7 @@ class _Life:
     """The swap of an online schema change, and the copy that it put in this table's place."""
     predecessor: "tuple[Step, _Life] | None" = None
     rivals: "list[tuple[Step, _Life]]" = field(default_factory=list)
-    """The other tables that were renamed to a name that this one had left."""
+    """The other tables that took a name that this one had left."""
 
     def name_at(self, point: int) -> Table | None:
         return next((name for start, name in reversed(self.names) if start <= point), None)
@@ -66,6 +67,8 @@ class TableHistory:
         self._holders: dict[Table, list[tuple[int, _Life | None]]] = {}
         self._unreadable: list[Step] = []
         self._dropped_schemas: dict[str, list[Step]] = defaultdict(list)
+        self._temporary: set[Table] = set()
+        self._ambiguous: set[int] = set()  # points of statements that may mean a temporary table
         self._new_schemas: set[str] = set()
 
     # -- statements -------------------------------------------------------------------------
@@ -79,7 +82,13 @@ class TableHistory:
             self._new_schemas.add(self._key(Table(statement.subject.db, "")).schema)
         if statement.is_unreadable:
             self._unreadable.append(step)
-        elif statement.effect is not Effect.WRITES and "TEMPORARY" not in statement.options:
+        elif "TEMPORARY" in statement.options:
+            note = self._temporary.add if statement.verb == "CREATE" else self._temporary.discard
+            for table in statement.tables:
+                note(self._key(table))
+        elif statement.effect is not Effect.WRITES:
+            if not self._temporary.isdisjoint(map(self._key, statement.tables)):
+                self._ambiguous.add(step.point)
             for table in statement.tables if not statement.renames else ():
                 self._change(self._key(table), step)
             # Of several RENAME clauses in an ALTER TABLE, the last one counts.
@@ -118,6 +127,8 @@ class TableHistory:
         life = _Life(created=step)
         if "LIKE" in step.statement.text.upper() and (model := step.alteration.model):
             life.model = self._existing(self._key(model), step)
+        if last := self._last_holder(table):
+            last.rivals.append((step, life))
         self._name(life, table, self.now)
 
     def _drop(self, table: Table, step: Step) -> None:
@@ -132,7 +143,7 @@ class TableHistory:
         life = self._existing(old, step)
         if not life.steps or life.steps[-1] is not step:
             life.steps.append(step)
-        last = next((each for _, each in reversed(self._holders.get(new, ())) if each), life)
+        last = self._last_holder(new) or life
         self._holders[old].append((self.now, None))
         self._name(life, new, self.now)
         if last is life:
@@ -159,6 +170,9 @@ class TableHistory:
         holders = self._holders[table]
         count = bisect_right(holders, point, key=lambda each: each[0])
         return holders[count - 1][1] if count else None
+
+    def _last_holder(self, table: Table) -> _Life | None:
+        return next((each for _, each in reversed(self._holders.get(table, ())) if each), None)
 
     def _existing(self, table: Table, step: Step) -> _Life:
         """The table that a statement names, even if its creation was not logged."""
@@ -247,13 +261,15 @@ class TableHistory:
         steps += own
         names += [life.name_at(point) for point in (start, *(each.point + 1 for each in own))]
         doubts += [each.doubt(each.alteration.doubt) for each in steps if each.alteration.doubt]
+        reason = "a temporary table had the same name"
+        doubts += [each.doubt(reason) for each in steps if each.point in self._ambiguous]
         if not doubts and not life.name_at(until):
             doubts.append(own[-1].doubt("it replaces the table"))
         assumed = []
         for step, rival in life.rivals:
             if not start <= step.point < until or life.name_at(until) == life.name_at(start):
                 continue
-            if rival.model is life or (life.predecessor and life.predecessor[1] is rival):
+            if step is not rival.created and self._may_be_copy(rival, life, step.point):
                 doubts.append(step.doubt("a table that may be a copy of it took its name"))
             lacks_copy |= rival.created is None
             assumed.append(f"{table} is now {life.name_at(until)}; {step} gave its name to another")
@@ -296,6 +312,28 @@ class TableHistory:
         is_whole &= len(seen) == len(steps)
         return specs_after(seen, is_whole=is_whole), is_whole
 
+    def _may_be_copy(self, rival: _Life, life: _Life, point: int) -> bool:
+        """Whether it was made like the table, or after it with most of its columns."""
+        if rival.model is life or (life.predecessor and life.predecessor[1] is rival):
+            return True
+        if not rival.created or (life.created and life.created.point > rival.created.point):
+            return False
+        own, other = ({it.name.lower() for it in self._specs(of, point)[0]} for of in (life, rival))
+        return not (own and other) or 2 * len(own & other) > len(own)
+
+    def _is_created_alike(self, life: _Life, copy: _Life, created: Step) -> bool:
+        """For a copy whose columns were spelled out. Their types are judged by the table maps."""
+        own, is_whole = self._specs(life, created.point)
+        copied = {it.name.lower(): it for it in self._specs(copy, created.point + 1)[0]}
+        if not all(_reads_alike(each, copied.get(each.name.lower())) for each in own):
+            return False
+        if is_whole:
+            return [each.name.lower() for each in own] == list(copied)
+        # Tools repeat SHOW CREATE TABLE and then alter the copy. People edit the definition.
+        early = [each for each in copy.steps if not self._is_in_service(copy, each.point + 1)]
+        is_shown = "\n) ENGINE=" in created.statement.text or copy in life.mirrors
+        return is_shown and any(each.statement.verb == "ALTER" for each in early)
+
     def _doubt_of_swap(self, life: _Life, copy: _Life, swap: Step) -> str:
         """Why the copy may differ from the table by more than its ALTER TABLE says."""
         shadow, table = copy.name_at(swap.point), copy.name_at(swap.point + 1)
@@ -304,19 +342,39 @@ class TableHistory:
         born = copy.created.point
         if lineages(life.between(born, swap.point)):
             return "its columns changed while it was copied"
-        if copy.model is not life:
-            (own, is_whole), (copied, _) = self._specs(life, born), self._specs(copy, born + 1)
-            is_same = [it.name.lower() for it in own] == [it.name.lower() for it in copied]
-            if not (is_same if is_whole else is_shadow_name(shadow, table)):
-                return f"{shadow} was not created like it"
-        # The tools copy by name, and know only of the renames by CHANGE.
-        columns = lineages(copy.between(0, swap.point))
-        left = {each.old.lower() for each in columns if each.old}
-        for each in columns:
-            is_renamed = each.new and each.new.lower() != each.old.lower()
-            if is_renamed and (each.new.lower() in left or not each.specs):
-                return f"the log does not show what was copied into column {each.new}"
+        if copy.model is not life and not self._is_created_alike(life, copy, copy.created):
+            return f"{shadow} was not created like it"
+        for name in _unclear_columns(copy.between(0, swap.point)):
+            return f"the log does not show what was copied into column {name}"
         return ""
+
+
+def _reads_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
+    """Whether the same bytes of a row image mean the same value in both."""
+    if copied is None:
+        return False
+    is_text = own.type.endswith(("char", "text"))
+    return (
+        own.members == copied.members[: len(own.members)]
+        and own.is_unsigned == copied.is_unsigned
+        and not (is_text and own.charset and copied.charset and own.charset != copied.charset)
+    )
+
+
+def _unclear_columns(steps: list[Step]) -> Iterator[str]:
+    """Those of a copy with these steps. Tools copy by name, and know only renames by CHANGE."""
+    columns = lineages(steps)
+    left = {each.old.lower() for each in columns if each.old}
+    for step in steps:
+        yield from (it.new for it in step.alteration.columns if it.new and not it.spec)
+    for each in columns:
+        name = each.new.lower()
+        if name != each.old.lower() and name in left:
+            yield each.new
+        elif name and not each.old:  # rows get the default of the moment when they are copied
+            defaults = {(spec.default, spec.is_nullable) for _, spec in each.specs}
+            if len(defaults) > 1 or any(name in step.alteration.defaults for step in steps):
+                yield each.new
 
 
 def _is_definition(step: Step) -> bool:

@@ -77,7 +77,7 @@ def test_neighbours_of_one_type_need_the_create_table(script: str) -> None:
     ("script", "reason"),
     [
         ("MODIFY a SMALLINT; MODIFY a INT", "SMALLINT .column a was narrowed"),
-        ("MODIFY a BIGINT UNSIGNED", "a was made unsigned"),
+        ("MODIFY a INT UNSIGNED", "a was made unsigned"),
         ("MODIFY d DECIMAL(8,3)", "d was narrowed"),
         ("MODIFY v VARCHAR(8)", "v was narrowed"),
         ("MODIFY v CHAR(20)", "v was converted"),
@@ -98,6 +98,15 @@ def test_what_the_log_does_not_show_is_named() -> None:
     assert not informed.assumptions and not mapped(f"{script}, ALGORITHM=INPLACE").assumptions
     suspect = mapped("MODIFY a INT UNSIGNED, MODIFY v TEXT CHARSET latin1")
     assert [each.is_likely for each in suspect.assumptions] == [False, False]
+
+
+@pytest.mark.parametrize(
+    ("script", "lost"),
+    [("MODIFY a BIGINT UNSIGNED", "-1"), ("MODIFY a INT NOT NULL; MODIFY a INT", "NULL")],
+)
+def test_some_changes_lose_only_certain_values(script: str, lost: str) -> None:
+    ((_, pattern, _),) = mapped(script, has_create=True).lost_values
+    assert list(filter(pattern.fullmatch, ["-1", "0", "1", "NULL"])) == [lost]
 
 
 def test_an_added_column_holds_its_first_default() -> None:

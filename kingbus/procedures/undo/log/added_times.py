@@ -11,9 +11,9 @@ from kingbus.statements.course import Course, lineages
 def added_times(course: Course, timeline: Timeline) -> Iterator[tuple[str, str]]:
     """Yield a column's present name, and SQL for its value in a session at UTC."""
     for column in lineages(course.steps):
-        if column.old or len(column.specs) != 1:
+        if column.old or len({(it.type, sum(it.sizes)) for _, it in column.specs}) != 1:
             continue
-        ((step, spec),) = column.specs
+        step, spec = column.specs[0]
         query = timeline.ddl[step.point].query
         zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
         # An online schema change stamps each row when it copies it.

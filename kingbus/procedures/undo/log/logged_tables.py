@@ -108,6 +108,10 @@ class LoggedTable:
             if (self._kept[at] in first.added or name in recent) and not _is_clock(self.columns[at])
         ]
         """The columns that may have taken the place of dropped ones."""
+        redefined = {it.new.lower() for it in lineages(self._course.steps) if it.old}
+        self._redefined = [at for name, at in self.places.items() if name in redefined]
+        self._rewritten: set[str] = set()
+        """The names of those that were also updated in bulk, as a change of unit would be."""
         self.named = self.key or stored[:_NAMED_COLUMNS]
         """The columns by which a report names a row."""
         self.new_rows = NewRows(self.key, self.named, limit)
@@ -157,6 +161,8 @@ class LoggedTable:
             yield f"rows of {table} come back with the default in what was added since: {names}"
         if self._dropped and self._needs_dropped:
             yield f"{table} has lost {self._dropped} since: check what was copied from there"
+        for name in sorted(self._rewritten) if DELETE in self.use.kinds else ():
+            yield f"{name} of {table} was altered and updated since: restored rows lack that update"
         yield from dict.fromkeys(self._decoders.assumed(table))
 
     def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
@@ -228,6 +234,9 @@ class LoggedTable:
             for run, before, after in events:
                 if self._dropped and self._needs_dropped and not run.is_undo:
                     self._check_backfill(run, before, after)
+                for at in () if run.is_undo else self._redefined:
+                    if _count_changes(before, after, at) > 1:
+                        self._rewritten.add(self.columns[at].name)
                 yield run.turn, list(self._later_steps(run, before, after))
             advance(sum(run.size for run in runs))
 
@@ -282,9 +291,7 @@ class LoggedTable:
         table = self.shape.table
         if self._decoders.of(table, run.table_map, run.point).dropped:
             for at in self._new:
-                if any(
-                    new[at] not in {"", old[at]} for old, new in zip(before, after, strict=False)
-                ):
+                if _count_changes(before, after, at):
                     raise RefusedError(
                         f"{table} was altered since: its new column {self.columns[at].name} may "
                         f"have been filled from {self._dropped}, which was then dropped"
@@ -311,6 +318,10 @@ class LoggedTable:
             f"the row images of {self.shape.table} lack values of column {self.columns[at].name}, "
             "because binlog_row_image was not FULL"
         )
+
+
+def _count_changes(before: list[Image], after: list[Image], at: int) -> int:
+    return sum(new[at] not in {"", old[at]} for old, new in zip(before, after, strict=False))
 
 
 def _is_clock(column: ExactColumn) -> bool:
