@@ -4,26 +4,10 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.procedures.undo.log.timeline import Timeline
-from kingbus.statements.alterations import alteration_of
 from kingbus.statements.course import Course, lineages
 
 _EXPRESSIONS: Final = re.compile(r"(?is)\b(?:DEFAULT|AS)\b(.*)")
 _PLACE: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
-
-
-def last_added(course: Course, timeline: Timeline, point: int) -> set[str]:
-    """Today's names of the columns that the table got last before the course began at `point`.
-
-    The mistake may have come between their ADD COLUMN and their backfill.
-    """
-    for ddl in reversed(timeline.ddl[:point]):
-        if ddl.statement.object == "TABLE" and any(map(ddl.statement.may_name, course.names[:1])):
-            if ddl.statement.verb != "ALTER":
-                break
-            if added := [each.new for each in alteration_of(ddl.statement).columns if not each.old]:
-                return {name.lower() for name in map(course.column, added) if name}
-    return set()
 
 
 def computed_from(course: Course, present: list[str]) -> Iterator[tuple[str, str]]:

@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus.columns.widening import logged_literal
 from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.log.backfills import Backfills, last_added
 from kingbus.procedures.undo.log.changes import (
     Change,
     Fate,
@@ -21,7 +22,7 @@ from kingbus.procedures.undo.log.changes import (
     filled,
     keyless_changes,
 )
-from kingbus.procedures.undo.log.copied_values import computed_from, last_added
+from kingbus.procedures.undo.log.copied_values import computed_from
 from kingbus.procedures.undo.log.decoders import Decoders
 from kingbus.procedures.undo.log.key_moves import key_moves
 from kingbus.procedures.undo.log.key_weights import KeyWeights
@@ -101,13 +102,7 @@ class LoggedTable:
         """Whether the mistake has destroyed values in dropped columns."""
         names = [self.columns[at].name.lower() for at in stored]
         self._sources = dict(computed_from(self._course, names))
-        recent = last_added(self._course, mistake.timeline, oldest.point) if self._dropped else ()
-        self._new = [
-            at
-            for at, name in zip(stored, names, strict=True)
-            if (self._kept[at] in first.added or name in recent) and not _is_clock(self.columns[at])
-        ]
-        """The columns that may have taken the place of dropped ones."""
+        self._backfills = self._possible_backfills(oldest.point) if self._dropped else None
         redefined = {it.new.lower() for it in lineages(self._course.steps) if it.old}
         self._redefined = [at for name, at in self.places.items() if name in redefined]
         self._rewritten: set[str] = set()
@@ -159,7 +154,7 @@ class LoggedTable:
         names = ", ".join(each.name for each in added if not each.is_generated)
         if names and DELETE in self.use.kinds:
             yield f"rows of {table} come back with the default in what was added since: {names}"
-        if self._dropped and self._needs_dropped:
+        if self._dropped and self._oldest.dropped and self._needs_dropped:
             yield f"{table} has lost {self._dropped} since: check what was copied from there"
         for name in sorted(self._rewritten) if DELETE in self.use.kinds else ():
             yield f"{name} of {table} was altered and updated since: restored rows lack that update"
@@ -232,7 +227,7 @@ class LoggedTable:
                 self._later.unread[self.shape.table] = str(error)
                 events = []
             for run, before, after in events:
-                if self._dropped and self._needs_dropped and not run.is_undo:
+                if self._needs_dropped and not run.is_undo:
                     self._check_backfill(run, before, after)
                 for at in () if run.is_undo else self._redefined:
                     if _count_changes(before, after, at) > 1:
@@ -286,16 +281,21 @@ class LoggedTable:
             if lost if at is None else any(old[at] != new[at] for old, new in updates):
                 raise RefusedError(f"{self.shape.table} {doubt}")
 
+    def _possible_backfills(self, point: int) -> Backfills:
+        plain = {at for at, it in enumerate(self.columns) if not (it.is_generated or _is_clock(it))}
+        added = plain & {*self.added, *self._filled}
+        names = last_added(self._course, self._mistake.timeline, point)
+        recent = {at for at in plain if self.columns[at].name.lower() in names}
+        return Backfills(added=added, recent=recent, others=plain - added - recent)
+
     def _check_backfill(self, run: Run, before: list[Image], after: list[Image]) -> None:
-        """Filling a new column and then dropping an old one is how data is converted."""
         table = self.shape.table
-        if self._decoders.of(table, run.table_map, run.point).dropped:
-            for at in self._new:
-                if _count_changes(before, after, at):
-                    raise RefusedError(
-                        f"{table} was altered since: its new column {self.columns[at].name} may "
-                        f"have been filled from {self._dropped}, which was then dropped"
-                    )
+        if self._backfills and self._decoders.of(table, run.table_map, run.point).dropped:
+            for at in self._backfills.filled(before, after):
+                raise RefusedError(
+                    f"{table} was altered since: its new column {self.columns[at].name} may "
+                    f"have been filled from {self._dropped}, which was then dropped"
+                )
 
     def _check_nulls(self, change: Change) -> None:
         """Servers would turn some of these into a time or a number instead of refusing them."""
