@@ -29,13 +29,14 @@ def claim_of(assumption: Assumption, literal: str) -> str:
 def is_plausible(assumption: Assumption, literal: str) -> bool:
     """Whether the value itself bears out its claim, after a statement with another purpose.
 
-    -7 is far likelier than 4294967289, and text in other character sets is hardly ever valid UTF-8.
+    -7 is far likelier than 4294967289, though not than 249. Text in other character sets is
+    seldom valid UTF-8.
     """
     then = assumption.then
     if not assumption.is_likely:
         return False
     if bits := INTEGER_BITS.get(then.type):
-        return -(1 << bits - 4) <= whole_number(literal) < 0
+        return bits > 16 and -(1 << bits - 8) <= whole_number(literal) < 0
     raw = _bytes_of(literal)
     is_utf8 = raw.decode(errors="ignore").encode() == raw
     return b"\0" not in raw and is_utf8 == then.charset.startswith("utf8")

@@ -102,12 +102,6 @@ def with_logged_width(specified: Definition, column: Column) -> Definition:
     return specified if is_alike else replace(specified, charset="unknown")
 
 
-def is_same_length(then: Definition, now: Definition) -> bool:
-    """Whether a CHAR or VARCHAR may have grown in bytes only because its characters have."""
-    width = _CHAR_BYTES.get(now.charset, 1)
-    return any(then.octets * width == now.octets * former for former in range(1, width))
-
-
 def is_wider_integer(old: Definition, new: Definition) -> bool:
     """Then only negative values can be lost, if the new type is unsigned."""
     return 0 < INTEGER_BITS.get(old.type, 0) < INTEGER_BITS.get(new.type, 0)

@@ -15,7 +15,6 @@ from kingbus.columns.former_types import (
     STRINGS,
     as_logged,
     as_specified,
-    is_same_length,
     is_wider_integer,
     keeps_members,
     loss,
@@ -284,7 +283,7 @@ class _Mapper:
             is_named = self._names_charset(column)
             what, is_known = "character set", logged.collation is not None
             is_known |= bool(known and (known.charset or not is_named))
-            is_likely = not is_named or self._was_likely_utf8(then, now, is_changed=is_likely)
+            is_likely = not is_named or self._was_likely_utf8(then, now)
             steps = [step for step, _ in column.specs] + self._conversions
             steps.sort(key=lambda step: step.point)
         else:
@@ -297,14 +296,14 @@ class _Mapper:
                 Assumption(then=then, step=steps[0], refusal=refusal, is_likely=is_likely)
             )
 
-    def _was_likely_utf8(self, then: Definition, now: Definition, *, is_changed: bool) -> bool:
+    def _was_likely_utf8(self, then: Definition, now: Definition) -> bool:
         """Valid UTF-8 does not settle it, since applications also store that in latin1 columns."""
         if not now.charset.startswith("utf8"):
             return False
         if then.type in {"char", "varchar"}:
-            return then.charset != now.charset or not is_same_length(then, now)
+            return then.charset != now.charset or then.octets == now.octets
         if not self._conversions:
-            return is_changed
+            return False
         # TEXT shows no width, but CONVERT TO is refused for a VARCHAR beside it that was not UTF-8.
         return any(each.type in LOGGED_AS["varchar"] for each in self._mapped.columns)
 
