@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
-from kingbus.columns.former_types import as_specified, keeps_members, loss
+from kingbus.columns.former_types import as_specified, is_wider_integer, keeps_members, loss
 from kingbus.procedures.restore.planning import given_up_in
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.selection import Selection
@@ -104,7 +104,9 @@ def _losses(known: TableHistory, table: Table, point: int, blank: Definition) ->
         if new is None or new == old or new.is_generated:
             continue
         unnamed = replace(blank, charset=old.charset or new.charset or "utf8mb4")
-        reason = loss(as_specified(old, unnamed), as_specified(new, unnamed))
+        types = as_specified(old, unnamed), as_specified(new, unnamed)
+        # A negative value stops the server, or is found when the rows are looked up.
+        reason = "" if is_wider_integer(*types) else loss(*types)
         if not (reason or keeps_members(old.members, new.members)):
             reason = "had its members removed, renamed or reordered"
         if reason:
