@@ -299,9 +299,12 @@ _CHARSETS = 4
 _DDL_XID = 17
 _COUNTED_NAMES = 12
 _NAMES_OMITTED = 254
+_GTID_FLAGS, _COLLATIONS = 130, 131
+_ENDS_ALTER = 4 | 8
+"""With these flags, the sequence number of the ALTER's start follows."""
 _STATUS_BYTES = {
     0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3, 16: 1, 17: 8, 18: 2, 19: 1, 20: 1,
-    128: 3,
+    128: 3, 129: 8,
 }  # fmt: skip
 """The length of each status variable of a QUERY event, by its number."""
 _STATUS_STRINGS = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
@@ -354,6 +357,10 @@ def status_places(variables: bytes) -> dict[int, int]:
             for _ in range(strings):
                 at += 1 + (variables[at] if at < len(variables) else 0)
             at += more
+        elif number == _GTID_FLAGS:
+            at += 9 if int.from_bytes(variables[at : at + 1]) & _ENDS_ALTER else 1
+        elif number == _COLLATIONS:
+            at += 1 + 4 * int.from_bytes(variables[at : at + 1])
         elif number == _COUNTED_NAMES:
             count = variables[at] if at < len(variables) else 0
             at += 1

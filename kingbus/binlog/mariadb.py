@@ -27,7 +27,6 @@ STANDALONE: Final = 0x01
 """A single statement follows, without an event that ends the transaction."""
 COMPLETED_XA: Final = 0x80
 """XA COMMIT or XA ROLLBACK follows: also a single statement."""
-_START_OR_ROLLBACK_ALTER: Final = 2 | 8
 _COMMIT_ID, _DDL, _PREPARED_XA = 0x02, 0x20, 0x40
 
 _ENTRY: Final = Struct("<IIQ")
@@ -69,12 +68,6 @@ class MariaDBGtid:
 def commit_id_of(gtid: bytes) -> bytes:
     """The id that the transactions of a group commit share; empty if it was committed alone."""
     return gtid[GTID_FLAGS + 1 : GTID_FLAGS + 9] if gtid[GTID_FLAGS] & _COMMIT_ID else b""
-
-
-def is_unfinished_alter(gtid: bytes) -> bool:
-    """Whether the GTID event of DDL starts or rolls back an ALTER in two phases."""
-    at = GTID_FLAGS + 1 + len(commit_id_of(gtid))
-    return bool(int.from_bytes(gtid[at : at + 1]) & _START_OR_ROLLBACK_ALTER)
 
 
 def as_begin(gtid: bytes) -> bytes:

@@ -292,7 +292,8 @@ class Tracer:
             moves[name] = next(filter(new.meets, (name, *names, *arrivals)), new)
         if any(any(map(name.meets, arrivals)) for name in set(names) - set(moves.values())):
             return False
-        self._move(moves, alteration)
+        if not found.is_unfinished:
+            self._move(moves, alteration)
         return True
 
     def _move(self, moves: dict[Table, Table], alteration: Alteration) -> None:

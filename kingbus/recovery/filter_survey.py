@@ -178,7 +178,7 @@ class _Reader:
 
     def _statement(self, gtid: str, event: bytes, server_version: str) -> None:
         statement = statement_of(event)
-        if "TEMPORARY" not in statement.options:
+        if "TEMPORARY" not in statement.options and not statement.is_unfinished:
             self._note_names(gtid, statement)
             if self._end is None:
                 self._note_new(statement)

@@ -77,6 +77,8 @@ class TableHistory:
         """`label` names the statement in messages, such as by its GTID."""
         step = Step(self.now, label, statement)
         self.now += 1
+        if statement.is_unfinished:
+            return
         is_new = (statement.verb, statement.object) == ("CREATE", "DATABASE")
         if is_new and statement.subject and "EXISTS" not in statement.options:
             self._new_schemas.add(self._key(Table(statement.subject.db, "")).schema)

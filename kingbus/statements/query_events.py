@@ -25,6 +25,8 @@ from kingbus.mysql.versions import version_of
 TEXT_BYTES_MAX: Final = 16 << 20
 _SQL_MODE, _CHARSETS, _INVOKER, _DATABASES = 1, 4, 11, 12
 _TIME_ZONE, _MICROSECONDS, _MICROSECONDS_MARIADB = 5, 13, 128
+_GTID_FLAGS: Final = 130
+_START_OR_ROLLBACK_ALTER: Final = 2 | 8
 _CHARSETS_BYTES: Final = 6
 _ANY_DATABASE: Final = bytes((_DATABASES, 254))
 """In place of a list of databases: a parallel replica applies the statement alone."""
@@ -87,6 +89,11 @@ class Query:
     def has_failed(self) -> bool:
         """Whether it was logged with an error, which a replica expects to get too."""
         return any(self.head[QUERY_SCHEMA_LENGTH + 1 : QUERY_STATUS_LENGTH])
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether it starts or rolls back an ALTER that MariaDB logs in two phases."""
+        return bool(self._number(_GTID_FLAGS, 1) & _START_OR_ROLLBACK_ALTER)
 
     @property
     def sql_mode(self) -> int:

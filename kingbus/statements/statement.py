@@ -84,6 +84,8 @@ class Statement:
     label: str
     """The name of a savepoint, or the id of an XA transaction."""
     may_drop_constraint: bool
+    is_unfinished: bool = False
+    """It changes no table: see `Query.is_unfinished`."""
 
     @property
     def tables(self) -> tuple[Table, ...]:
@@ -143,8 +145,10 @@ def statement_of(event: bytes) -> Statement:
     sql_mode = Query.decode(event).sql_mode if b"\\" in data or b"[" in data else 0
     text, schema = charsets.text_of(data, head.collation), head.schema.decode(errors="replace")
     found = read_statement(text, schema, sql_mode=sql_mode)
-    is_of_table = found.object == "TABLE"
-    return replace(found, sql_mode=Query.decode(event).sql_mode) if is_of_table else found
+    if found.kind != DDL:
+        return found
+    query = Query.decode(event)
+    return replace(found, sql_mode=query.sql_mode, is_unfinished=query.is_unfinished)
 
 
 def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:

@@ -2,9 +2,7 @@
 
 from typing import NamedTuple
 
-from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, EventHeader
-from kingbus.binlog.mariadb import is_unfinished_alter
 from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.statements.query_events import Query
 from kingbus.statements.statement import DDL, QUERIES, Statement, statement_of
@@ -47,11 +45,9 @@ class LaterDdl:
 
     def _read(self, event: bytes) -> None:
         self._first = self._first or event
-        if self._first[EVENT_TYPE_AT] == EventType.GTID_MARIADB and is_unfinished_alter(
-            self._first
-        ):
+        if event[EVENT_TYPE_AT] not in QUERIES:
             return
-        if event[EVENT_TYPE_AT] in QUERIES and (statement := statement_of(event)).kind == DDL:
+        if (statement := statement_of(event)).kind == DDL and not statement.is_unfinished:
             self.logged.append(
                 LoggedDdl(self._cutter.name, self._first, statement, Query.decode(event))
             )
