@@ -70,7 +70,8 @@ class UndoReport:
             if self.planned and (total := sum(count for _, count, _ in tables)):
                 yield f"{text} ({rows_text(total)}):"
                 for table, count, keys in tables:
-                    yield from (f"  {table} ({key})" for key in keys)
+                    if keys:
+                        yield f"  {table} ({'), ('.join(keys)})"
                     if count > len(keys):
                         yield f"  and {count - len(keys):,} more of {table}: see --limit"
 

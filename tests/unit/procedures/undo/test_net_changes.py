@@ -16,6 +16,7 @@ from kingbus.procedures.undo.log.changes import (
     keyless_changes,
 )
 from kingbus.procedures.undo.log.new_rows import NewRows
+from kingbus.procedures.undo.reports import TableReport, UndoReport
 
 KEYS = st.sampled_from(["", "1", "2", "3", "4"])
 
@@ -109,3 +110,9 @@ def test_a_row_of_others_at_a_key_of_the_mistake_is_a_row_of_its_own() -> None:
     first, second = KeyedRows([0]).changes(history(">4a 4a~ ~4z 4z>"))
     assert first.is_broken
     assert second == Change(["4", "z"], [])
+
+
+def test_later_rows_take_one_line_for_each_table() -> None:
+    table = TableReport(table="a.t", insert=1, inserted_since=3, inserted_keys=["id=1", "id=2"])
+    _, *lines = UndoReport(target="", tables=[table]).later_work()
+    assert lines == ["  a.t (id=1), (id=2)", "  and 1 more of a.t: see --limit"]
