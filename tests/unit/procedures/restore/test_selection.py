@@ -5,7 +5,7 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.filtering.outbox import UnfilterableError, WrongTablesError
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.procedures.restore import selection
+from kingbus.procedures.restore import renames, selection
 from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.plan import one_transaction
 from kingbus.replicas.dump.transaction_bounds import unfilterable
@@ -21,6 +21,21 @@ RECORD = {"only": ["a.*", "b.t"], "since": "0-1-4"}
 def test_a_later_run_needs_the_same_tables(only: list[str]) -> None:
     with pytest.raises(TargetError, match="has got only"):
         selection.filtered_since(RECORD, only, LATER, reseeded="")
+
+
+@pytest.mark.parametrize(
+    ("survey", "names", "caution"),
+    [
+        ({"later_names": {"a.t": "a.old", "a.new": "a.t"}}, ["t"], "today's a.t was a.new"),
+        ({}, [], "No table matches --only a.t"),
+        ({"names_doubt": "the log cannot be read"}, ["t"], "because the log cannot be read"),
+        ({"later_names": {"a.old": "a.t"}}, ["old"], ""),
+    ],
+)
+def test_doubtful_names_get_a_caution(survey: dict, names: list[str], caution: str) -> None:
+    tables = [Table("a", name) for name in names]
+    found = renames.cautions(TablePatterns.parse("a.t"), survey | {"ignores_case": False}, tables)
+    assert [caution in each for each in found] == ([True] if caution else []), found
 
 
 def test_the_tables_may_change_until_something_is_applied() -> None:
