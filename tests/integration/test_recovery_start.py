@@ -6,6 +6,7 @@ import re
 import shlex
 import subprocess
 
+import pymysql
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
@@ -377,6 +378,58 @@ def test_the_rows_of_what_is_left_out_are_looked_up(world: World, flavor: str) -
     if scene.is_mariadb:  # MySQL may log the cascade, which then depends on the mistake
         said = without("UPDATE shop.items SET v = 0", "DELETE FROM shop.p WHERE id = 5")
         assert "holds exactly" in said, said
+
+
+def test_what_cannot_be_looked_up_is_not_claimed(world: World) -> None:
+    scene = Scene(world, "mariadb")
+    scene.write(
+        "CREATE DATABASE shop",
+        "CREATE TABLE shop.bag (v INT)",
+        "CREATE TABLE shop.t (id INT PRIMARY KEY, v INT, w INT, e ENUM('a'), s TEXT)",
+        "INSERT INTO shop.t (id, v, w) VALUES (1, 1, 1), (2, 2, 2), (3, 3, 3)",
+    )
+    gtids = scene.back_up("sound")
+    mistake = scene.write(
+        "SET binlog_row_image = MINIMAL",
+        *("BEGIN", "INSERT INTO shop.bag VALUES (1)", "UPDATE shop.t SET v = 1", "COMMIT"),
+        "SET binlog_row_image = FULL",
+    )
+    scene.back_up("late")
+    scene.restore("late", gtids)
+    said = scene.recover("--backup-gtids", gtids, "--before", mistake).stdout
+    assert said.count("has the rows that the mistake wrote") == 2, said
+
+    # A failed ALTER is logged too, and changes nothing.
+    scene.write("SET binlog_alter_two_phase = ON")
+    with pytest.raises(pymysql.MySQLError):
+        scene.write(
+            "ALTER TABLE shop.t DROP v, ADD c TEXT CHARSET utf8mb4, ADD CHECK (id > 1),"
+            " RENAME TO shop.u"
+        )
+    scene.write("ALTER TABLE shop.t MODIFY w BIGINT NOT NULL", "CREATE TABLE shop.u (id INT)")
+    other = scene.write("INSERT INTO shop.u VALUES (1)")
+    found = scene.node.command("binlog", "find", "--table", "shop.u", "--kind", "insert").stdout
+    assert other in found and "shop.t" not in found, found
+    scene.restore("sound", gtids)
+    said = scene.recover("--backup-gtids", gtids, "--without", mistake).stdout
+    assert "holds exactly" in said, said
+
+    scene.restore("sound", gtids := scene.back_up("sound"))
+    mistake = scene.write(
+        "SET binlog_alter_two_phase = OFF",
+        *("BEGIN", "UPDATE shop.t SET w = 0 WHERE id = 1", "DELETE FROM shop.t WHERE id < 3"),
+        "COMMIT",
+    )
+    scene.write("ALTER TABLE shop.t DROP w, ADD n INT", "UPDATE shop.t SET n = 1, e = 'a'")
+    required = scene.write("ALTER TABLE shop.t MODIFY e ENUM('a') NOT NULL, MODIFY n INT NOT NULL")
+    options = "--backup-gtids", gtids, "--without", mistake
+    said = scene.recover(*options, code=1).stderr
+    assert f"column e of shop.t was made NOT NULL by {required}" in said, said
+    said = scene.recover(*options, "--before", required).stdout
+    assert "it has lost w" in said and "the default in the new column n" in said, said
+    scene.on_server("SET sql_log_bin = 0; UPDATE shop.t SET n = 1, e = 'a'")
+    end = re.search(r"has reached (\S+)", said)[1]
+    assert "has reached" in scene.recover("--backup-gtids", end, "--without", mistake).stdout
 
 
 def test_mariadb_gets_past_the_lost_rows_of_a_memory_table(world: World) -> None:

@@ -10,7 +10,7 @@
 | `samples`, `logged_rows`, `row_conditions` | compares some of its rows with the log |
 | `mistakes`, `touched_rows`, `lookups`, `likeness` | looks up all rows of the mistake |
 | `event_sorter` | reads events for both comparisons |
-| `migrations` | narrowed and converted columns after what is left out |
+| `migrations`, `kept_nulls` | later changes of columns that the kept rows may not fit |
 | `scope`, `selection`, `copy_back` | the tables of `--only`, and how they get to the source |
 | `renames` | the other names of the tables of `--only` |
 | `steps`, `nodes` | the next step, and the node to attach to |

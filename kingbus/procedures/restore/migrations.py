@@ -5,10 +5,12 @@ A node knows no definitions. The restored server has them, also for tables older
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cache
 
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.columns.former_types import as_specified, is_wider_integer, keeps_members, loss
+from kingbus.procedures.restore.kept_nulls import KeptNulls
 from kingbus.procedures.restore.planning import given_up_in
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.selection import Selection
@@ -17,6 +19,8 @@ from kingbus.procedures.undo.history import History, is_after, is_among
 from kingbus.procedures.undo.log.later_ddl import LoggedDdl
 from kingbus.recovery.plan import lacking
 from kingbus.rows.definitions import Definition
+from kingbus.statements.alterations import alteration_of
+from kingbus.statements.course import Course
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import Table, read_statement
 from kingbus.texts import plain
@@ -28,6 +32,8 @@ class Migrations:
     """The server's definitions, and the DDL from there to the mistake; empty if it is past that."""
     doubts: Sequence[tuple[str, str]] = ()
     """A GTID and a text for each column that is narrowed or converted after the mistake."""
+    nulls: Sequence[tuple[str, str]] = ()
+    """The same for each that is made NOT NULL, and has a NULL without the mistake."""
 
 
 def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
@@ -55,17 +61,37 @@ def read_migrations(
     tables = {table for table in named if str(table).casefold() in names and wanted(table)}
     if not tables:
         return Migrations()
-    first = history.select(Selection(gtids=left_out), Summary(), GtidSet())[0]
-    later = {hit["gtid"] for hit in hits if is_after(hit, first)}
+    own = history.select(Selection(gtids=left_out), Summary(), GtidSet())
+    later = {hit["gtid"]: hit for hit in hits if is_after(hit, own[0])}
     logged = [*_definitions(target, tables, logged), *logged]
     known, dialect = _history_of(target, logged), target.dialect
     blank = Definition(
         name="", type="", mysql_version=() if dialect.is_mariadb else dialect.version
     )
+    by_gtid = {hit["gtid"]: hit for hit in own}
+    follow, is_ahead = cache(known.follow), ahead.contains(left_out)
+    following = [ddl for ddl in logged if ddl.gtid in later]
+
+    def course_of(gtid: str, table: Table) -> Course:
+        count = sum(is_after(later[ddl.gtid], by_gtid[gtid]) for ddl in following)
+        return follow(table, known.now - count)
+
+    nulls = KeptNulls(course_of, is_mariadb=dialect.is_mariadb)
+    if is_ahead and any(_forbids_null(ddl, tables) for ddl in following):
+        history.read(own, nulls, lambda _: None)
     return Migrations(
-        earlier=[ddl for ddl in logged if ddl.gtid not in later]
-        if ahead.contains(left_out)
-        else (),
+        earlier=[ddl for ddl in logged if ddl.gtid not in later] if is_ahead else (),
+        nulls=[
+            (
+                step.label,
+                (
+                    f"column {plain(name)} of {plain(str(table))} was made NOT NULL by "
+                    f"{step.label}, but has a NULL without the mistake"
+                ),
+            )
+            for (table, name), step in sorted(nulls.found.items(), key=lambda it: it[1].point)
+            if wanted(table)
+        ],
         doubts=[
             (ddl.gtid, f"{plain(doubt)} by {ddl.gtid}, so the rows of the mistake may not fit")
             for point, ddl in enumerate(logged)
@@ -74,6 +100,13 @@ def read_migrations(
             for doubt in _losses(known, table, point, blank)
         ],
     )
+
+
+def _forbids_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
+    changes = (
+        () if tables.isdisjoint(ddl.statement.tables) else alteration_of(ddl.statement).columns
+    )
+    return any(each.old and each.spec and each.spec.is_nullable is False for each in changes)
 
 
 def _history_of(target: Target, logged: Sequence[LoggedDdl]) -> TableHistory:

@@ -25,7 +25,7 @@ from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.statements.course import Course, lineages
-from kingbus.statements.statement import Statement, Table
+from kingbus.statements.statement import DELETE, UPDATE, Statement, Table
 from kingbus.texts import plain
 
 _RUNS_MAX: Final = 100
@@ -91,7 +91,22 @@ class MistakeCheck:
             yield from self._of_removals(touched)
             for shape in touched.shapes.values():
                 yield from self._of_rows(touched, shape, present)
-                yield from self._of_migrations(touched, shape, timeline, *tables.first[shape.table])
+                course, decoder = tables.first[shape.table]
+                if deleted := touched.count_deleted(shape.table):
+                    updates = (
+                        history.first_change(UPDATE, name, found, applied) for name in course.names
+                    )
+                    is_updated = bool(decoder.added) and any(updates)
+                    yield from self._of_backfills(
+                        shape, deleted, course, decoder, is_updated=is_updated
+                    )
+                    yield from self._of_splits(shape, timeline, course)
+                if any(each.has_lost_updates for each in tables.decoders[shape.table]):
+                    yield (
+                        f"values that the mistake changed in {plain(str(shape.table))} could not "
+                        f"be compared, because it has lost {some([*_drops(course)])}. "
+                        "If a migration copied them elsewhere, the mistake is there too"
+                    )
         for table in filter(self._wanted, touched.unread):
             yield (
                 f"the rows of {plain(str(table))} that the mistake touched could not be compared: "
@@ -111,7 +126,7 @@ class MistakeCheck:
         for parent, child in self._parents_of_unlogged(touched, present).items():
             former = timeline.former(parent, timeline.start) or parent
             for name in timeline.course(former, timeline.start).names:
-                if gtid := history.first_delete(name, found, applied):
+                if gtid := history.first_change(DELETE, name, found, applied):
                     yield (
                         f"{gtid} deleted from {plain(str(parent))}, and may have taken along rows "
                         f"of {plain(str(child))} that the mistake removed without logging them"
@@ -131,6 +146,13 @@ class MistakeCheck:
         keys = [
             key for key in (*shape.parents, *shape.children) if {key.child, key.parent} <= related
         ]
+        results = touched.results(shape.table) if self._has_backup else iter(())
+        are_there = (not any(lookup.differing(rows)) for rows in results)
+        if next(are_there, False) and all(are_there):
+            yield (
+                f"{plain(str(shape.table))} has the rows that the mistake wrote, and the log does "
+                "not show whether it had them before. The backup may have had the mistake"
+            )
         for rows in touched.batches(shape.table):
             self.rows[shape.table] += len(rows)
             if row := next(lookup.differing(rows), None):
@@ -148,18 +170,9 @@ class MistakeCheck:
                     )
                     return
 
-    def _of_migrations(
-        self,
-        touched: TouchedRows,
-        shape: Shape,
-        timeline: Timeline,
-        course: Course,
-        decoder: ExactTable,
-    ) -> Iterator[str]:
-        """A migration that moves values has moved those that the mistake left at the source."""
-        if deleted := touched.count_deleted(shape.table):
-            yield from self._of_backfills(shape, deleted, course, decoder)
-        for column, point in _drops(course).items() if deleted or decoder.has_lost_updates else ():
+    def _of_splits(self, shape: Shape, timeline: Timeline, course: Course) -> Iterator[str]:
+        """A migration that moved a column to a new table has missed the deleted rows."""
+        for column, point in _drops(course).items():
             if created := [str(each) for each in _created(timeline, point) if self._wanted(each)]:
                 yield (
                     f"{plain(str(shape.table))} has lost its column {plain(column)}. If a "
@@ -167,7 +180,7 @@ class MistakeCheck:
                 )
 
     def _of_backfills(
-        self, shape: Shape, deleted: int, course: Course, decoder: ExactTable
+        self, shape: Shape, deleted: int, course: Course, decoder: ExactTable, *, is_updated: bool
     ) -> Iterator[str]:
         """A migration that filled a new column at the source has missed the `deleted` rows."""
         columns, drops = lineages(course.steps), _drops(course).values()
@@ -182,7 +195,8 @@ class MistakeCheck:
             # An application also writes new columns, but hardly in all rows. Half of them are
             # enough if the column may have replaced one that was dropped afterwards.
             may_replace = any(point > added.get(name.lower(), point) for point in drops)
-            if unfilled == deleted <= filled or (may_replace and 0 <= unfilled - deleted <= filled):
+            is_backfilled = is_updated and filled and unfilled == deleted
+            if is_backfilled or (may_replace and 0 <= unfilled - deleted <= filled):
                 yield (
                     f"the rows that the mistake deleted from {plain(str(shape.table))} have the "
                     f"default in the new column {plain(name)}. If a migration filled it, it "
@@ -225,6 +239,7 @@ class _Tables:
     ) -> None:
         self.first: dict[Table, tuple[Course, ExactTable]] = {}
         """Each table's course since its first logged row, and the decoder of that row."""
+        self.decoders: dict[Table, set[ExactTable]] = {}
         self._timeline = timeline
         self._wanted = wanted
         self._shape_of = cache(target.shape)
@@ -253,6 +268,7 @@ class _Tables:
         table_map = self._maps.setdefault(table_map[BODY_AT:], table_map)  # the headers all differ
         decoder = self._decoders.of(table, table_map, point)
         self.first.setdefault(table, (self._timeline.course(logged, point), decoder))
+        self.decoders.setdefault(table, set()).add(decoder)
         return shape, decoder
 
 

@@ -37,6 +37,12 @@ class TouchedRow(NamedTuple):
     """How many such rows the server must have."""
 
 
+def _shows_former(row: TouchedRow) -> bool:
+    """Whether a lookup of the former row fails on a server that has the mistake."""
+    pairs = zip(row.former, row.left, strict=False)
+    return row.copies > 0 or not row.former or any(was and now and was != now for was, now in pairs)
+
+
 def key_places(shape: Shape) -> list[int]:
     """The places of the columns by which rows are looked up; none if that takes a scan."""
     places = places_of(shape, shape.key)
@@ -62,12 +68,14 @@ class TouchedRows:
         """Those that have lost a parent row, directly or by a cascade."""
         self._decoder_of = decoder_of
         self._altered: set[Table] = set()
+        self._first_gtids: dict[Table, str] = {}
         self._why_blind = ""
         self._sorter = EventSorter(self._read_rows, self._read_statement)
         self._cutter = EventCutter(self._sorter.read)
         self._file = sqlite3.connect("")
         self._file.execute(
-            "CREATE TABLE touched (name, key, former, last, copies, PRIMARY KEY (name, key))"
+            "CREATE TABLE touched (name, is_first, key, former, last, copies,"
+            " PRIMARY KEY (name, key))"
         )
 
     def close(self) -> None:
@@ -90,16 +98,35 @@ class TouchedRows:
 
     def batches(self, table: Table) -> Iterator[list[TouchedRow]]:
         """The rows of one of `shapes`, except those that the mistake both made and removed."""
+        rows = self._rows(table, "copies > 0 OR last <> '[]'")
+        return self._batched(
+            table, (it._replace(copies=1) if it.former and it.left else it for it in rows)
+        )
+
+    def results(self, table: Table) -> Iterator[list[TouchedRow]]:
+        """The rows that the table's first transaction wrote, as `former` ones to look up.
+
+        There are none if `batches` can show whether a server has that transaction. They cannot
+        for an INSERT without a key, or for an UPDATE that did not log the former values.
+        """
+        changed = "is_first AND (last <> '[]' AND last <> former OR copies <> 0 AND former <> '[]')"
+        if not any(map(_shows_former, self._rows(table, changed))):
+            rows = self._rows(table, changed)
+            yield from self._batched(
+                table, (TouchedRow(it.left or it.former, [], -it.copies or 1) for it in rows)
+            )
+
+    def _rows(self, table: Table, condition: str) -> Iterator[TouchedRow]:
+        query = f"SELECT former, last, copies FROM touched WHERE name = ? AND ({condition})"  # noqa: S608
+        for former, left, copies in self._file.execute(query, (repr(table),)):
+            yield TouchedRow(json.loads(former), json.loads(left), copies)
+
+    def _batched(self, table: Table, rows: Iterator[TouchedRow]) -> Iterator[list[TouchedRow]]:
         batch, size = list[TouchedRow](), 0
         limit = _BATCH_CHARACTERS if key_places(self.shapes[table]) else _SCAN_CHARACTERS
-        for former, left, copies in self._file.execute(
-            "SELECT former, last, copies FROM touched"
-            " WHERE name = ? AND (copies > 0 OR last <> '[]')",
-            (repr(table),),
-        ):
-            row = TouchedRow(json.loads(former), json.loads(left), copies)
-            batch.append(row._replace(copies=1) if row.former and row.left else row)
-            size += len(former) + len(left) + _ROW_CHARACTERS
+        for row in rows:
+            batch.append(row)
+            size += len(repr(row.former + row.left)) + _ROW_CHARACTERS
             if size > limit:
                 yield batch
                 batch, size = [], 0
@@ -138,12 +165,13 @@ class TouchedRows:
             for before, after in zip_longest(rows.before, rows.after, fillvalue=Image())
         ]
         self._note_cascades(shape, rows.kind, pairs)
-        name = repr(shape.table)
+        gtid = self._cutter.name
+        origin = repr(shape.table), self._first_gtids.setdefault(shape.table, gtid) == gtid
         self._file.executemany(
-            "INSERT INTO touched VALUES (?, ?, ?, ?, ?) ON CONFLICT (name, key)"
+            "INSERT INTO touched VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name, key)"
             " DO UPDATE SET last = excluded.last, copies = copies + excluded.copies",
             (
-                (name, "\t".join(key), json.dumps(row.former), json.dumps(row.left), row.copies)
+                (*origin, "\t".join(key), json.dumps(row.former), json.dumps(row.left), row.copies)
                 for key, row in self._steps(shape, pairs)
             ),
         )

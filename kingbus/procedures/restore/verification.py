@@ -90,17 +90,27 @@ class Verification:
             self.warn(warnings.of_older(status.executed.subtract(own)))
 
     def check_migrations(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
-        """Raise TargetError if a column is narrowed or converted after what is left out."""
+        """Raise TargetError if a later migration may not keep what the mistake removed."""
         self._migrations = read_migrations(
             self._history, self._target, plan, self._planner.left_out, wanted_by(scope)
         )
-        for gtid, doubt in self._migrations.doubts:
-            if not self._options.accepts_dependent:
-                raise TargetError(
-                    doubt,
-                    hint=f"to apply it: --accept-dependent. To end there instead: --before {gtid}",
-                )
-            self.warn(doubt)
+        for found, hint in (
+            (
+                self._migrations.doubts,
+                "to apply it: --accept-dependent. To end there instead: --before {}",
+            ),
+            (
+                self._migrations.nulls,
+                (
+                    "end at --before {}. To go on from there, replace the NULLs on the server "
+                    "after SET sql_log_bin=0, and repeat this with that end as --backup-gtids"
+                ),
+            ),
+        ):
+            for gtid, doubt in found:
+                if not self._options.accepts_dependent:
+                    raise TargetError(doubt, hint=hint.format(gtid))
+                self.warn(doubt)
 
     def compare_start(
         self,

@@ -23,7 +23,7 @@ from kingbus.procedures.undo.log.later_ddl import LaterDdl, LoggedDdl
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.search.limits import Code
 from kingbus.search.question import FOUND_MAX, text_for_search, transactions
-from kingbus.statements.statement import DDL, DELETE, Table
+from kingbus.statements.statement import DDL, Table
 from kingbus.texts import plain
 
 Found = Mapping[str, Any]
@@ -159,14 +159,14 @@ class History:
         found, _ = self._search(table=name, gtid=text, limit=len(own) + 1)
         return any(hit["gtid"] not in gtids for hit in found)
 
-    def first_delete(self, table: Table, own: Sequence[Found], others: GtidSet) -> str:
-        """The first of the `others` that deletes from the table after the first of `own`, or ""."""
+    def first_change(self, kind: str, table: Table, own: Sequence[Found], others: GtidSet) -> str:
+        """The first of the `others` with this kind of change after the first of `own`, or ""."""
         later = self._later(own[0], others)
         # Without the holes of a job, which would not fit into the request.
         asked = later.union(transactions(",".join(each["gtid"] for each in own)))
         name, text = pattern_for(table.schema, table.name), text_for_search(asked)
         found, _ = self._search(
-            table=name, kind=DELETE, gtid=text, limit=min(len(own) + 1, FOUND_MAX)
+            table=name, kind=kind, gtid=text, limit=min(len(own) + 1, FOUND_MAX)
         )
         return next((hit["gtid"] for hit in found if is_among(hit, later)), "")
 
