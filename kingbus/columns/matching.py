@@ -34,6 +34,7 @@ _CONDITIONS_MAX: Final = 8
 _PADS_CHARS: Final = 1 << 31
 """PAD_CHAR_TO_FULL_LENGTH in `sql_mode`."""
 _GONE: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
+_WORDLESS: Final = (*INTEGERS, "decimal", "float", "double", "date", "datetime", "timestamp")
 _ZERO_TIME: Final = "'0000-00-00 00:00:00'"
 _IMPLICIT: Final = {
     **dict.fromkeys((*INTEGERS, "decimal", "float", "double", "bit", "year"), "0"),
@@ -48,16 +49,21 @@ _DROPS_INDEX: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
 
 
 def map_columns(
-    course: Course, mapped: MappedTable, defined: Sequence[Definition], only: Collection[str] = ()
+    course: Course,
+    mapped: MappedTable,
+    defined: Sequence[Definition],
+    only: Collection[str] = (),
+    texts: Collection[str] = (),
 ) -> ColumnMap:
     """`mapped` is from the start of the course, and `defined` from its end.
 
     With `only`, columns of other present names count as dropped, and leave no doubt.
+    `texts` are redefined columns that are known not to have been numbers or times.
     Raises AlteredError, or InexactError for a type that is not supported.
     """
     if course.doubts:
         raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
-    return _Mapper(course, mapped, defined, only).run()
+    return _Mapper(course, mapped, defined, only, texts).run()
 
 
 class _Mapper:
@@ -67,7 +73,9 @@ class _Mapper:
         mapped: MappedTable,
         defined: Sequence[Definition],
         only: Collection[str],
+        texts: Collection[str],
     ) -> None:
+        self._texts = texts
         self._only = only
         self._course = course
         self._mapped = mapped
@@ -93,6 +101,9 @@ class _Mapper:
         for each in columns:
             if not each.old and each.new and not self._now(each).is_generated:
                 self._fill(each)
+            elif each.old and each.new and not self._matters(each):
+                name = self._now(each).name
+                found.unknown[name] = f"{self._name} was altered since: column {name} is in doubt"
         return found
 
     def _matters(self, column: Lineage) -> bool:
@@ -120,6 +131,8 @@ class _Mapper:
         for each in lineages(steps):
             if each.old and each.displaced_by:
                 reason = f"the log does not show where column {each.old} stood"
+                if not any(it.is_named for it in self._mapped.columns):
+                    reason += "; binlog_row_metadata=FULL prevents this for future changes"
                 raise self._refusal(each.displaced_by, reason)
         raise self._refusal(steps[-1], "the log does not show which columns it had before")
 
@@ -161,7 +174,7 @@ class _Mapper:
             return orders
         names = ", ".join(each.new for each in old if each.specs)
         self._found.assumed += (f"it is assumed that {names} of {self._name} did not trade types",)
-        return arrangements(old, self._keeps_kind) or orders
+        return arrangements(old, self._keeps_kind, self._matters) or orders
 
     def _keeps_kind(self, column: Lineage, at: int) -> bool:
         now = self._now(column)
@@ -181,6 +194,8 @@ class _Mapper:
         logged = self._mapped.columns[at]
         if logged.is_named:
             return logged.name.lower() == column.old.lower()
+        if column.specs and column.new.lower() in self._texts:
+            return not any(logged.type in LOGGED_AS[each] for each in _WORDLESS)
         if column.specs or not column.new:
             return True  # it may have had any type
         now = self._unchanged(column, logged)
@@ -229,7 +244,7 @@ class _Mapper:
             for step, reason in self._losses(column, then):
                 raise self._refusal(step, f"column {column.old} {reason}")
             self._check_unlogged(column, then, at)
-            for step, pattern, reason in self._lost_values(column, then):
+            for step, pattern, reason in self._lost_values(column, then, logged):
                 refusal = str(self._refusal(step, f"column {column.old} {reason}"))
                 self._found.lost_values.append((at, re.compile(pattern), refusal))
         return then
@@ -252,10 +267,14 @@ class _Mapper:
             if not keeps_members(old.members, spec.members):
                 yield step, "had its members removed, renamed or reordered"
 
-    def _lost_values(self, column: Lineage, then: Definition) -> Iterator[tuple[Step, str, str]]:
+    def _lost_values(
+        self, column: Lineage, then: Definition, logged: Column
+    ) -> Iterator[tuple[Step, str, str]]:
         """The changes that keep all values but those whose literals match a pattern."""
         known = self._course.known.get(column.old.lower())
         for step, spec in column.specs:
+            if then.type == "binary" != spec.type and logged.collation is None and not known:
+                yield step, "X'.*00'", "may have been a CHAR, which is not padded with zeros"
             if spec.is_unsigned and not then.is_unsigned:
                 yield step, "-.*", "was made unsigned"
             if spec.is_numbered and not (known and known.is_numbered):

@@ -125,6 +125,8 @@ class Course:
     names: tuple[Table, ...] = ()
     shadows: tuple[Table, ...] = ()
     """The copies of online schema changes that took its place. Their steps count as its own."""
+    namesakes: tuple[tuple[Step, Table], ...] = ()
+    """The tables that were created under a name that it had left, with their names at the end."""
     steps: tuple[Step, ...] = ()
     doubts: tuple[str, ...] = ()
     """Each is a text to follow the table's name."""

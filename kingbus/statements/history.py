@@ -267,12 +267,15 @@ class TableHistory:
         doubts += [each.doubt(reason) for each in steps if each.point in self._ambiguous]
         if not doubts and not life.name_at(until):
             doubts.append(own[-1].doubt("it replaces the table"))
-        assumed = []
+        assumed, namesakes = [], []
         for step, rival in life.rivals:
             if not start <= step.point < until or life.name_at(until) == life.name_at(start):
                 continue
             if step is not rival.created and self._may_be_copy(rival, life, step.point):
                 doubts.append(step.doubt("a table that may be a copy of it took its name"))
+            name = rival.name_at(step.point + 1) if step is rival.created else None
+            if name and (name := self.name_at(name, step.point + 1, until)):
+                namesakes.append((step, name))
             lacks_copy |= rival.created is None
             assumed.append(f"{table} is now {life.name_at(until)}; {step} gave its name to another")
         hides = any(it.old and (it.specs or it.displaced_by) for it in lineages(steps))
@@ -281,6 +284,7 @@ class TableHistory:
             table=life.name_at(until),
             names=tuple(dict.fromkeys(filter(None, names))),
             shadows=tuple(dict.fromkeys(filter(None, shadows))),
+            namesakes=tuple(namesakes),
             steps=tuple(steps),
             doubts=tuple(doubts),
             assumed=tuple(assumed),

@@ -699,6 +699,13 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
     gtid = shop.mistake("UPDATE o SET u = 0")
     shop.run("ALTER TABLE o ADD w INT AS (u + 1) STORED; ALTER TABLE o MODIFY w INT")
     shop.undo(gtid, "--apply", refused="w was computed from u")
+    gtid = shop.mistake("UPDATE o SET u = 5")
+    shop.run("ALTER TABLE o MODIFY q TINYINT")
+    shop.undo(gtid, "--apply")
+    assert shop.run("SELECT u, q FROM o") == [(0, 1)]
+    gtid = shop.mistake("UPDATE o SET u = 6")
+    shop.run("RENAME TABLE o TO aside; CREATE TABLE o LIKE aside; INSERT o SELECT * FROM aside")
+    shop.undo(gtid, "--apply", refused="may have got its rows")
 
 
 def columns_older_than_the_log(shop: Shop) -> None:
@@ -709,6 +716,7 @@ def columns_older_than_the_log(shop: Shop) -> None:
         ("FALSE", reordered, "former members of column e"),
         ("TRUE", f"{longer}, CONVERT TO CHARACTER SET utf8mb4, MODIFY i BIGINT", ""),
         ("TRUE", reordered, "column e was converted"),
+        ("FALSE", "DROP n, MODIFY v VARCHAR(20)", ""),
     )
     for number, (witnesses, migration, reason) in enumerate(cases):
         name = f"old{number}"

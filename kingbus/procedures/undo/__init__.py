@@ -7,6 +7,7 @@
 | `shapes` | the server's tables |
 | `migrations` | the DDL that has changed them since |
 | `conversions`, `rebuilds`, `witnesses` | whether it has changed stored values |
+| `former_texts`, `rotations` | what today's rows show of former types, and of reused names |
 | `triggers` | the order that their triggers call for, and what these write |
 | `shadow_tables`, `unknown_copies` | the copies that online schema changes make of them |
 | `rights` | the privileges that it needs |

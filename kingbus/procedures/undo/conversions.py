@@ -35,8 +35,7 @@ class Conversions:
         self._timeline = mistake.timeline
         self._later = later
         self._decoders = decoders
-        use = mistake.uses[shape.table]
-        self._course = mistake.timeline.course(use.names[use.point], use.point)
+        self._course = mistake.course(shape.table)
         self._is_followed = later.is_whole and shape.table not in later.unread
 
     def check(self, history: History, first: Found) -> Iterator[str]:
@@ -54,7 +53,8 @@ class Conversions:
         is_heard = self._is_followed and self._hear(columns, self._earlier(history, first))
         for each in columns:
             assumption, confirmed = each.assumption, each.confirmed if is_heard else set()
-            if each.contradicted - each.confirmed:  # a single row may just have been updated
+            # A single row may just have been updated.
+            if each.contradicted - each.confirmed or each.shows_padding(self._session.ask):
                 reason = f"rows show that column {assumption.then.name} was converted"
                 raise RefusedError(f"{self._table} {assumption.step.doubt(reason)}")
             if each.doubted - confirmed:

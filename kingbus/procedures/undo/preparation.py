@@ -12,6 +12,7 @@ from kingbus.procedures.undo import hazards, rights, triggers
 from kingbus.procedures.undo.checks import Checks
 from kingbus.procedures.undo.conversions import Conversions
 from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.former_texts import FormerTexts
 from kingbus.procedures.undo.history import (
     Found,
     History,
@@ -28,9 +29,11 @@ from kingbus.procedures.undo.log.former_keys import (
 from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.log.needed_columns import leave_out_doubts
 from kingbus.procedures.undo.migrations import read_timeline
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
+from kingbus.procedures.undo.rotations import check_rotation
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.shadow_tables import ShadowTables
 from kingbus.procedures.undo.shapes import Catalogue, Shape
@@ -86,6 +89,7 @@ class Preparation:
         mistake.uses = {table: use for table, use in mistake.uses.items() if table not in journals}
         if "connection" not in self._options.selection.conditions:
             self._plan.originals = find_originals(mistake, shapes, catalogue, session.ask)
+        texts = [FormerTexts(session.ask, shape, mistake) for shape in shapes]
         searched, executed = executed, session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         _check_quiet(history, executed.subtract(searched), shapes)
@@ -117,8 +121,9 @@ class Preparation:
             if self._is_newer(table, max(known)):
                 stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
                 self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
-        decoders = self._add_tables(catalogue, shapes, mistake, later)
+        decoders = self._add_tables(catalogue, shapes, mistake, later, texts)
         for shape in shapes:
+            check_rotation(session, catalogue, shape, mistake.course(shape.table))
             conversions = Conversions(session, shape, mistake, later, decoders)
             report.warnings += conversions.check(history, selected[0])
 
@@ -133,13 +138,21 @@ class Preparation:
         self._add_tables(catalogue, shapes, mistake, later)
 
     def _add_tables(
-        self, catalogue: Catalogue, shapes: Sequence[Shape], mistake: Mistake, later: LaterLog
+        self,
+        catalogue: Catalogue,
+        shapes: Sequence[Shape],
+        mistake: Mistake,
+        later: LaterLog,
+        texts: Iterable[FormerTexts] = (),
     ) -> Decoders:
         session, report = self._session, self._report
         self._plan.catalogue = catalogue
         decoders = Decoders(
             _columns(catalogue, shapes, later), mistake.timeline, is_mariadb=session.is_mariadb
         )
+        decoders.texts = {each.table: set(each.proven(later, decoders)) for each in texts}
+        for shape in shapes:
+            leave_out_doubts(mistake, shape, decoders)
         for number, shape in enumerate(reversed(shapes)):
             logged = LoggedTable(mistake, later, shape, decoders, session.ask, self._options.limit)
             self._plan.tables.append(TableWork(session, logged, number, self._checks.permit))

@@ -39,6 +39,7 @@ class Witnesses:
         self._at = names.index(assumption.then.name.lower())
         self._key = list(map(names.index, shape.key))
         self._finds_rows = self._at in self._key or not self._key
+        self._is_used = False
         self._former: dict[tuple[str, ...], str] = {}  # by key
         self._counts = Counter[str]()
         self._newer: set[int] = set()  # large and negative numbers written after the ALTER TABLE
@@ -48,6 +49,7 @@ class Witnesses:
         for old, new in zip_longest(rows.before, rows.after):
             former, left = old[self._at] if old else "", new[self._at] if new else ""
             if self._finds_rows or former != left:
+                self._is_used = True
                 for value in former, left if self._finds_rows else "":
                     if claim := claim_of(self.assumption, value):
                         self.needed.add(claim)
@@ -80,23 +82,31 @@ class Witnesses:
         if self._can_sample and self.needed and not (self.confirmed or self.contradicted):
             self._sample_signs(ask)
 
+    def shows_padding(self, ask: Ask) -> bool:
+        """Whether a supposed CHAR was a BINARY. Both are logged alike, without their padding."""
+        if self._type != "char" or not self._is_used:
+            return False
+        raw, octets = f"CAST({self._column} AS BINARY)", self.assumption.then.octets
+        return 1 in self._sample(ask, f"LENGTH({raw}) = {octets} AND RIGHT({raw}, 1) = X'00'")
+
+    def _sample(self, ask: Ask, number: str) -> set[int]:
+        """The values of an expression at both ends of the table."""
+        table, key = in_sql(self._shape.table), self._shape.key[:1]
+        orders = [f"ORDER BY {quoted(it)} {way}" for it in key for way in ("", "DESC")]
+        return {
+            int(value or 0)
+            for order in orders or [""]
+            for (value,) in ask(f"SELECT {number} FROM {table} {order} LIMIT {_SAMPLE_ROWS}", ())
+        }
+
     @property
     def _can_sample(self) -> bool:
         return self._type in INTEGER_BITS and len(self._newer) < _SAMPLE_ROWS
 
     def _sample_signs(self, ask: Ask) -> None:
         """Look at both ends of the table for old numbers that only one sign could hold."""
-        half, table = 1 << INTEGER_BITS[self._type] - 1, in_sql(self._shape.table)
-        orders = [
-            f"ORDER BY {quoted(it)} {way}" for it in self._shape.key[:1] for way in ("", "DESC")
-        ]
-        numbers = {
-            int(number or 0)
-            for order in orders or [""]
-            for (number,) in ask(
-                f"SELECT {self._column} FROM {table} {order} LIMIT {_SAMPLE_ROWS}", ()
-            )
-        }
+        half = 1 << INTEGER_BITS[self._type] - 1
+        numbers = self._sample(ask, self._column)
         signs = {each > 0 for each in numbers - self._newer if not 0 <= each < half}
         if signs:
             is_kept = signs == {self.assumption.then.is_unsigned}

@@ -115,3 +115,8 @@ def test_an_added_column_holds_its_first_default() -> None:
         " ADD s SERIAL; CHANGE x w BIGINT DEFAULT 2; ALTER z SET DEFAULT 3"
     )
     assert (found.added, set(found.unknown)) == ({"w": "1", "y": "NULL", "z": "0"}, {"n", "s"})
+
+
+def test_a_missing_place_names_the_setting_that_logs_it() -> None:
+    with pytest.raises(AlteredError, match="binlog_row_metadata=FULL"):
+        mapped("DROP b, MODIFY v TEXT")

@@ -7,6 +7,7 @@
 | `timeline`, `added_times` | where they stand among the DDL, and the times that it has filled in |
 | `copied_values`, `former_keys` | what it has computed from the rows, and done to foreign keys |
 | `backfills` | new columns that were filled before old ones were dropped |
+| `needed_columns` | the doubtful columns that the undo of an UPDATE can do without |
 | `event_cutter`, `spools` | their bytes as events, and their row events in a file |
 | `decoders`, `logged_tables`, `changes` | the rows of one table, and the net change of each |
 | `new_rows` | the rows that others have inserted into it since |

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from kingbus.columns.matching import map_columns
 from kingbus.procedures.undo.log.added_times import added_times
 from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.definitions import Definition
 from kingbus.rows.exact_rows import ExactTable
 from kingbus.rows.table_maps import decode_table_map
@@ -21,6 +22,10 @@ class Decoders:
         *,
         is_mariadb: bool,
     ) -> None:
+        self.only: dict[Table, tuple[str, ...]] = {}
+        """For some tables, the columns to decode. The others are absent, as added ones are."""
+        self.texts: dict[Table, set[str]] = {}
+        """For `map_columns`."""
         self._timeline = timeline or Timeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
@@ -33,16 +38,25 @@ class Decoders:
 
         Raises InexactError and MalformedEventError.
         """
+        only = only or self.only.get(table, ())
         known = self._known.setdefault(table, {})
         if (table_map, point, only) not in known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
-            course = self._timeline.course(Table(logged.schema, logged.name), point)
-            columns = self._columns[table]
-            mapping = map_columns(course, logged, columns, only) if course.steps else None
-            if mapping and mapping.unknown:
-                mapping.added.update(added_times(course, self._timeline))
-            known[table_map, point, only] = ExactTable(logged, columns, mapping)
+            mapping = self.mapping(table, table_map, point, only)
+            known[table_map, point, only] = ExactTable(logged, self._columns[table], mapping)
         return known[table_map, point, only]
+
+    def mapping(
+        self, table: Table, table_map: bytes, point: int, only: tuple[str, ...]
+    ) -> ColumnMap | None:
+        """None if the table has had no DDL since."""
+        logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
+        course = self._timeline.course(Table(logged.schema, logged.name), point)
+        columns, texts = self._columns[table], self.texts.get(table, ())
+        mapping = map_columns(course, logged, columns, only, texts) if course.steps else None
+        if mapping and mapping.unknown:
+            mapping.added.update(added_times(course, self._timeline))
+        return mapping
 
     def assumed(self, table: Table) -> Iterator[str]:
         """What was taken for granted in decoding the table's rows so far."""

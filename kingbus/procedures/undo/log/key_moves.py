@@ -64,8 +64,8 @@ def key_moves(
                     raise InexactError("binlog_row_image was not FULL")
                 old = old if all(old) else ()
                 values = "\t".join(compress(whole if new else before, stored))
-                if only and new:  # its key alone does not show that the same row has come back
-                    values = ""
+                if new and (only or key.parent in decoders.only):
+                    values = ""  # some columns do not show that the same row has come back
                 yield KeyMove(old, new, run.turn, mover, hashlib.sha256(values.encode()).digest())
 
 

@@ -13,6 +13,7 @@ from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.procedures.undo.log.spools import Run, Spool
 from kingbus.procedures.undo.log.timeline import Timeline
 from kingbus.rows.layout import ROW_EVENTS
+from kingbus.statements.course import Course
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import DDL, QUERIES, Statement, Table, is_begin, statement_of
 from kingbus.texts import plain
@@ -74,6 +75,11 @@ class Mistake:
 
     def end(self) -> None:
         self._cutter.end()
+
+    def course(self, table: Table) -> Course:
+        """What has become of a table since the mistake first changed it."""
+        use = self.uses[table]
+        return self.timeline.course(use.names[use.point], use.point)
 
     def runs(self, table: Table) -> Iterator[Run]:
         """The row events of a table, oldest first."""

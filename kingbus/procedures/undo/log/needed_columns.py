@@ -1,0 +1,44 @@
+"""The undo of an UPDATE needs only the keys and the columns that the mistake changed."""
+
+from kingbus.procedures.undo.log.decoders import Decoders
+from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.undo.log.spools import together
+from kingbus.procedures.undo.shapes import Shape
+from kingbus.rows.errors import AlteredError
+from kingbus.statements.course import lineages
+from kingbus.statements.statement import UPDATE
+
+
+def leave_out_doubts(mistake: Mistake, shape: Shape, decoders: Decoders) -> None:
+    """Restrict a table's decoders to the columns that are certain, if the undo needs no others."""
+    table, use = shape.table, mistake.uses[shape.table]
+    course = mistake.course(table)
+    if use.kinds != {UPDATE} or not shape.key or not course.changes_columns:
+        return
+    maps = {(run.table_map, run.point) for run in mistake.runs(table)}
+
+    def are_certain(*names: str) -> bool:
+        try:
+            for table_map, point in maps:
+                decoders.mapping(table, table_map, point, names)
+        except AlteredError:
+            return False
+        return True
+
+    if are_certain():
+        return
+    needed = {*shape.key, *(name for key in shape.children for name in key.referenced)}
+    needed.update(name for key in shape.parents for name in key.columns)
+    for column in lineages(course.steps):
+        if any(spec.is_generated for _, spec in column.specs):
+            needed.add(column.new.lower())  # it may have been computed from the wrong values
+    names = [each.name.lower() for each in shape.columns if not each.is_hidden]
+    only = tuple(name for name in names if name in needed or are_certain(name))
+    if not are_certain(*only):
+        return
+    for runs in together(mistake.runs(table)):
+        decoder = decoders.of(table, runs[0].table_map, runs[0].point, only)
+        decoder.decode_all([event for run in runs for event in run.events])
+        if decoder.has_lost_updates:
+            return
+    decoders.only[table] = only

@@ -1,0 +1,47 @@
+"""Tells a rotated table from one that was renamed, created again and copied back.
+
+Their DDL is the same. After a copy, an undo in the renamed table would miss the one in use.
+"""
+# ruff: noqa: S608 - the names are quoted
+
+from typing import Final
+
+from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.undo.session import Session
+from kingbus.procedures.undo.shapes import Catalogue, Shape, in_sql, quoted
+from kingbus.statements.course import Course
+from kingbus.statements.statement import Table
+
+_SAMPLE_ROWS: Final = 1000
+
+
+def check_rotation(session: Session, catalogue: Catalogue, shape: Shape, course: Course) -> None:
+    """Raises RefusedError if a table that was created under a former name has the table's rows."""
+    for step, table in course.namesakes:
+        if _may_share_rows(session, catalogue, shape, table):
+            reason = f"{table} may have got its rows, and would stay as the mistake left them"
+            raise RefusedError(f"{shape.table} {step.doubt(reason)}")
+
+
+def _may_share_rows(session: Session, catalogue: Catalogue, old: Shape, new: Table) -> bool:
+    """Equal keys are not enough, since a new table numbers its rows from 1 again."""
+    common = {it.name.lower() for it in catalogue.columns(new) if not it.is_hidden}
+    common &= {it.name.lower() for it in old.columns}
+    if 2 * len(common) < len(old.columns):
+        return False
+    names = sorted(map(quoted, common))
+    key = list(map(quoted, old.key)) if common.issuperset(old.key) else []
+    alike = [
+        f"(CAST(o.{it} AS BINARY) <=> CAST(n.{it} AS BINARY))" for it in names if it not in key
+    ]
+    if key and alike:  # the copy or the application may have changed some values
+        alike = [f"{' + '.join(alike)} > {len(alike) // 2}"]
+    condition = " AND ".join([*(f"o.{it} = n.{it}" for it in key), *alike])
+    for order in [f"ORDER BY {it} {way}" for it in key[:1] for way in ("", "DESC")] or [""]:
+        sample = f"SELECT {', '.join(names)} FROM {in_sql(new)} {order} LIMIT {_SAMPLE_ROWS}"
+        found = session.ask_briefly(
+            f"SELECT 1 FROM ({sample}) n JOIN {in_sql(old.table)} o ON {condition} LIMIT 1"
+        )
+        if found is None or found:
+            return True
+    return False
