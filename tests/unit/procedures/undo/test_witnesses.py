@@ -5,11 +5,13 @@ from contextlib import closing
 
 import pytest
 
-from kingbus.procedures.undo.log.witnesses import Witnesses
 from kingbus.procedures.undo.shapes import Shape
-from kingbus.rows.comparisons import ExactColumn
+from kingbus.procedures.undo.witnesses import Witnesses
+from kingbus.rows.column_map import Assumption
 from kingbus.rows.definitions import Definition
-from kingbus.statements.statement import Table
+from kingbus.rows.exact_rows import Rows
+from kingbus.statements.course import Step
+from kingbus.statements.statement import Table, read_statement
 
 
 @pytest.mark.parametrize("is_logged_again", [False, True])
@@ -26,19 +28,24 @@ from kingbus.statements.statement import Table
 def test_other_numbers_show_a_conversion(
     type_: str, former: list[int], now: list[int], *, is_converted: bool, is_logged_again: bool
 ) -> None:
-    def images(values: list[int]) -> list[list[str]]:
-        return [[str(key), str(value)] for key, value in enumerate(values)]
+    def update(*sides: list[int]) -> Rows:
+        before, after = ([[str(key), str(it)] for key, it in enumerate(side)] for side in sides)
+        return Rows(kind="update", before=before, after=after)
 
-    witnesses = Witnesses(ExactColumn(Definition(name="c", type=type_)), 1, [0])
-    witnesses.take([], images([9, 9]), is_former=True)
-    witnesses.take(images([9, 9]), images(former), is_former=True)
+    columns = Definition(name="id", type="int"), Definition(name="c", type=type_)
+    step = Step(0, "", read_statement("ALTER TABLE t FORCE", "main"))
+    witnesses = Witnesses(
+        Assumption(then=columns[1], step=step, refusal="", is_likely=False),
+        Shape(table=Table("main", "t"), columns=columns, key=("id",)),
+    )
+    witnesses.take(update([8, 8], [9, 9]), is_former=True)
+    witnesses.take(update([9, 9], former), is_former=True)
     if is_logged_again:
-        witnesses.take(images(now), images([7, 7]), is_former=False)
-    shape = Shape(table=Table("main", "t"), key=("id",))
+        witnesses.take(update(now, [7, 7]), is_former=False)
     with closing(sqlite3.connect(":memory:")) as db:
         db.execute("CREATE TABLE t (id, c)")
         db.executemany("INSERT INTO t VALUES (?, ?)", enumerate([7, 7] if is_logged_again else now))
 
-        found = witnesses.show_conversion(shape, lambda query, _: db.execute(query).fetchall())
+        witnesses.look_up(lambda query, _: db.execute(query.replace("<=>", "IS")).fetchall())
 
-    assert found == is_converted
+    assert bool(witnesses.contradicted - witnesses.confirmed) == is_converted
