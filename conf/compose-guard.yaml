@@ -5,7 +5,7 @@
 #   docker compose --file compose.yaml --file compose-guard.yaml up --build --detach
 services:
   guard:
-    image: kingbus:0.3.0
+    image: kingbus:0.4.0
     build: ..
     command:
       - source

@@ -11,7 +11,7 @@
 name: kingbus
 
 x-node: &node
-  image: kingbus:0.3.0
+  image: kingbus:0.4.0
   build: ..
   restart: unless-stopped
   stop_grace_period: 30s

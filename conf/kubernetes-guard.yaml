@@ -15,7 +15,7 @@ spec:
       terminationGracePeriodSeconds: 60
       containers:
         - name: guard
-          image: kingbus:0.3.0
+          image: kingbus:0.4.0
           args:
             - source
             - guard

@@ -5,9 +5,9 @@ Two different programs must never have the same version. pip would keep the inst
 
 | built from | version |
 |---|---|
-| a git repository, even a shallow one without tags | `0.3.0+g1a2b3c4d5`, with its commit |
+| a git repository, even a shallow one without tags | `0.4.0+g1a2b3c4d5`, with its commit |
 | a source distribution | the one that it was made with |
-| other files, as in the image; or uncommitted changes | `0.3.0+src1a2b3c4d`, with their digest |
+| other files, as in the image; or uncommitted changes | `0.4.0+src1a2b3c4d`, with their digest |
 
 A tree that runs in place, as with `pip install --editable`, changes without a build. So it shows
 the digest of its present files. `setup.py` runs this file, which may therefore import only the
@@ -19,7 +19,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-RELEASE: Final = "0.3.0"
+RELEASE: Final = "0.4.0"
 _PACKAGE: Final = Path(__file__).parent
 _SUFFIXES: Final = frozenset({".py", ".html", ".css", ".js"})
 
