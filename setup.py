@@ -18,6 +18,8 @@ from setuptools.command.sdist import sdist
 
 # Tags and the number of commits differ between clones of one commit, so both are ignored.
 WITHOUT_TAGS = ["git", "describe", "--dirty", "--long", "--exclude", "*"]
+# Without git, only the suffix tells an example from a key or token that was put beside it.
+EXAMPLE_SUFFIXES = {".cfg", ".json", ".service", ".sh", ".sql", ".yaml"}
 
 
 def tracked_files() -> set[str]:
@@ -58,6 +60,12 @@ class FreshMetadata(egg_info):
         super().run()
 
 
+def example_files() -> list[tuple[str, list[str]]]:
+    """Install conf/ as PREFIX/share/kingbus/conf, because the manual says to copy from it."""
+    files = [file for file in sorted(Path("conf").rglob("*")) if file.suffix in EXAMPLE_SUFFIXES]
+    return [(f"share/kingbus/{file.parent}", [str(file)]) for file in files if is_built(str(file))]
+
+
 def version(scratch: Path) -> str:
     own = runpy.run_path("kingbus/version.py")
 
@@ -87,6 +95,7 @@ def version(scratch: Path) -> str:
 with TemporaryDirectory(prefix="kingbus-build-") as directory:
     setup(
         version=version(Path(directory)),
+        data_files=example_files(),
         cmdclass={"build_py": TrackedPackage, "sdist": TrackedSources, "egg_info": FreshMetadata},
         options={"build": {"build_base": f"{directory}/build"}},
     )

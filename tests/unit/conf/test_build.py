@@ -17,6 +17,7 @@ pytestmark = pytest.mark.process
 PACKAGE = {"kingbus/__init__.py", "kingbus/version.py", "kingbus/pb/raft.proto"}
 TRACKED = PACKAGE | {"pyproject.toml", "setup.py", "README.md", "LICENSE", "conf/kingbus.yaml"}
 UNTRACKED = {
+    "conf/stale.yaml",
     "kingbus/stale.py",
     "kingbus/stale/__init__.py",
     "kingbus/pb/stale.proto",
@@ -55,10 +56,11 @@ def test_leftovers_reach_neither_a_wheel_nor_a_source_distribution(tmp_path: Pat
     assert {name for name in names if "egg-info" not in name} == TRACKED | {"PKG-INFO", "setup.cfg"}
 
     subprocess.run(["tar", "-xof", sources], cwd=tmp_path, check=True)
-    create(tmp_path / release, BUILT_BEFORE)
+    create(tmp_path / release, BUILT_BEFORE | {"conf/stale.token"})
     create(checkout, UNTRACKED)
     for tree in (checkout, tmp_path / release):
         with ZipFile(build(tree, "wheel")) as wheel:
             names = set(wheel.namelist())
         assert not [name for name in names if "stale" in name]
-        assert {name for name in names if not name.startswith(f"{release}.dist-info/")} == PACKAGE
+        installed = {name for name in names if not name.startswith(f"{release}.dist-info/")}
+        assert installed == PACKAGE | {f"{release}.data/data/share/kingbus/conf/kingbus.yaml"}
