@@ -483,6 +483,18 @@ groups:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "failover-unready" }}a guard was started, but
         a dead source would not be replaced now{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
+  - alert: KingbusFailoverCoolDown
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"cool-down"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 0s
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "cool-down" }}a guard has promoted a server,
+        and guards promote no other until `--cool-down` has passed{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusInstanceLost
     expr: |-
       max by (job, code, severity) (

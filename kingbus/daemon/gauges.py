@@ -7,7 +7,7 @@ from kingbus.admin.service.operations import Operations
 from kingbus.daemon.channel_view import ChannelView
 from kingbus.daemon.tls.certificates import Certificates
 from kingbus.retention.purger import Purger
-from kingbus.state.promotion import DONE
+from kingbus.state.promotion import DONE, last_failover
 from kingbus.storage.log import LogStore
 
 
@@ -34,9 +34,14 @@ class Gauges:
         metrics.SOURCE_PROMOTION_TIME.clear()
         for name, channel in self.channels.by_name().items():
             choice = channel.relay.state.choice
-            if choice is not None and choice.promotion.state == DONE:
-                by = "guard" if choice.promotion.by_guard else "operator"
-                metrics.SOURCE_PROMOTION_TIME.labels(name, by).set(choice.promotion.time)
+            if choice is not None and (failed_over_at := last_failover(choice)):
+                metrics.SOURCE_PROMOTION_TIME.labels(name, "guard").set(failed_over_at)
+            if (
+                choice is not None
+                and (last := choice.promotion).state == DONE
+                and not last.by_guard
+            ):
+                metrics.SOURCE_PROMOTION_TIME.labels(name, "operator").set(last.time)
             if (behind := channel.receiver.seconds_behind()) is not None:
                 metrics.SOURCE_LAG_SECONDS.labels(name).set(behind)
             for each in channel.server.replicas():

@@ -69,6 +69,7 @@ WAY_OUT: Final = (
     "If commits wait for the relay, and must go on without it: "
     "`kingbus source semi-sync off HOST:PORT --as USER`"
 )
+AWAIT_COOL_DOWN: Final = "wait for the cool-down; if the source dies meanwhile, promote by hand"
 ADD_VOTERS: Final = (
     "add members until three vote. For each: `kingbus token create`, then on its machine, with an "
     "empty data-dir: `kingbus join --config FILE --via {via} --token TOKEN`"
@@ -438,7 +439,16 @@ _SOURCES: Final = {
         "warning",
         Alert("KingbusFailoverUnready", "15m"),
         "a guard was started, but a dead source would not be replaced now",
-        "kingbus source candidates shows what each candidate lacks; a cool-down ends by itself",
+        _CANDIDATES,
+    ),
+    "cool-down": Kind(
+        "warning",
+        Alert("KingbusFailoverCoolDown", "0s"),
+        "a guard has promoted a server, and guards promote no other until `--cool-down` has passed",
+        AWAIT_COOL_DOWN,
+        "wait until it ends, or restart the guards with a shorter --cool-down. If the source dies "
+        "meanwhile: `kingbus source failover --to HOST:PORT --promote USER`",
+        "whatever brought the last source down might bring down one server after another",
     ),
     "instance-down": Kind(
         "warning",

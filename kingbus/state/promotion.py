@@ -10,6 +10,7 @@ source and `switched` are one entry, so a promotion is either called off or swit
 A candidate that dies after the switch, or cannot be opened, is replaced by another promotion.
 """
 
+import re
 from typing import Final
 
 from kingbus.pb.command_pb2 import Promotion, SourceChoice
@@ -34,6 +35,17 @@ def last_failover(choice: SourceChoice) -> int:
     """The Unix time at which a guard last completed a promotion; 0 if none has."""
     last = choice.promotion
     return last.time if last.by_guard and last.state == DONE else last.failed_over_at
+
+
+def cool_down_text(seconds: float) -> str:
+    """The obstacle that a guard reports during its cool-down. Guards of 0.3.0 send it too."""
+    return f"the guard pauses for {seconds:.0f} s after a failover (--cool-down)"
+
+
+def cool_down_in(obstacle: str) -> int | None:
+    """The seconds in a `cool_down_text`; None for any other obstacle."""
+    found = re.search(r"[0-9]{1,10}", obstacle)
+    return int(found[0]) if found and obstacle == cool_down_text(int(found[0])) else None
 
 
 def may_follow(state: str, wanted: str) -> bool:

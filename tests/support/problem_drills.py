@@ -17,6 +17,7 @@ import pytest
 from kingbus.health.table import TABLE, Alert
 from tests.support import installations, processes
 from tests.support.cluster import KingbusNode, run_kingbus
+from tests.support.printed_commands import assert_complete
 from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 
@@ -87,6 +88,7 @@ class Operator:
         exit_code, status = self._asks("status", "--check")
         problems: list[dict[str, str]] = status["problems"]
         assert all(set(each) == _KEYS and all(each.values()) for each in problems), problems
+        assert_complete(*(each["action"] for each in problems))
         verdicts = [_VERDICTS[each["severity"]] for each in problems]
         wanted = max(verdicts, key=lambda each: each[1], default=("OK", 0))
         assert (status["verdict"]["status"], exit_code) == wanted, (status["verdict"], problems)
@@ -149,6 +151,7 @@ class Operator:
         def told() -> dict[str, Any] | None:
             exit_code, answer = self._asks("doctor", *options)
             last[:] = answer["findings"]
+            assert_complete(*(each["action"] for each in last))
             assert bool(exit_code) == bool(last), answer
             return next((each for each in last if each["code"] == code), None)
 

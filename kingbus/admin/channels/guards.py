@@ -5,6 +5,7 @@ says whether one is expected, which lets a new leader notice that it is missing.
 """
 
 import time
+from collections.abc import Iterator
 from typing import Any, Final
 
 import trio
@@ -16,15 +17,17 @@ from kingbus.admin.channels.promotions import MAINTENANCE, check_kept, schedule_
 from kingbus.admin.channels.reach import LOST_COMMITS, SourceReach
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
+from kingbus.health.table import AWAIT_COOL_DOWN
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import members_of
+from kingbus.servers.semi_sync import SWITCH_ON
 from kingbus.servers.server_info import POSITION
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.safety import guard_obstacle
 from kingbus.state.instances import in_maintenance
-from kingbus.state.promotion import last_failover, open_promotion
+from kingbus.state.promotion import cool_down_in, last_failover, open_promotion
 
 GUARDS_MAX: Final = 32
 GONE_SECONDS: Final = 5.0
@@ -32,6 +35,7 @@ REACH_SECONDS: Final = 0.5
 """A guard's report waits so long for the members' logins."""
 QUIET_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
+_NO_GUARD: Final = "no guard runs (`kingbus source guard --as USER`)"
 
 
 class Guards:
@@ -132,7 +136,7 @@ class Guards:
         candidate = next((each.candidate for each in current if each.candidate), "")
         obstacle = self._obstacle()
         if not reports:
-            obstacle = "; ".join(filter(None, ("no guard runs (`kingbus source guard`)", obstacle)))
+            obstacle = "; ".join(filter(None, (_NO_GUARD, obstacle)))
         elif not (obstacle or candidate):
             obstacle = current[0].obstacle if current else "the candidates are being checked"
         return replies.FailoverReadinessData(
@@ -141,6 +145,28 @@ class Guards:
             candidate=None if obstacle else candidate,
             obstacle=obstacle,
         )
+
+    def problems(self, address: str, found: replies.FailoverReadinessData) -> Iterator[Problem]:
+        """The problems of a guard that is expected, and would not fail over."""
+        if not found.is_guarded or found.candidate:
+            return
+        if not found.guards:
+            action = "start kingbus source guard; stopping it in order ends this"
+        elif found.obstacle == MAINTENANCE:
+            action = "kingbus source maintenance off"
+        elif SWITCH_ON in found.obstacle:
+            action = SWITCH_ON
+        elif self._obstacle():
+            action = "remove that obstacle; if the source dies meanwhile, promote by hand"
+        elif (seconds := cool_down_in(found.obstacle)) is not None:
+            action = AWAIT_COOL_DOWN
+            end = last_failover(self._relay.state.choice or SourceChoice()) + seconds
+            text = f"the cool-down after the last failover ends at {schema.time_text(end)}"
+            yield Problem(code="cool-down", subject=address, text=text)
+        else:
+            action = "kingbus instance list"
+        text = f"a dead source would not be replaced: {found.obstacle}"
+        yield Problem(code="failover-unready", subject=address, text=text, action=action)
 
     def _present(self) -> dict[str, tuple[float, schema.GuardReport]]:
         since = trio.current_time() - GONE_SECONDS
@@ -160,14 +186,3 @@ class Guards:
         if in_maintenance(choice, time.time()):
             return MAINTENANCE
         return guard_obstacle(choice, config)
-
-
-def unreadiness(address: str, found: replies.FailoverReadinessData) -> list[Problem]:
-    """The problem of a guard that is expected, and would not fail over."""
-    if not found.is_guarded or found.candidate:
-        return []
-    text = f"a dead source would not be replaced: {found.obstacle}"
-    action = "" if found.guards else "start kingbus source guard; stopping it in order ends this"
-    if found.obstacle == MAINTENANCE:
-        action = "kingbus source maintenance off"
-    return [Problem(code="failover-unready", subject=address, text=text, action=action)]

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kingbus.admin.channels.guards import Guards, unreadiness
+from kingbus.admin.channels.guards import Guards
 from kingbus.admin.channels.instances import Instances
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall
@@ -39,7 +39,7 @@ class LeaderStatus:
         found.known_loss = self.known_loss()
         if found.mysql_addr:
             found.failover = self.guards.readiness()
-            found.problems += views.problems(unreadiness(status.address, found.failover))
+            found.problems += views.problems(self.guards.problems(status.address, found.failover))
             found.problems += views.problems(list(self.instances.watch.problems()))
             found.instances = self.instances.rows()
         return found.model_dump()

@@ -17,7 +17,7 @@ from kingbus.servers.semi_sync import loopholes
 from kingbus.source.choice.fitness import Judgement, leads_to, ranked
 from kingbus.state.choice import written_by_others
 from kingbus.state.instances import FORMER_SOURCE, SEEDING, SOURCE, Instance
-from kingbus.state.promotion import BEGUN, CALLING_OFF, DONE, OPEN, SWITCHED
+from kingbus.state.promotion import BEGUN, CALLING_OFF, DONE, OPEN, SWITCHED, cool_down_text
 
 
 class Do(Enum):
@@ -84,7 +84,7 @@ def choose(
     if view["obstacle"]:
         return [], view["obstacle"]
     if since is not None and since < cool_down:
-        return [], f"the guard pauses for {cool_down:.0f} s after a failover (--cool-down)"
+        return [], cool_down_text(cool_down)
     others = ranked([each for each in judgements if each.address != view["source"]])
     if fit := [each.address for each in others if each.is_promotable]:
         return fit, ""

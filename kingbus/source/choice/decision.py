@@ -231,6 +231,7 @@ class Rule(NamedTuple):
     meaning: str
 
 
+_ATTACH: Final = "kingbus replica sql --user USER"
 _UNREACHABLE: Final = Row(Code.UNREACHABLE, "wait", "does not answer")
 _REFUSED: Final = Row(
     Code.REFUSED, "stop", "refuses the login or the privilege, or the configuration cannot work"
@@ -674,7 +675,7 @@ def _stray(case: _Case) -> Ruling | None:
     else:
         way = (
             "does not replicate, so it will not get them. Let it replicate them from the relay "
-            f"(`kingbus replica sql`), and detach it again.{_unhindered(case)}"
+            f"(`{_ATTACH}`), and detach it again.{_unhindered(case)}"
         )
     if case.sets.takes_empty_transactions:
         way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
@@ -690,7 +691,7 @@ def _lagging(case: _Case) -> Ruling | None:
         return None
     hint = ""
     if not (case.report.is_attached or case.is_member):
-        hint = "Unless it only lags, let it replicate them from the relay (kingbus replica sql)."
+        hint = f"Unless it only lags, let it replicate them from the relay (`{_ATTACH}`)."
         hint = _obstacle(case) or hint + _unhindered(case)
         if case.has_sets and can_give_up(case.info, case.lacks):
             hint += (

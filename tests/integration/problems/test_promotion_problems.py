@@ -43,6 +43,7 @@ def behind_the_fence(estate: Estate, new: MySQLServer, directory: Path) -> Itera
     "promotion-open",
     "not-rejoined",
     "failover-unready",
+    "cool-down",
     "instance-down",
     "instance-replaced",
     "instance-unfit",
@@ -93,13 +94,13 @@ def test_a_promotion_that_nobody_is_at(world: World, flavor: str) -> None:
     estate.check()
     operator.is_ok()
 
-    def start_guard() -> processes.Process:
-        words = ["source", "guard", "--as", ADMIN_USER, "--candidate", address(other)]
-        words += ["--save-to", str(world.directory)]
+    def start_guard(candidate: MySQLServer = other, *options: str) -> processes.Process:
+        words = ["source", "guard", "--as", ADMIN_USER, "--candidate", address(candidate)]
+        words += ["--save-to", str(world.directory), *options]
         log = world.directory / "guard.log"
         started = processes.start_kingbus(words, log=log, environment=estate.environment())
         guards.callback(processes.kill, started)
-        ready = f"Automatic failover: ready, to {address(other)}"
+        ready = f"Automatic failover: ready, to {address(candidate)}"
         wait_for(
             lambda: ready in operator.node.command("status").stdout,
             what=ready,
@@ -119,20 +120,26 @@ def test_a_promotion_that_nobody_is_at(world: World, flavor: str) -> None:
         assert listed[address(other)] == ("replica", True), rows
         other.execute("STOP REPLICA SQL_THREAD")
         assert "applier is stopped" in operator.follows(operator.sees("instance-unfit"))
+        assert "applier is stopped" in operator.follows(operator.sees("failover-unready"))
         other.execute("START REPLICA")
         operator.sees_no_more("instance-unfit")
         operator.is_ok()
         operator.follows("kingbus source maintenance on --for 10m")
         operator.follows(operator.sees("failover-unready"))
-        assert processes.stop(guard) == 0
         operator.is_ok()
 
-    for server in (old, other):
-        server.kill9()
-    (other.data_dir / "auto.cnf").unlink(missing_ok=True)
-    other.server_id += 100
-    other.set_extra(["skip_slave_start"])
-    other.start()
+        new.kill9()
+        assert "a shorter --cool-down" in operator.sees("cool-down").advice
+        assert processes.stop(guard) == 0
+        operator.sees_no_more("failover-unready")
+        start_guard(old, "--cool-down", "1s")
+        operator.sees_no_more("cool-down")
+
+    old.kill9()
+    (old.data_dir / "auto.cnf").unlink(missing_ok=True)
+    old.server_id += 100
+    old.set_extra(["skip_slave_start"])
+    old.start()
     operator.follows(operator.sees("instance-replaced").choice("kingbus instance remove"))
     operator.follows(operator.sees("instance-down"))
     operator.sees_no_more("instance-replaced")

@@ -117,9 +117,20 @@ async def test_a_promotion_by_hand_keeps_the_cool_down_and_takes_no_half_seeded_
     await pair.n1.receiver.records.amend(lambda choice: choice.promotion.CopyFrom(last))
     await browser.data("PUT", "/instances", {"address": THIRD, "role": "seeding"})
     assert "seeded" in (await browser.refused("POST", PROMOTION, BEGIN | {"candidate": THIRD}))[1]
-    await browser.data("POST", PROMOTION, BEGIN)
-    view = await browser.data("POST", "/binlog/syncer/guard/report", {"name": "g"})
-    assert view["seconds_since_failover"] is not None
+
+    async def step(method, path, body):
+        answer = await browser.data(method, path, body)
+        view = await browser.data("POST", "/binlog/syncer/guard/report", {"name": "g"})
+        assert view["seconds_since_failover"] > 86400, body  # neither ended nor begun again
+        return answer
+
+    own = (await step("POST", PROMOTION, BEGIN))["id"]
+    for state in ("calling-off", "called-off"):
+        await step("PUT", PROMOTION, {"id": own, "state": state})
+    own = (await step("POST", PROMOTION, BEGIN))["id"]
+    await step("PUT", FAILOVER, {"to": SECOND, "promotion": own})
+    await step("PUT", PROMOTION, {"id": own, "state": "done"})
+    await step("PUT", FAILOVER, {"to": THIRD})
 
 
 async def test_a_promotion_that_is_called_off_changes_nothing_any_more(pair):
