@@ -16,6 +16,7 @@ from kingbus.servers.privileges import (
     EVERYWHERE,
     EXPLAIN_WORKERS,
     PROMOTE,
+    SEE_GROUP,
     SEE_REPLICATION,
     Grants,
     Need,
@@ -32,12 +33,19 @@ SERVERS = {
     "MariaDB": Dialect.of_server("10.11.18-MariaDB"),
 }
 LISTS = {
-    "promotion": (promotion.ALWAYS, promotion.SOMETIMES),
-    "rejoin": (rejoin.ALWAYS, rejoin.SOMETIMES),
     "recovery": (restore.ALWAYS, restore.SOMETIMES),
     "undo": (undo.ALWAYS, undo.SOMETIMES),
     "troubleshooting": (NEEDS, EXPLAIN_WORKERS),
 }
+FAILOVER = {
+    "end sessions that block read-only": promotion.END_SESSIONS,
+    "move scheduled events": promotion.MOVE_EVENTS,
+    "install the semi-sync plugin": promotion.INSTALL,
+    "see group members and workers' errors": SEE_GROUP + EXPLAIN_WORKERS,
+    "rejoin": rejoin.ALWAYS,
+    "rewind": rejoin.REWIND,
+}
+"""The rows of the promotion's table after the first, whose privileges they do not repeat."""
 
 
 def listed(needs: list[Need], dialect: Dialect) -> str:
@@ -66,12 +74,29 @@ def test_the_manual_lists_what_is_declared(page: str) -> None:
         pytest.fail(f"{page} must have this table:\n{wanted}")
 
 
+def test_the_manual_lists_what_promotion_and_rejoin_declare() -> None:
+    shown = {need for needs in FAILOVER.values() for need in needs}
+    assert shown >= {*promotion.SOMETIMES, *rejoin.SOMETIMES}
+    dialects = SERVERS["MySQL 8 and 9"], SERVERS["MariaDB"]
+    always = {each: listed(list(promotion.ALWAYS), each) for each in dialects}
+    wanted = f"| promote | {' | '.join(always.values())} |\n"
+    for purpose, needs in FAILOVER.items():
+        cells = [
+            ", ".join(name for name in listed(list(needs), each).split(", ") if name not in first)
+            for each, first in always.items()
+        ]
+        wanted += f"| {purpose} | {' | '.join(cells)} |\n"
+    if wanted not in text_of("promotion"):
+        pytest.fail(f"promotion must have these rows:\n{wanted}")
+
+
 @pytest.mark.parametrize("server", ["MySQL 8 and 9", "MariaDB"])
 def test_the_guard_is_granted_what_its_procedures_declare(server: str) -> None:
     needs = promotion.ALWAYS + promotion.SOMETIMES + rejoin.ALWAYS + rejoin.SOMETIMES
     needs += seed.ALWAYS + seed.SOMETIMES
     (granted,) = grantable(tuple(each for each in needs if each.on == EVERYWHERE), SERVERS[server])
-    statement = f"GRANT {granted} TO guard"
+    # The GRANT is replicated. 8.0 knows only SET_USER_ID, and 8.4 only SET_ANY_DEFINER.
+    statement = f"GRANT {granted} TO guard".replace("SET_ANY_DEFINER", "SUPER")
     assert Grants(lines=[statement]).meet(needs, SERVERS[server])
     assert statement in " ".join(text_of("guard").split())
 
