@@ -271,10 +271,15 @@ def _on_record(choice: SourceChoice | None) -> Iterator[Problem]:
         call_off = "kingbus source call-off --as USER"
         action = call_off if promotion.state == CALLING_OFF else finish
         other = f". Or keep the old source: `{call_off}`" if promotion.state == BEGUN else ""
+        whose = "a guard's" if promotion.by_guard else "the"
+        stage = {
+            BEGUN: "the relay still has the old source",
+            CALLING_OFF: "it is being called off",
+        }.get(promotion.state, "the relay has changed to it, but it may still be read-only")
         yield Problem(
             code="promotion-open",
             subject=promotion.candidate,
-            text=f"the promotion of {promotion.candidate} has not ended: it is {promotion.state}",
+            text=f"{whose} promotion of {promotion.candidate} has not ended: {stage}",
             action=action,
             advice=f"unless a command or a guard is still at it: `{action}`{other}",
         )

@@ -151,7 +151,7 @@ class Guards:
         if not found.is_guarded or found.candidate:
             return
         if not found.guards:
-            action = "start kingbus source guard; stopping it in order ends this"
+            action = "start kingbus source guard; to do without one, then stop it with Ctrl-C"
         elif found.obstacle == MAINTENANCE:
             action = "kingbus source maintenance off"
         elif SWITCH_ON in found.obstacle:

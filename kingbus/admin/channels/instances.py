@@ -249,7 +249,8 @@ def _row(entry: Instance, found: Judgement, channel: str) -> replies.InstanceDat
     if entry.role == SOURCE:
         reason = "it is the source"
     elif found.code == Flaw.UNSEEN:
-        reason, hint = "no guard has checked it", "kingbus source guard --as USER"
+        reason = "no guard has checked it yet"
+        hint = "unless one runs: kingbus source guard --as USER"
     return replies.InstanceData(
         **asdict(entry),
         promotable=found.is_promotable,

@@ -33,4 +33,7 @@ def maintenance(
         raise UsageError("--for needs `on`, and a duration above zero")
     with client(admin, token_file) as api:
         until = api.put_binlog_syncer_maintenance({"seconds": seconds}, channel=channel)
-    say(f"no guard promotes or changes a server until {until}" if is_on else "maintenance is off")
+    if is_on:
+        say(f"no guard promotes or changes a server until {until}")
+    else:
+        say("maintenance is off; a guard may take some seconds to make a restarted source writable")

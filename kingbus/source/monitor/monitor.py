@@ -204,15 +204,21 @@ class Monitor:
             now = "a replica of the relay" if is_loop else "read-only"
             is_replica = is_attached or is_fed
             back = f"`{promote}`" if is_replica else "at the source: `SET GLOBAL read_only = OFF`"
-            if choice.is_guarded and not is_replica and in_maintenance(choice, time.time()):
-                back = f"after a restart: `kingbus source maintenance off`; or else {back}"
+            action = (
+                "If another server has been promoted: `kingbus source failover --to HOST:PORT`. "
+                f"Otherwise make this one the primary again, {back}"
+            )
+            if choice.is_guarded and not is_replica:  # a guard switches semi-sync on first
+                wait = "wait for a guard to make it writable"
+                if in_maintenance(choice, time.time()):
+                    wait = f"run `kingbus source maintenance off` and {wait}"
+                action = f"If it has restarted, {wait}. {action}"
             yield Problem(
                 code="demoted",
                 is_mild=is_fed and not config.semi_sync,
                 subject=choice.address,
                 text=f"the source {choice.address} is {now} now",
-                action="If another server has been promoted: `kingbus source failover --to "
-                f"HOST:PORT`. Otherwise make this one the primary again, {back}",
+                action=action,
             )
         elif link.read_only and config.semi_sync:
             yield Problem(

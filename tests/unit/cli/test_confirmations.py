@@ -73,7 +73,8 @@ NEED_MORE = {
     "source call-off": "account, say)",
     "source semi-sync": "account, say)",
     "source guard": "Guard(",
-    "source maintenance": "maintenance is off",
+    "source maintenance": "maintenance is off; a guard may take some seconds to make a restarted "
+    "source writable",
     "source give-up": "gave up",
     "instance add": "say)",
     "instance seed": "say",
