@@ -37,8 +37,13 @@ and joiners of other scripts, do none of that."""
 
 
 def counted(number: int, noun: str) -> str:
-    """`1 file`, `2 files`."""
+    """A number with its noun in the singular or plural: `1 file`, `2 files`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def and_more(number: int) -> str:
+    """The end of a list from which `number` items were left out; "" if none were."""
+    return f" and {number:,} more" if number > 0 else ""
 
 
 def one_line(text: str) -> str:

@@ -8,6 +8,7 @@ each other in any order that has no circle. Imports in functions and for type ch
 
 import ast
 import graphlib
+import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
@@ -202,6 +203,27 @@ def circles(edges: Iterable[tuple[str, str]]) -> Iterator[str]:
             yield f"{folder}: a circle of imports: {' -> '.join(error.args[1])}"
 
 
+def is_condition(node: ast.expr) -> bool:
+    """Whether an expression is a boolean, as far as its form or its name shows."""
+    pattern = r"not |bool\(|([\w.]+\.)?_?(is|has|was|can|may)_"
+    return isinstance(node, ast.Compare) or bool(re.match(pattern, ast.unparse(node)))
+
+
+def is_text_or_list(node: ast.expr) -> bool:
+    if isinstance(node, ast.Constant):
+        return isinstance(node.value, str | bytes)
+    return isinstance(node, ast.JoinedStr | ast.List | ast.ListComp | ast.Tuple)
+
+
+def boolean_products(tree: ast.AST) -> Iterator[int]:
+    """The lines that multiply a literal text or list by a condition."""
+    for node in ast.walk(tree):
+        if isinstance(node, ast.BinOp) and isinstance(node.op, ast.Mult):
+            sides = node.left, node.right
+            if any(map(is_text_or_list, sides)) and any(map(is_condition, sides)):
+                yield node.lineno
+
+
 def overgrown() -> Iterator[str]:
     """The parts that must not grow, and have."""
     for name, (most, patterns) in BOUNDED.items():
@@ -217,8 +239,13 @@ def check() -> list[str]:
     edges: list[tuple[str, str]] = []
     for path in sorted((ROOT / "kingbus").rglob("*.py")):
         if not path.name.endswith("_pb2.py"):
-            imported = list(imports(ast.parse(path.read_text(encoding="utf-8"))))
+            tree = ast.parse(path.read_text(encoding="utf-8"))
+            imported = list(imports(tree))
             found += complaints(path, imported)
+            found += [
+                f"{path.relative_to(ROOT)}:{line}: write `if` instead of multiplying by a boolean"
+                for line in boolean_products(tree)
+            ]
             module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
             edges += [(module, name) for _, name in imported if name.startswith("kingbus.")]
     return [*found, *circles(edges), *overgrown()]

@@ -22,7 +22,7 @@ from kingbus.pb.command_pb2 import FilteredReplica, ReceiverSession
 from kingbus.servers.server_info import GTID
 from kingbus.state.backups import Backup
 from kingbus.state.by_position import has_only_gtids, passed_on
-from kingbus.texts import shell_word
+from kingbus.texts import counted, shell_word
 
 LOG_SHARE: Final = 1.2
 """The maximum size of a file in the log, relative to its own: each event has a packet header and an
@@ -186,7 +186,7 @@ def _check_whole(files: Sequence[ArchivedFile], shown: str) -> None:
         names = f"{before.row.served_name} and {after.row.served_name}"
         missing = after.row.ordinal - before.row.ordinal - 1
         if missing:
-            what = f"{missing} file{'s' * (missing > 1)} between {names}"
+            what = f"{counted(missing, 'file')} between {names}"
         elif not before.is_before(after.row, after.before):
             gtids = after.before.subtract(before.after) or before.after.subtract(after.before)
             what = f"the transactions {gtids} between {names}"

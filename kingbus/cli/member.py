@@ -87,9 +87,11 @@ def add(
     confirm(f"added {name} as a {'learner' if learner else 'voter'}", as_json=as_json)
     if not as_json:
         listen = f"start its listener, unless its configuration does: {START_LISTENER}"
-        promotion = f"kingbus member promote {shell_arguments(name)}"
-        vote = f"if it is to vote, once it has caught up: `{promotion}`"
-        show_work_left([_start_added(name), listen, *[vote] * learner])
+        steps = [_start_added(name), listen]
+        if learner:
+            promotion = f"kingbus member promote {shell_arguments(name)}"
+            steps.append(f"if it is to vote, once it has caught up: `{promotion}`")
+        show_work_left(steps)
 
 
 @member_group.command()

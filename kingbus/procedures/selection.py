@@ -77,7 +77,7 @@ def select(api: AdminClient, channel: str, selection: Selection, summary: Summar
         _check_whole(last, selection)
     if not found:
         why = lasts[-1]["warning"]
-        raise KingbusError("no transaction matches" + f": {why}" * bool(why), hint=_LOOK)
+        raise KingbusError("no transaction matches" + (f": {why}" if why else ""), hint=_LOOK)
     _check_seconds(found, given)
     if len(parts) > 1:
         files = _files_in_order(api, channel, found)

@@ -78,7 +78,8 @@ class ReplicaNeeds:
             seen_at = now - max(0.0, need.seen_seconds_ago)
             # An earlier version returns the entry without its mark.
             may_be_echo = known is not None and is_marked(known) and not is_marked(need)
-            if known is None or seen_at - ECHO_SECONDS * may_be_echo > known.seen_at:
+            margin = ECHO_SECONDS if may_be_echo else 0
+            if known is None or seen_at - margin > known.seen_at:
                 sight = _Sight(need.index, seen_at, need.host, need.is_forgotten, need.refusal)
                 self._note(key, sight)
 

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from kingbus.search.criteria import Criteria
 from kingbus.statements.statement import DDL
+from kingbus.texts import counted
 
 SILENT_SECONDS_MAX: Final = 5
 """A connected source sends events or heartbeats more often than this."""
@@ -72,7 +73,7 @@ def no_connection(count: int) -> str:
     if not count:
         return ""
     return (
-        f"the log does not name the connection of {count:,} transaction{'s' * (count != 1)} that "
+        f"the log does not name the connection of {counted(count, 'transaction')} that "
         "may match otherwise (MariaDB logs it for row events only from 11.5 on)"
     )
 

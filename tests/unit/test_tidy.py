@@ -44,6 +44,12 @@ def test_a_circle_between_subfolders_is_refused(tidy):
     assert found.startswith("kingbus/admin: a circle of imports")
 
 
+def test_text_and_lists_are_not_multiplied_by_a_boolean(tidy):
+    refused = ["'s' * (count != 1)", "bool(name) * [name]", "f'{why}' * self.is_lost"]
+    allowed = ["' ' * width", "sizes * (types == 2)"]
+    assert list(tidy.boolean_products(ast.parse("\n".join(refused + allowed)))) == [1, 2, 3]
+
+
 def test_a_package_says_what_its_modules_contain():
     """Its docstring names each of them."""
     patterns = ("*", "archive/*", "procedures/**", "replicas/*", "servers/*", "source/*")

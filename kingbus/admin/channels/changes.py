@@ -25,6 +25,7 @@ from kingbus.relay.relays import Relays
 from kingbus.retention.purger import Purger
 from kingbus.state.configuration import CHANNELS_MAX
 from kingbus.state.contents import copy_of
+from kingbus.texts import and_more
 
 DETACHING_SECONDS: Final = 2.0
 """A replica that was just stopped may still appear for a moment."""
@@ -166,7 +167,7 @@ class ChannelOperations:
         while attached:
             if trio.current_time() >= deadline:
                 more = len(attached) - NAMED_MAX
-                shown = ", ".join(attached[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+                shown = ", ".join(attached[:NAMED_MAX]) + and_more(more)
                 raise ConflictError(
                     f"replicas are attached to channel {name}: {shown}",
                     hint="stop them first, or end them with an error: "

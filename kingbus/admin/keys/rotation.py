@@ -55,7 +55,7 @@ from kingbus.security.revocations import Revocations
 from kingbus.state.command import version_needed
 from kingbus.state.contents import copy_of
 from kingbus.state.relay_state import RelayState
-from kingbus.texts import shell_arguments
+from kingbus.texts import and_more, shell_arguments
 
 _log = get_logger("admin")
 
@@ -438,7 +438,7 @@ def _check_clients(
 
 def _shown(names: Sequence[str]) -> str:
     more = len(names) - NAMED_MAX
-    return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+    return ", ".join(names[:NAMED_MAX]) + and_more(more)
 
 
 def _obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> RevokedCertificates:

@@ -6,6 +6,7 @@ from typing import Final
 from kingbus.problems import Problem
 from kingbus.replicas.attempts import Attempt
 from kingbus.state.retention import Need
+from kingbus.texts import and_more
 
 RECENT_SECONDS: Final = 300.0
 """By default a replica tries once a minute."""
@@ -46,5 +47,5 @@ def refusal_problems(
 
 
 def _text(addresses: Sequence[str]) -> str:
-    more = f" and {len(addresses) - NAMED_MAX} more" if len(addresses) > NAMED_MAX else ""
+    more = and_more(len(addresses) - NAMED_MAX)
     return f"replicas cannot log in from {', '.join(addresses[:NAMED_MAX])}{more}"

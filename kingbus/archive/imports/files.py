@@ -26,6 +26,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FILE_MAGIC, FIRST_POSITION, FLAG_IN_USE, HEADER_BYTES, EventHeader
 from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
 from kingbus.binlog.mariadb_gtid import Position
+from kingbus.texts import and_more, counted
 
 HEAD_BYTES_MAX: Final = 17 << 20
 """The relay takes no list of GTIDs that needs more than one packet."""
@@ -142,7 +143,7 @@ def find_files(directory: Path, *, without: Path | None = None) -> Found:
             found.files.append(file)
     _sort_out(others, found)
     if relay_logs:
-        found.notes.append(f"left out {relay_logs} relay log{'s' * (relay_logs > 1)}")
+        found.notes.append(f"left out {counted(relay_logs, 'relay log')}")
     return found
 
 
@@ -189,7 +190,7 @@ def _sort_out(others: Iterable[FoundFile], found: Found) -> None:
             for uuid in re.findall(r"server-uuid\s*=\s*([0-9a-f-]{36})", _text(file)):
                 found.uuids[file.path.parent] = uuid
     if packed:
-        more = f" and {len(packed) - 1} more" if len(packed) > 1 else ""
+        more = and_more(len(packed) - 1)
         found.notes.append(f"did not look into {packed[0]}{more}: unpack any binlog files in there")
     if unread:
         more = f" (and {len(unread) - 1} more)" if len(unread) > 1 else ""

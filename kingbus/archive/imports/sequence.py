@@ -29,7 +29,7 @@ from kingbus.binlog.header import FIRST_POSITION
 from kingbus.binlog.mariadb_gtid import split_key
 from kingbus.binlog.mariadb_order import server_ends
 from kingbus.mysql.versions import flavor_of
-from kingbus.texts import shell_word
+from kingbus.texts import and_more, shell_word
 
 ROTATION_SECONDS_MAX: Final = 3600
 """A ROTATE may have the time at which the statement before it began."""
@@ -112,7 +112,7 @@ def _without_copies(files: Sequence[FoundFile], notes: list[str]) -> list[FoundF
         else:
             kept.append(file)
     if copies:
-        more_copies = f" and {len(copies) - 1} more" if len(copies) > 1 else ""
+        more_copies = and_more(len(copies) - 1)
         notes.append(f"left out copies of other files: {min(copies)}{more_copies}")
     return [file for file in files if file.shown not in copies]
 
@@ -292,5 +292,5 @@ def remarks(scans: Sequence[Scan], indexed: Collection[str]) -> Iterator[str]:
     if (later := numbered(last.row.name, 1)) in indexed:
         yield f"the server's index goes on with {later}, which is not imported"
     if unchecked := [scan for scan in scans if not scan.row.start.checksum_algorithm]:
-        more = f" and {len(unchecked) - 1} more" if len(unchecked) > 1 else ""
+        more = and_more(len(unchecked) - 1)
         yield f"no checksums in {unchecked[0].file.shown}{more}: only the structure was checked"

@@ -10,7 +10,7 @@ import typer
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.procedures.summary import Summary
-from kingbus.texts import one_line
+from kingbus.texts import and_more, counted, one_line
 
 if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
@@ -94,23 +94,19 @@ def summary_lines(summary: Summary) -> Iterator[str]:
         for each in summary.connections
     ]
     tables = [f"{one_line(table)} ({count:,})" for table, count in summary.tables.items()]
-    unknown = [f"unknown in {_transactions(summary.uncounted)}"] * bool(summary.uncounted)
     rows = [f"{count:,} {kind.removesuffix('e')}ed" for kind, count in summary.rows.items()]
+    if summary.uncounted:
+        rows.append(f"unknown in {counted(summary.uncounted, 'transaction')}")
     times = " to ".join(dict.fromkeys(each or "unknown" for each in (summary.first, summary.last)))
     fields: Mapping[str, str] = {
         "committed": times,
         "connections": _some(connections, summary.connection_count),
         "tables": _some(tables, len(tables)),
-        "rows": ", ".join(rows + unknown),
+        "rows": ", ".join(rows),
     }
-    yield f"Selected: {_transactions(summary.transactions)}"
+    yield f"Selected: {counted(summary.transactions, 'transaction')}"
     yield from (f"  {name:<11}  {text or 'none'}" for name, text in fields.items())
 
 
-def _transactions(count: int) -> str:
-    return f"{count:,} transaction{'s' * (count != 1)}"
-
-
 def _some(names: Sequence[str], count: int) -> str:
-    more = count - _NAMED_MAX
-    return ", ".join(names[:_NAMED_MAX]) + f" and {more:,} more" * (more > 0)
+    return ", ".join(names[:_NAMED_MAX]) + and_more(count - _NAMED_MAX)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import complain
 from kingbus.errors import ConfigError
+from kingbus.texts import counted
 
 if TYPE_CHECKING:
     from kingbus.config import Config
@@ -26,9 +27,7 @@ def load(path: Path, *, joins: bool = False, as_start: bool = False) -> "Config"
         for problem in error.problems:
             complain(str(problem) if problem.key == str(path) else f"{path}: {problem}")
         count = len(error.problems)
-        raise UsageError(
-            f"{path}: {count} problem{'s' if count > 1 else ''} in the configuration"
-        ) from None
+        raise UsageError(f"{path}: {counted(count, 'problem')} in the configuration") from None
 
 
 def key_file_of(config: "Config") -> Path:

@@ -480,14 +480,14 @@ def _show_left_out(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
     dependent = dependents_of(plan).count()
     doubtful = GtidSet.parse(plan.get("doubtful_gtid_set", "")).count()
     say("", f"Left out: {named(left_out)}.")
-    also = f"; that may have another result: {doubtful:,}" * bool(doubtful)
+    also = f"; that may have another result: {doubtful:,}" if doubtful else ""
     say(f"Later transactions that depend on it: {dependent:,}{also}.")
     later = (*(stop["later"] for stop in plan["stops"]), plan.get("later", []))
     listed = {transaction["gtid"]: transaction for some in later for transaction in some}
     for transaction in listed.values():
-        tables = ", ".join(map(plain, transaction["tables"])) + "  (may)" * transaction.get(
-            "is_doubtful", False
-        )
+        tables = ", ".join(map(plain, transaction["tables"]))
+        if transaction.get("is_doubtful"):
+            tables += "  (may)"
         say(f"  {transaction['time']}  {transaction['gtid']}  {transaction['kind']}  {tables}")
     if more := dependent + doubtful - len(listed):
         say(f"  and {more:,} more: --list-dependent")

@@ -158,11 +158,15 @@ def undo(
             )
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
-        words += ["--backup", "BACKUP"] * session.is_mariadb  # its dumps set no position
-        words += ["--channel", channel] * bool(channel)
-        words += ["--admin", admin] * (admin != DEFAULT_ADMIN_URL)
+        if session.is_mariadb:  # its dumps set no position
+            words += ["--backup", "BACKUP"]
+        if channel:
+            words += ["--channel", channel]
+        if admin != DEFAULT_ADMIN_URL:
+            words += ["--admin", admin]
         for option, path in {"--token-file": token_file, **given_options()}.items():
-            words += [option, str(path)] * bool(path)
+            if path:
+                words += [option, str(path)]
         report.instead = f"kingbus recover run {shell_words(words)}"
     show_json(asdict(report)) if as_json else _show(report)
     if report.refused:
@@ -222,7 +226,7 @@ def _show(report: UndoReport) -> None:
     if report.skipped_file:
         say(f"The former values of the skipped rows are in {report.skipped_file}")
     rows = f"{rows_text(report.planned)} on {report.target}"
-    skipped = f", skipping {rows_text(report.differing)}" * bool(report.differing)
+    skipped = f", skipping {rows_text(report.differing)}" if report.differing else ""
     if report.applied:
         say(f"Undone: {rows}{skipped}.")
     elif report.planned:
@@ -241,7 +245,7 @@ def _show_rows(report: UndoReport) -> None:
     if report.differing:
         say("Changed since the mistake:")
         for table in report.tables:
-            count = table.changed + table.undone * bool(report.planned)
+            count = table.changed + (table.undone if report.planned else 0)
             say(*(f"  {table.table} ({row['key']}): {row['reason']}" for row in table.rows[:count]))
             if count > len(table.rows):
                 say(f"  and {count - len(table.rows):,} more of {table.table}: see --limit")

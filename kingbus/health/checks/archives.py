@@ -8,6 +8,7 @@ from kingbus.health.checks.warnings import of_members
 from kingbus.health.report import Report
 from kingbus.health.summary import duration
 from kingbus.inputs.units import parse_time
+from kingbus.texts import counted
 
 ARCHIVE: Final = "archive"
 LATE_SECONDS: Final = 600
@@ -23,7 +24,7 @@ def contents(report: Report) -> Iterator[Finding]:
         problem = f"archived files are damaged: {', '.join(archive['damaged'])}"
         yield finding("archive-damaged", ARCHIVE, problem)
     if (missing := archive["files_missing"]) and not archive.get("backup_after_gap"):
-        files = f"{missing} file{'s' if missing > 1 else ''}"
+        files = counted(missing, "file")
         yield finding("archive-gap", ARCHIVE, f"it lacks {files}, and serves nothing before them")
 
 

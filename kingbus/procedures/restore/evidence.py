@@ -12,7 +12,7 @@ from kingbus.procedures.restore.checks import knows_its_set, own_writes
 from kingbus.procedures.restore.target_status import TargetError, TargetStatus
 from kingbus.recovery.plan import lacking, text_of
 from kingbus.statements.statement import Table
-from kingbus.texts import plain
+from kingbus.texts import and_more, plain
 
 NAMED_MAX: Final = 3
 SET_CHARACTERS_MAX: Final = 500
@@ -124,5 +124,4 @@ def cascading(
 
 def some(names: Sequence[str]) -> str:
     """The first names, and how many more there are."""
-    more = len(names) - NAMED_MAX
-    return ", ".join(map(plain, names[:NAMED_MAX])) + f" and {more:,} more" * (more > 0)
+    return ", ".join(map(plain, names[:NAMED_MAX])) + and_more(len(names) - NAMED_MAX)

@@ -19,7 +19,7 @@ from kingbus.procedures.undo.shapes import Shape
 from kingbus.recovery.plan import lacking, one_transaction
 from kingbus.search.question import FOUND_MAX, transactions
 from kingbus.statements.statement import Table
-from kingbus.texts import plain
+from kingbus.texts import counted, plain
 
 TRANSACTIONS_MAX: Final = 500
 BYTES_MAX: Final = 1 << 20
@@ -43,8 +43,7 @@ class Sample:
     """The server lacks the last change before the set, or has one that is still to be applied."""
 
     def __str__(self) -> str:
-        rows, tables = "s" * (self.rows != 1), "s" * (self.tables != 1)
-        return f"{self.rows:,} row{rows} of {self.tables:,} table{tables}"
+        return f"{counted(self.rows, 'row')} of {counted(self.tables, 'table')}"
 
     @property
     def difference(self) -> str:

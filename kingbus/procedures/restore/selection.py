@@ -17,7 +17,7 @@ from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction
 from kingbus.servers.foreign_keys import HIDDEN, ForeignKey
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
-from kingbus.texts import plain, shell_word, sql_name
+from kingbus.texts import and_more, plain, shell_word, sql_name
 
 WHOLE: Final = "restore a backup of all tables, and recover it without --only"
 _ABSENT: Final = frozenset((1049, 1146))
@@ -137,7 +137,7 @@ def _unfilterable(
     if names := ",".join(skipped):
         hint = f"look at it: kingbus binlog find --gtid {names}. "
         hint += f"If your tables can do without it, {leaving_out} {names}. Otherwise {otherwise}"
-    more = f" and {len(skipped) - 1} more" * (len(skipped) > 1)
+    more = and_more(len(skipped) - 1)
     why = reason_for("--only", reason)
     return TargetError(f"transaction {gtid}{more} cannot be filtered by --only: {why}", hint=hint)
 
@@ -269,7 +269,7 @@ def _adding(key: ForeignKey) -> str:
 def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[str]:
     """How the listed tables and their schemas may differ from the source's."""
     if changed := [f"{what} ({gtid})" for what, gtid in survey["definitions"].items()]:
-        rest = ". For all of them: kingbus recover plan --json" * (len(changed) > NAMED_MAX)
+        rest = ". For all of them: kingbus recover plan --json" if len(changed) > NAMED_MAX else ""
         yield (
             f"--only leaves out the statements that create, change or drop {some(changed)}{rest}"
         )

@@ -69,7 +69,8 @@ def check_holes(
         statements = [f"SET GLOBAL gtid_purged={quoted(f'+{unknown}')}"]
 
     def repeat(closed: GtidSet) -> str:
-        return "repeat the command" + f" with --backup-gtids '{start.union(closed)}'" * is_named
+        option = f" with --backup-gtids '{start.union(closed)}'" if is_named else ""
+        return f"repeat the command{option}"
 
     raise TargetError(
         f"the {'backup' if is_named else 'server'}'s GTID set has holes, and nothing shows whether "

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from kingbus.procedures.summary import Summary
+from kingbus.texts import counted
 
 
 @dataclass(slots=True, kw_only=True)
@@ -57,7 +58,7 @@ class UndoReport:
 
         A single row may well have its former value by chance.
         """
-        return sum(each.changed + each.undone * bool(self.planned) for each in self.tables)
+        return sum(each.changed + (each.undone if self.planned else 0) for each in self.tables)
 
     def later_work(self) -> Iterator[str]:
         """Lines about the rows that are no obstacle, but may have relied on the mistake."""
@@ -77,4 +78,4 @@ class UndoReport:
 
 
 def rows_text(count: int) -> str:
-    return f"{count:,} row{'s' * (count != 1)}"
+    return counted(count, "row")

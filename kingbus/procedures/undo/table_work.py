@@ -357,7 +357,8 @@ class TableWork:
         for page in self._session.pages(query):
             groups: dict[Decimal, list[int]] = {}
             for number, moment in page:
-                groups.setdefault(Decimal(moment * (1 <= moment <= _TIME_MAX)), []).append(number)
+                timestamp = Decimal(moment if 1 <= moment <= _TIME_MAX else 0)
+                groups.setdefault(timestamp, []).append(number)
             yield from groups.items()
 
     def _stamped(self) -> int | None:

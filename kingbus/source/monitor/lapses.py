@@ -26,7 +26,7 @@ class Lapse:
 
     def __str__(self) -> str:
         count = self.commits or self.total
-        what = f"{count} commit{'s' * (count != 1)} without a semi-sync acknowledgement"
+        what = f"{count} commit{'' if count == 1 else 's'} without a semi-sync acknowledgement"
         if self.commits is None:
             return f"{self.address} has confirmed {what} since it started"
         return f"{self.address} confirmed {what} ({self.total} since it started)"
