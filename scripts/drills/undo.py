@@ -68,10 +68,15 @@ def _counts(drill: Course) -> list[str]:
     if any(words in drill.refusal for words in _NOT_IN_ROWS):
         return ["mistakes not in rows"]
     is_shop = isinstance(drill, JobDrill)
-    counts = ["mistakes in rows", *["mistakes in rows of shops"] * is_shop]
+    counts = ["mistakes in rows", *(["mistakes in rows of shops"] if is_shop else [])]
     if drill.refusal:
         reason = next(reason for words, reason in _REASONS.items() if words in drill.refusal)
-        return [*counts, "refused", *["refused in shops"] * is_shop, f"refused for {reason}"]
+        return [
+            *counts,
+            "refused",
+            *(["refused in shops"] if is_shop else []),
+            f"refused for {reason}",
+        ]
     result = "equal to the reference" if drill.is_equal else "with named differences"
     return [*counts, f"undone, {result}", *(f"undone only with {each}" for each in drill.advice)]
 

@@ -88,7 +88,7 @@ class Generator:
         positional, named, query, arguments = ["self"], [], [], []
         for each in operation.get("parameters", ()):
             key = each["name"]
-            name = key + "_" * keyword.iskeyword(key)
+            name = key + ("_" if keyword.iskeyword(key) else "")
             kind = self._type(each["schema"], is_reply=False).removesuffix(" | None")
             if name == "channel":
                 named.append('channel: str = ""')

@@ -98,9 +98,9 @@ def damages(directory: Path, *, seed: int, each: int, below: str = "") -> Iterat
             yield from _of_segment(path, name, rng, each)
             kind = "segment"
         elif path.parent.name == "state":
-            kind = (
-                f"database {path.suffix or path.name.partition('-')[0]}{' (killed)' * bool(below)}"
-            )
+            kind = f"database {path.suffix or path.name.partition('-')[0]}"
+            if below:
+                kind += " (killed)"
         else:
             kind = path.name
         for _ in range(each if size else 0):

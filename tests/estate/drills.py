@@ -32,9 +32,13 @@ class Outcome:
         if self.violation:
             return f"VIOLATION: {self.violation}"
         ending = f"equal after {', '.join(self.advice)}" if self.advice else "equal at once"
-        ending += f", but for {self.excused} rows as agreed" * bool(self.excused)
-        ending += f"; {self.lost} commits without a promise are lost" * bool(self.lost)
-        return ending + "; the direct replica had to be rebuilt" * self.has_reference_failed
+        if self.excused:
+            ending += f", but for {self.excused} rows as agreed"
+        if self.lost:
+            ending += f"; {self.lost} commits without a promise are lost"
+        if self.has_reference_failed:
+            ending += "; the direct replica had to be rebuilt"
+        return ending
 
 
 def perform(drill: Drill, pool: Pool, directory: Path) -> Outcome:

@@ -45,10 +45,10 @@ class Step:
 
     def __str__(self) -> str:
         has_standby = self.kind in {"switchover", "failover", "stop", "errant", "address"}
-        details = [self.way, f"standby {self.standby + 1}" * has_standby, self.loss]
+        details = [self.way, f"standby {self.standby + 1}" if has_standby else "", self.loss]
         details.append(self.afterwards and f"then {self.afterwards}")
         told = f"{self.kind}({', '.join(filter(None, details))})"
-        return told + ", leader killed" * self.kills_leader
+        return told + (", leader killed" if self.kills_leader else "")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +81,10 @@ class Drill:
         )
 
     def __str__(self) -> str:
-        estate = [self.flavor + " not strict" * (not self.is_strict), "semi-sync" * self.semi_sync]
+        estate = [
+            self.flavor + (" not strict" if not self.is_strict else ""),
+            "semi-sync" if self.semi_sync else "",
+        ]
         estate += [f"standbys on the {self.standbys}", self.naming]
         return f"{', '.join(filter(None, estate))}: {'; '.join(map(str, self.steps))}"
 

@@ -61,9 +61,12 @@ class Fault:
 
     def __str__(self) -> str:
         names = ", ".join(("leader", "follower 1", "follower 2")[each] for each in self.nodes)
-        parts = [self.flavor, self.kind + f" ({names})" * bool(names)]
-        parts += ["and from the guards"] * self.cuts_guards
-        parts += [f"back after {self.ends_after} s"] * (self.ends_after is not None)
+        parts = [self.flavor, self.kind + (f" ({names})" if names else "")]
+        if self.cuts_guards:
+            parts += ["and from the guards"]
+        if self.ends_after is not None:
+            parts += [f"back after {self.ends_after} s"]
         guards = "both guards" if self.kills_both_guards else "a guard"
-        parts += [f"{guards} killed at step {self.guard_step}"] * bool(self.guard_step)
+        if self.guard_step:
+            parts += [f"{guards} killed at step {self.guard_step}"]
         return ", ".join(parts)

@@ -32,8 +32,12 @@ class Outcome:
 
     def __str__(self) -> str:
         parts = ["failover" if self.has_failed_over else "no failover"]
-        parts += [f"first write after {self.outage:.2f} s", *["rewound"] * self.was_rewound]
-        parts += [f"killed after '{self.killed_after:.60}'"] * bool(self.killed_after)
+        parts += [
+            f"first write after {self.outage:.2f} s",
+            *(["rewound"] if self.was_rewound else []),
+        ]
+        if self.killed_after:
+            parts += [f"killed after '{self.killed_after:.60}'"]
         return ", ".join(parts)
 
 

@@ -27,7 +27,7 @@ def test_values_come_back_exactly(world: World, modern: Installation) -> None:
 def test_on_every_server_and_in_every_character_set(world: World, name: str) -> None:
     find = {MYSQL_9: servers.modern, MARIADB: servers.mariadb}.get(name)
     trips = Trips(world.server(find() if find else servers.release(name), "server", server_id=1))
-    settings = ["binlog_row_metadata = FULL"] * (name != MYSQL_57)
+    settings = ["binlog_row_metadata = FULL"] if name != MYSQL_57 else []
     if trips.is_mariadb:
         settings += ["mysql56_temporal_format = OFF, GLOBAL log_bin_compress = ON"]
     for setting in ["", *settings]:

@@ -104,7 +104,7 @@ def test_a_replica_keeps_its_place_and_gets_past_a_refusal(
     world: World, flavor: str, by_gtid: bool, size: int
 ) -> None:
     installation = getattr(servers, flavor)()
-    extra = ["max_allowed_packet=128M", *["innodb_log_file_size=200M"] * (flavor == "old")]
+    extra = ["max_allowed_packet=128M", *(["innodb_log_file_size=200M"] if flavor == "old" else [])]
     source = world.server(installation, "source", server_id=1, extra=extra)
     extra += SEMI_SYNC.get(flavor, ())
     replica = world.server(installation, "replica", server_id=2, extra=extra)

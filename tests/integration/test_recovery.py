@@ -254,7 +254,8 @@ def test_a_job_is_left_out(world: World, flavor: str) -> None:
             cursor.execute("INSERT shop.t (a) VALUES (0)")
             old.execute(f"INSERT shop.good VALUES ({number})")
         options = ["--without-from", f"@{second + 2}", "--without-table", "shop.t"]
-        options += ["--without-connection", str(job.thread_id())] * is_mysql
+        if is_mysql:
+            options += ["--without-connection", str(job.thread_id())]
     old.execute("UPDATE shop.t SET a = 1 WHERE id = 1")
     dependent = last_gtid(old, old.gtid_executed())
     wait_for(lambda: node.receiver_status()["current_gtid"] == dependent, what="all of it")

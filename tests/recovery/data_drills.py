@@ -38,7 +38,7 @@ class Outcome:
     seconds: float
 
     def __str__(self) -> str:
-        after = f" after {', '.join(self.followed)}" * bool(self.followed)
+        after = f" after {', '.join(self.followed)}" if self.followed else ""
         if self.violation:
             return f"VIOLATION{after}: {self.violation}"
         return f"{self.endings[-1] if self.endings else 'right'}{after}"
@@ -97,7 +97,8 @@ def _runs(site: Site, operator: Operator, said: list[tuple[str, str]]) -> Iterat
     first = site.backup
     while True:
         ending, words = ending_of(operator.recover())
-        said += [(ending, words)] * (site.backup == first)
+        if site.backup == first:
+            said += [(ending, words)]
         judge(site, operator, ending, words)
         if site.application_errors:
             raise ViolationError(f"the application has failed during: {words}")

@@ -162,7 +162,7 @@ class Incident:
         if self.backup != OF_REPLICA:
             return self.backup
         tool = "mariadb-backup" if self.flavor == "mariadb" else "CLONE"
-        how = tool if self.is_of_files else "dump" + " without GTIDs" * (not self.has_gtids)
+        how = tool if self.is_of_files else "dump" if self.has_gtids else "dump without GTIDs"
         return f"of a {'logging' if self.replica_logs else 'non-logging'} replica by {how}"
 
     def _less_plain(self) -> "Incident":
@@ -249,8 +249,10 @@ class Incident:
         return any(each.rows & mistake.rows for each in later)
 
     def __str__(self) -> str:
-        busy = " under writes" * bool(self.during)
-        options = ["--without"] * self.leaves_out + [f"--{self.end}"] * bool(self.end)
+        busy = " under writes" if self.during else ""
+        options = ["--without"] if self.leaves_out else []
+        if self.end:
+            options.append(f"--{self.end}")
         if self.only:
             options.append(f"--only {self.only}")
         steps = (

@@ -20,8 +20,8 @@ class Operator:
         self.left_out = {incident.mistake} if incident.leaves_out else set()
         self._site = site
         self._draw = random.Random(incident.seed)
-        self._backup = ["--backup", str(site.named)] * incident.names_backup
-        self._options = ["--without", site.gtid(incident.mistake)] * incident.leaves_out
+        self._backup = ["--backup", str(site.named)] if incident.names_backup else []
+        self._options = ["--without", site.gtid(incident.mistake)] if incident.leaves_out else []
         if incident.only:
             self._options += ["--only", f"shop.{incident.only}"]
         if incident.end:

@@ -241,7 +241,7 @@ class Site:
     def _dump(self, donor: Database) -> None:
         incident = self.incident
         says_none = not (incident.has_gtids or donor.is_mariadb)
-        backups.dump(donor.server, self.backup, *["--set-gtid-purged=OFF"] * says_none)
+        backups.dump(donor.server, self.backup, *(["--set-gtid-purged=OFF"] if says_none else []))
         text = self.backup.read_text()
         if donor.is_mariadb and not incident.has_gtids:  # it has no option for that
             self.backup.write_text(re.sub(r"(?m)^.*gtid_slave_pos.*\n", "", text))

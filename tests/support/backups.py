@@ -78,7 +78,12 @@ def dump(source: MySQLServer, file: Path, *options: str, is_plain: bool = False)
     program, position = (
         ("mariadb-dump", "--master-data=2") if is_mariadb else ("mysqldump", "--source-data=2")
     )
-    words = [*["--single-transaction", position] * (not is_plain), *options, "--databases", "shop"]
+    words = [
+        *(["--single-transaction", position] if not is_plain else []),
+        *options,
+        "--databases",
+        "shop",
+    ]
     with file.open("wb") as output:
         command = _client(source, program, *words)
         done = subprocess.run(command, stdout=output, stderr=subprocess.PIPE, timeout=300)

@@ -56,7 +56,7 @@ class Types:
     def any(self) -> Type:
         makers = [self.integer, self.decimal, self.real, self.bits, self.binary, self.members]
         makers += [self.time, self.time, self.string, self.string, self.json, self.shape]
-        return self._chance.choice(makers + [self.of_mariadb] * self._is_mariadb)()
+        return self._chance.choice(makers + ([self.of_mariadb] if self._is_mariadb else []))()
 
     def _pick(self, *values: Any) -> Any:
         return self._chance.choice(values)

@@ -300,7 +300,7 @@ class Drill(Course):
         ]
 
     def _undo(self, *options: str) -> bool:
-        done = self._command(*self._gtids, *options, *["--run-triggers"] * bool(self._copies))
+        done = self._command(*self._gtids, *options, *(["--run-triggers"] if self._copies else []))
         return done.returncode == 0
 
     def _checksums(self, connection: "pymysql.Connection[Any]") -> Checksums:

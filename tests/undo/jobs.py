@@ -28,7 +28,7 @@ class JobDrill(Course):
         super().__init__(stage, seed)
         self._shop = Shop(self._chance, lambda query: run(self._source, query))
         self._job = self._shop.job()
-        ways = ["GTIDs", "time and table", *["connection"] * (not stage.is_mariadb)]
+        ways = ["GTIDs", "time and table", *(["connection"] if not stage.is_mariadb else [])]
         self._way = self._chance.choice(ways)
         self._selection: list[str] = []
         self.case = f"{self._job.name} by {self._way}"
@@ -76,7 +76,7 @@ class JobDrill(Course):
     def _run_job(self) -> None:
         chance, source, table = self._chance, self._stage.source, self._job.table
         transactions, size = chance.choice([(1, 25), (1, 3), (6, 4), (20, 1), (40, 1)])
-        spared = [table] * (self._way == "time and table")
+        spared = [table] if self._way == "time and table" else []
         since = self._moment()
         with source.connect() as job:
             run(job, f"USE {self._schema}")
@@ -106,7 +106,7 @@ class JobDrill(Course):
         return found
 
     def _report(self, *options: str) -> dict[str, Any]:
-        consent = ["--run-triggers"] * self._shop.has_writing_triggers
+        consent = ["--run-triggers"] if self._shop.has_writing_triggers else []
         done = self._command(*self._selection, "--json", "--limit", "1000", *consent, *options)
         report: dict[str, Any] = json.loads(done.stdout)
         self._said = f"undo {' '.join(options)}: {report | {'gtids': len(report['gtids'])}}"

@@ -74,12 +74,13 @@ class Shop:
         self._of_items = chance.choice(["RESTRICT", "CASCADE"])
         self.has_ledger = chance.random() < 0.35
         self._widened: set[str] = set()
-        self.compared = [*_SIZES, *["names"] * self._has_copy]
+        self.compared = [*_SIZES, *(["names"] if self._has_copy else [])]
         """Not the audit trail and the ledger, which also tell of the undo."""
         writers = self._has_copy, self._has_trail, self._has_sum, self.has_ledger
         self.has_writing_triggers = any(writers)
         self.references = [("items", "order_id", "orders")]
-        self.references += [("orders", "customer", "customers")] * bool(self._of_orders)
+        if self._of_orders:
+            self.references += [("orders", "customer", "customers")]
 
     # -- the schema -------------------------------------------------------------------------
 
@@ -105,7 +106,7 @@ class Shop:
         parts = ["id INT NOT NULL", _COLUMNS[name], "note VARCHAR(20)"]
         if clock := self._clocks.get(name):
             digits = self._digits(name)
-            automatic = f" ON UPDATE NOW({digits})" * (clock == "server")
+            automatic = f" ON UPDATE NOW({digits})" if clock == "server" else ""
             parts += [f"updated_at TIMESTAMP({digits}) NULL DEFAULT NOW({digits}){automatic}"]
         if name != "visits":
             parts += [f"PRIMARY KEY ({self._key if name == 'payments' else 'id'})"]
@@ -116,7 +117,7 @@ class Shop:
             if child == name
         ]
         is_partitioned = name == "payments" and bool(self._partitions)
-        partitions = f" PARTITION BY {self._partitions}" * is_partitioned
+        partitions = f" PARTITION BY {self._partitions}" if is_partitioned else ""
         return f"CREATE TABLE {name} ({', '.join(parts)}){partitions}"
 
     def _digits(self, table: str) -> int:
@@ -185,7 +186,7 @@ class Shop:
         return f"INSERT INTO {table} ({', '.join(values(0))}) VALUES {', '.join(rows)}"
 
     def _update(self, table: str, change: str, ids: Sequence[int]) -> str:
-        clock = ", updated_at = NOW()" * (self._clocks.get(table) == "application")
+        clock = ", updated_at = NOW()" if self._clocks.get(table) == "application" else ""
         return f"UPDATE {table} SET {change}{clock} WHERE id IN {_listed(ids)}"
 
     def _delete(self, table: str, ids: Sequence[int]) -> list[str]:
@@ -236,7 +237,11 @@ class Shop:
         """One transaction, perhaps an empty one, which changes none of the `spared` tables."""
         chance, fresh = self._chance, next(self._fresh)
         table = chance.choice(list(_SIZES))
-        reached = {table, *["orders"] * (table == "items"), *["items"] * (table == "orders")}
+        reached = {
+            table,
+            *(["orders"] if table == "items" else []),
+            *(["items"] if table == "orders" else []),
+        }
         ids, parent = self.ids(table), self._parent(table)
         if reached.intersection(spared) or not ids or parent == -1:
             return []
@@ -248,7 +253,8 @@ class Shop:
         if draw < 0.6 and table == "customers":
             return self._register_again(ids, fresh)
         changes = [f"note = 'n{fresh}'", f"amount = amount + {fresh}"]
-        changes += [f"extra = {fresh}"] * (table in self._widened)
+        if table in self._widened:
+            changes += [f"extra = {fresh}"]
         if table == "orders":
             changes += [f"state = 's{fresh}'", "shipped = NOW()"]
         return [self._update(table, chance.choice(changes), row)]

@@ -96,10 +96,13 @@ class Table:
         chance = self._chance
         key = chance.choice(_KEYS) if self._has_key else "KEY (id)"
         parts = [
-            f"{name} {each.sql} NULL" + " INVISIBLE" * (self._can_hide and chance.random() < 0.15)
+            f"{name} {each.sql} NULL"
+            + (" INVISIBLE" if self._can_hide and chance.random() < 0.15 else "")
             for name, each in self._types.items()
         ]
-        parts += ["id INT NOT NULL" + " AUTO_INCREMENT" * key.startswith("PRIMARY KEY (id)")]
+        parts += [
+            "id INT NOT NULL" + (" AUTO_INCREMENT" if key.startswith("PRIMARY KEY (id)") else "")
+        ]
         parts += [f"k {self._key_type} NOT NULL", "note VARCHAR(20) DEFAULT 'right'"]
         parts += ["price INT NOT NULL DEFAULT 1", "visits INT NOT NULL DEFAULT 1"]
         if self._has_stamp:
@@ -121,8 +124,8 @@ class Table:
 
     def checksums(self) -> dict[str, str]:
         """An expression for each column, by its name and type."""
-        plain = ["note", "price", "visits", *["stamp"] * self._has_stamp, *self._times]
-        exact = {name: name for name in plain + ["total", "rest"] * self._has_generated}
+        plain = ["note", "price", "visits", *(["stamp"] if self._has_stamp else []), *self._times]
+        exact = {name: name for name in plain + (["total", "rest"] if self._has_generated else [])}
         exact[f"k {self._key_type}"] = "k"
         for name, each in self._types.items():
             exact[f"{name} {each.sql:.50}"] = each.exact.format(name)

@@ -135,8 +135,10 @@ def test_the_rules_and_the_parser_refuse_the_same(codes, cut):
             refused = True
             break
         refused |= begins and code not in STARTS
-        starts += [at] * begins
-        stops += [at + 1] * ends
+        if begins:
+            starts.append(at)
+        if ends:
+            stops.append(at + 1)
     try:
         got = split_all(
             array,

@@ -267,7 +267,9 @@ def test_the_steady_path_is_the_usual_one(server, crc, marks):
     for number, parts in enumerate(USUAL, 2):
         packets = source.packets(source.write(number, parts))
         pieces += [packets[:90], packets[90:]] if number % 2 else [packets]
-    group = [source.write(n, INSERT, origin=n % 3, tag="t" * (n % 5 == 0)) for n in range(20, 84)]
+    group = [
+        source.write(n, INSERT, origin=n % 3, tag="t" if n % 5 == 0 else "") for n in range(20, 84)
+    ]
     pieces.append(b"".join(source.packets(events) for events in group))
     reader = assert_same(kind, pieces)
     assert (reader.steady_batches, reader.error) == (len(USUAL) + 1, None)

@@ -177,7 +177,7 @@ def test_what_changes_unknown_tables_is_warned_of(statement: str, *, is_untraced
 )
 def test_foreign_keys_change_rows_unseen(changes: dict[str, list[str]], *, is_named: bool) -> None:
     keys = [("delete", Table("s", "parent"), Table("s", "child"))]
-    assert cascading(changes, keys) == ["s.child"] * is_named
+    assert cascading(changes, keys) == (["s.child"] if is_named else [])
 
 
 def test_of_too_many_rows_every_one_counts(monkeypatch: pytest.MonkeyPatch) -> None:

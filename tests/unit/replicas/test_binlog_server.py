@@ -681,7 +681,7 @@ async def test_dumps_refused_at_once(gtid_mode: str, payload: bytes, code: int) 
             assert (await client.error()).code == code
             assert await client.packet() is None
         assert server.dumper.requests == []
-        assert [each.refusal for each in server.take_left()] == ["other"] * (code == 1236)
+        assert [each.refusal for each in server.take_left()] == (["other"] if code == 1236 else [])
 
 
 @pytest.mark.parametrize(

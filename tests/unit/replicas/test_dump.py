@@ -622,7 +622,7 @@ async def test_a_format_description_signals_a_restart_once(
     assert description[:71] + description[75:-4] == stored[:71] + stored[75:-4]
     assert description[71:75] == (stored[71:75] if created else bytes(4))
     assert stored[71:75] != bytes(4)
-    assert later == [second.events[0].data] * (file is first)
+    assert later == ([second.events[0].data] if file is first else [])
 
 
 async def test_a_long_skipped_stretch_does_not_look_dead(

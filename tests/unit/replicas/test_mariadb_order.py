@@ -69,7 +69,10 @@ def logs(draw: st.DrawFn) -> list[Gtid | None]:
     log: list[Gtid | None] = []
     for domain, server, more in draw(st.lists(step, min_size=1, max_size=12)):
         ends[domain, server] = ends.get((domain, server), 0) + more
-        log += [(domain, server, ends[domain, server]), *[ROTATE] * (draw(st.integers(0, 3)) == 0)]
+        log += [
+            (domain, server, ends[domain, server]),
+            *([ROTATE] if draw(st.integers(0, 3)) == 0 else []),
+        ]
     return log
 
 

@@ -56,11 +56,11 @@ async def test_the_log_follows_the_source_once_every_member_understands_it(versi
         await keeper.note()
         found.append(logged())
     is_kept = version == 13
-    assert found == [wanted * is_kept for _, _, wanted in story]
+    assert found == [wanted if is_kept else "" for _, _, wanted in story]
     assert state.choice.number == 1 + 7 * is_kept
 
     restarted = replace(receiver.info, has_semi_sync=True, semi_sync=False)
     await note_start(receiver.records, CONFIG, restarted)
-    assert ("restart" in state.choice.unsafe, logged()) == (is_kept, "unsafe" * is_kept)
+    assert ("restart" in state.choice.unsafe, logged()) == (is_kept, "unsafe" if is_kept else "")
     await note_error(receiver.records)
     assert (state.to_record().version == 13) == is_kept

@@ -176,7 +176,7 @@ async def test_an_incident_is_logged_once_every_member_understands_it(
         for _ in range(2):  # at the second, what follows from the first is stored
             last = monitor.pulses
             await pull.until(lambda last=last: monitor.pulses is not last)
-        assert state.choice.incident == f"{file.name}:{file.position}" * is_told
+        assert state.choice.incident == (f"{file.name}:{file.position}" if is_told else "")
         assert (state.to_record().version == 13) == is_told
         assert ("incident" in [each.code for each in pull.receiver.status().problems]) == is_told
 

@@ -46,7 +46,7 @@ class Member(AdminClient):
         if begin < self.first:
             raise AdminApiError(f"entry {begin} was purged", status=410)
         end = min(begin + 5, through + 1)
-        value = f"{begin}-{end}" + "!" * (begin <= self._other < end)
+        value = f"{begin}-{end}" + ("!" if begin <= self._other < end else "")
         return {"sha256": value, "next_index": end, "problem": None}
 
 

@@ -152,6 +152,6 @@ def test_a_binary_log_is_deleted_only_on_evidence(
         recovery = Recovery(client, server, options, report=print, shown=print)
         with pytest.raises(TargetError) as ended:
             recovery.run()
-    assert server.asked == [RESET] * (outcome == RESET)
+    assert server.asked == ([RESET] if outcome == RESET else [])
     assert outcome == RESET or outcome in ended.value.explain()
     assert bool(recovery.verification.warnings) is (outcome == RESET and bool(discarded))
