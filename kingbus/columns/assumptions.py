@@ -43,7 +43,7 @@ def is_plausible(assumption: Assumption, literal: str) -> bool:
 
 
 def whole_number(literal: str) -> int:
-    """An integer column may have become a DECIMAL."""
+    """The integer part of a literal, since an integer column may have become a DECIMAL."""
     return int(literal.partition(".")[0])
 
 

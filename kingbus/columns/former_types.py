@@ -103,7 +103,10 @@ def with_logged_width(specified: Definition, column: Column) -> Definition:
 
 
 def is_wider_integer(old: Definition, new: Definition) -> bool:
-    """Then only negative values can be lost, if the new type is unsigned."""
+    """Whether both types are integers, and the new one has more bits.
+
+    Then only negative values can be lost, if the new type is unsigned.
+    """
     return 0 < INTEGER_BITS.get(old.type, 0) < INTEGER_BITS.get(new.type, 0)
 
 

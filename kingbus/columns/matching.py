@@ -55,11 +55,13 @@ def map_columns(
     only: Collection[str] = (),
     texts: Collection[str] = (),
 ) -> ColumnMap:
-    """`mapped` is from the start of the course, and `defined` from its end.
+    """Match the columns of a table map with those of today's definition.
 
-    With `only`, columns of other present names count as dropped, and leave no doubt.
-    `texts` are redefined columns that are known not to have been numbers or times.
-    Raises AlteredError, or InexactError for a type that is not supported.
+    `mapped` is from the start of the course, and `defined` from its end.
+
+    With `only`, columns of other present names count as dropped, and leave no doubt. `texts` are
+    redefined columns that are known not to have been numbers or times. Raises AlteredError, or
+    InexactError for a type that is not supported.
     """
     if course.doubts:
         raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
@@ -137,7 +139,7 @@ class _Mapper:
         raise self._refusal(steps[-1], "the log does not show which columns it had before")
 
     def _by_names(self) -> Iterator[tuple[list[Lineage], Order]]:
-        """From the names in the table map or the CREATE TABLE, if they lead to today's."""
+        """Match columns by the names in the table map or CREATE TABLE, if those lead to today's."""
         logged = [each.name for each in self._mapped.columns if each.is_named]
         for names in (logged, [each.name for each in self._course.former or ()]):
             columns = lineages(self._course.steps, names)
@@ -168,7 +170,10 @@ class _Mapper:
                 yield from ((columns, order) for order in self._orders(old))
 
     def _orders(self, old: Sequence[Lineage]) -> list[Order]:
-        """Without dropped columns, any order but the one by kinds needs two that traded types."""
+        """The orders that the former columns may have had, judging by their logged types.
+
+        If several fit and no column was dropped, assume that no two columns traded types.
+        """
         orders = arrangements(old, self._fits, self._matters)
         if len(orders) < 2 or not all(each.new for each in old):
             return orders
@@ -183,7 +188,10 @@ class _Mapper:
         return is_alike and self._fits(column, at)
 
     def _is_width(self, count: int) -> bool:
-        """Whether the logged columns beyond so many can be hidden ones, which serve indexes."""
+        """Whether the table may have had `count` visible columns.
+
+        Any other logged columns must then be hidden ones, which serve indexes.
+        """
         extra, steps = len(self._mapped.columns) - count, self._course.steps
         hidden = len(self._defined) - len(self._places)
         if extra > hidden:
@@ -270,7 +278,10 @@ class _Mapper:
     def _lost_values(
         self, column: Lineage, then: Definition, logged: Column
     ) -> Iterator[tuple[Step, str, str]]:
-        """The changes that keep all values but those whose literals match a pattern."""
+        """The changes that may have altered only some values of a column.
+
+        Each comes with a pattern for the literals of those values, and a reason.
+        """
         known = self._course.known.get(column.old.lower())
         for step, spec in column.specs:
             if then.type == "binary" != spec.type and logged.collation is None and not known:
@@ -316,7 +327,10 @@ class _Mapper:
             )
 
     def _was_likely_utf8(self, then: Definition, now: Definition) -> bool:
-        """Valid UTF-8 does not settle it, since applications also store that in latin1 columns."""
+        """Whether a column that is UTF-8 today probably was so before.
+
+        Valid UTF-8 does not settle it, since applications also store that in latin1 columns.
+        """
         if not now.charset.startswith("utf8"):
             return False
         if then.type in {"char", "varchar"}:

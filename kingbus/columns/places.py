@@ -11,10 +11,10 @@ from typing import Final, TypeAlias
 from kingbus.statements.course import Lineage
 
 MOVED_MAX: Final = 8
-"""The work doubles with each moved column."""
+"""The most moved columns that are tried, since each one doubles the work."""
 
 Order: TypeAlias = tuple[Lineage | None, ...]
-"""None stands for any of the columns that were dropped or do not matter."""
+"""An order of columns. None stands for any that was dropped or does not matter."""
 _State: TypeAlias = tuple[int, frozenset[Lineage], int]
 """The number of fixed columns placed, and the moved and dropped ones that are left."""
 

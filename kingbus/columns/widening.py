@@ -19,7 +19,7 @@ _NUMBER: Final = re.compile(r"'?(-?\d+(?:\.\d+)?)'?")
 
 
 def widener(then: Definition, now: Definition) -> Callable[[str], str] | None:
-    """What respells a literal other than NULL; None if both types spell alike."""
+    """A function that rewrites a literal other than NULL for the new type; None if not needed."""
     if now.type == "decimal" and now.scale and then.scale != now.scale:
         return partial(_with_digits, now.scale)
     if now.type in _CLOCKS and (then.type, then.precision) != (now.type, now.precision):

@@ -25,7 +25,7 @@ _Parts = tuple[tuple[int, int | None], ...]
 
 @dataclass(slots=True)
 class Room:
-    """What may still be remembered, of all tables together."""
+    """How many more rows and bytes may be remembered, for all tables together."""
 
     rows: int
     bytes: int = 32 << 20
@@ -50,9 +50,9 @@ class _Generation:
     form: Form
     hashes: set[int] = field(default_factory=set)
     events: list[tuple[bytes, Sequence[int]]] | None = field(default_factory=list)
-    """With the places of these rows in them; None if there was no room."""
+    """The events, each with the places of these rows in it; None if there was no room."""
     changes: list[ColumnChange] | None = None
-    """Since then; None if the table was not altered."""
+    """The column changes since these rows were logged; None if the table was not altered."""
     is_converted: bool = False
     """Whether CONVERT TO may have widened all of its text columns since."""
     views: dict[Form, dict[_Parts, set[int]]] = field(default_factory=dict)
@@ -70,7 +70,7 @@ class ChangedRows:
         return bool(self._generations)
 
     def alter(self, alteration: Alteration) -> None:
-        """Even an index may add a hidden column."""
+        """Note an ALTER TABLE. Each one counts, since even an index may add a hidden column."""
         for each in self._generations:
             each.changes = [*(each.changes or ()), *alteration.columns]
             each.is_converted |= alteration.converts
@@ -111,7 +111,10 @@ class ChangedRows:
         return found
 
     def _view(self, old: _Generation, event: Event) -> dict[_Parts, set[int]]:
-        """Empty if the rows cannot be recognized in such an event."""
+        """Hash the old rows by the columns that they share with this event.
+
+        Empty if the rows cannot be recognized in such an event.
+        """
         if old.changes is None or old.events is None:
             return {}
         orders = _orders(len(old.table.types), old.changes)
@@ -128,12 +131,12 @@ class ChangedRows:
 
 
 def _hash(row: Values, parts: _Parts) -> int:
-    """CHAR and BINARY are logged without their padding."""
+    """Hash these parts of a row without padding, since CHAR and BINARY are logged without it."""
     return hash(tuple((value := row[at]) and value[:size].rstrip(b" \0") for at, size in parts))
 
 
 def _orders(width: int, changes: Sequence[ColumnChange]) -> set[_Order]:
-    """All that these changes can lead to; none if there are too many."""
+    """All column orders that these changes can lead to; none if there are too many."""
     orders = {tuple(range(width))}
     for change in changes:
         following = set(orders) if change.is_conditional else set()

@@ -88,10 +88,12 @@ class _Trace:
 
 
 class Tracer:
-    """Call `begin` for each transaction, and then `take` for its events.
+    """Traces the effects of left-out transactions through later ones.
 
-    Transactions that concern none of `tables` may be passed over, unless they are left out.
-    With `only`, later changes of other tables are not applied, and so depend on nothing.
+    Call `begin` for each transaction, and then `take` for its events.
+
+    Transactions that concern none of `tables` may be passed over, unless they are left out. With
+    `only`, later changes of other tables are not applied, and so depend on nothing.
     """
 
     def __init__(self, only: TablePatterns | None = None) -> None:
@@ -109,7 +111,7 @@ class Tracer:
 
     @property
     def tables(self) -> list[Table]:
-        """Those that differ from the source's; the list only grows."""
+        """The tables that differ from the source's; the list only grows."""
         return list(self._traces)
 
     def begin(self, *, left_out: str = "") -> Dependency:
@@ -137,7 +139,7 @@ class Tracer:
             self.take_unreadable()
 
     def take_unreadable(self) -> None:
-        """The transaction may do anything."""
+        """Note an event that cannot be read, and assume that it may have done anything."""
         if self._left_out:
             self._trace_of(ANY).is_reshaped = True
         for name, trace in self._traces.items():
@@ -377,7 +379,10 @@ def _judge_statement(trace: _Trace, found: Statement) -> Dependence:
 
 
 def _judge_write(trace: _Trace, kind: str) -> Dependence:
-    """The server runs a statement again, so it does not carry any rows of the source."""
+    """How a change that is logged as a statement depends on what is left out.
+
+    The server runs a statement again, so it does not carry any rows of the source.
+    """
     if trace.is_reshaped or kind == DDL:
         return Dependence.DEPENDENT
     return Dependence.DOUBTFUL if kind != INSERT or trace.is_emptied else Dependence.NONE

@@ -52,7 +52,7 @@ class Later:
 
 @dataclass(slots=True, kw_only=True)
 class Dependents:
-    """All of them, by their `Dependence`; and the first ones of each in the order of the log."""
+    """All dependent transactions by their `Dependence`, and the first of each kind in log order."""
 
     dependent: GtidSet = field(default_factory=GtidSet)
     doubtful: GtidSet = field(default_factory=GtidSet)
@@ -68,7 +68,10 @@ async def find_dependents(
     listed_max: int,
     only: TablePatterns | None = None,
 ) -> Dependents:
-    """Those up to the end. Raises PurgedWhileReadingError, InstallingError and StoreError."""
+    """Find the transactions up to `end` that depend on those left out.
+
+    Those up to the end. Raises PurgedWhileReadingError, InstallingError and StoreError.
+    """
     reader = _Reader(left_out, end.executed, listed_max, Tracer(only))
     await read_from(log, left_out, end, reader.needs, reader.take)
     reader.finish()
@@ -194,7 +197,7 @@ class _Reader:
         self._last = transaction(len(starts))
 
     def _parts(self, batch: ServedBatch, count: int, starts: list[int], *, after: int) -> list[int]:
-        """Those that may matter."""
+        """The parts of a batch that may concern the tracer."""
         wanted = self._wanted()
         if wanted is None:
             return list(range(after + 1, len(starts) + 1))

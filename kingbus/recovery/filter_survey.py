@@ -34,7 +34,7 @@ from kingbus.statements.query_events import Query
 from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table, statement_of
 
 REFUSED_MAX: Final = LEFT_OUT_MAX + 1
-"""So many cannot be left out, so the recovery is impossible whatever follows."""
+"""The survey stops at this many refusals, since a recovery cannot leave out so many."""
 DEFINITIONS_MAX: Final = 1000
 _NAMES_MAX: Final = 100_000
 _HISTORY_MAX: Final = 20_000
@@ -43,7 +43,10 @@ _NAMED: Final = frozenset({"TABLE", "SEQUENCE", "DATABASE"})
 
 @dataclass(slots=True, kw_only=True)
 class Survey:
-    """Transactions are named by their GTIDs, in the order of the log."""
+    """What a table filter would do in a recovery.
+
+    Transactions are named by their GTIDs, in the order of the log.
+    """
 
     unseen: set[str]
     """The patterns whose tables no CREATE, ALTER or RENAME names."""
@@ -61,7 +64,7 @@ class Survey:
     later_names: dict[str, str] = field(default_factory=dict)
     """Today's names of tables that were renamed after the end, if either name is listed."""
     names_doubt: str = ""
-    """Why those two may be incomplete."""
+    """Why `names_at_end` and `later_names` may be incomplete."""
     new_schemas: set[str] = field(default_factory=set)
     """The schemas that are created on the way, in lower case."""
 
@@ -91,7 +94,7 @@ async def survey_filter(
 
 
 class _Reader:
-    """Only computes, so it runs in a thread."""
+    """Fills a `Survey` from batches. It only computes, so it runs in a thread."""
 
     def __init__(self, patterns: TablePatterns, gtids: GtidSet) -> None:
         self.found = Survey(unseen=set(patterns.unmatched(())))
@@ -208,7 +211,11 @@ class _Reader:
                 self.found.unseen.intersection_update(patterns.unmatched(own))
 
     def _note_program(self, what: str, gtid: str, statement: Statement) -> None:
-        """Forget one that comes and goes on the way, like a trigger of an online schema change."""
+        """Note a change of a view or stored program.
+
+        One that is both created and dropped on the way, like a trigger of an online schema change,
+        is forgotten.
+        """
         definitions = self.found.definitions
         is_new = statement.verb == "CREATE" and not statement.options and what not in definitions
         if is_new and len(self._new_programs) < _NAMES_MAX:

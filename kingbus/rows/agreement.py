@@ -57,7 +57,10 @@ _ESCAPED: Final = {"''": "'", "\\\\": "\\", "\\0": "\0", "\\n": "\n", "\\r": "\r
 
 
 def check_agreement(table: MappedTable, defined: Sequence[Definition]) -> None:
-    """Raises AlteredError, or InexactError for a column whose type is not supported."""
+    """Check that a table map matches today's definition.
+
+    Raises AlteredError, or InexactError for a column whose type is not supported.
+    """
     name = f"{table.schema}.{table.name}"
     visible = [each for each in defined if not each.is_hidden]
     if not visible:
@@ -113,7 +116,7 @@ def _has_same_size(column: Column, now: Definition) -> bool:
 
 
 def members_of(column: Definition) -> list[str]:
-    """Those of an ENUM or a SET."""
+    """The members of an ENUM or a SET."""
     found = _MEMBER.findall(column.declared)
     return [_ESCAPE.sub(lambda escape: _ESCAPED[escape[0]], each) for each in found]
 

@@ -79,9 +79,9 @@ class ExactTable:
         return self._mapping.added[name]
 
     def decode_all(self, events: Sequence[BytesLike]) -> list[Rows]:
-        """Events without their checksums; small ones are several times faster together.
+        """Decode row events without their checksums.
 
-        Raises MalformedEventError or InexactError.
+        Small ones are several times faster together. Raises MalformedEventError or InexactError.
         """
         alike: dict[object, list[tuple[int, RowsEvent]]] = {}
         found: dict[int, Rows] = {}
@@ -108,7 +108,7 @@ class ExactTable:
         return [found[number] for number in range(len(events))]
 
     def _decode(self, rows: RowsEvent, ends: list[int]) -> Rows:
-        """Appends the end of each row to `ends`."""
+        """Decode an event's rows, and append the end offset of each to `ends`."""
         try:
             count, sides, partial = self._cut(rows, ends)
         except IndexError:

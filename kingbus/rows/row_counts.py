@@ -116,7 +116,7 @@ class TableRows:
         return found
 
     def _hashes(self, body: "_Body") -> list[list[int]]:
-        """For each image of a row, those of all rows. Servers differ in the unused NULL bits."""
+        """Hash the rows, in one list per image. Unused NULL bits are ignored, as servers differ."""
         event, at = body.event, body.at
         found: list[list[int]] = [[] for _ in body.images]
         widths = [int.from_bytes(image, "little").bit_count() for image in body.images]

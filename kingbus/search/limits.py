@@ -69,7 +69,7 @@ def not_logged(criteria: Criteria) -> str:
 
 
 def no_connection(count: int) -> str:
-    """For so many transactions that may meet all other conditions; "" for none."""
+    """Warn of `count` possible matches whose connection is not logged; "" for none."""
     if not count:
         return ""
     return (

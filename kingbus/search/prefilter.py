@@ -81,7 +81,7 @@ class Relevant:
         return np.unique(np.concatenate(parts))
 
     def statements(self, batch: ServedBatch, count: int) -> Numbers:
-        """Likewise only the statements, except those inside compressed transactions."""
+        """Like `packets`, but only statements, and not those inside compressed transactions."""
         types = types_of(batch, count)
         compressed = np.flatnonzero(types == EventType.QUERY_COMPRESSED)
         return np.union1d(compressed, self._statements(batch, types))

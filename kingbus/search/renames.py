@@ -26,7 +26,7 @@ from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import DDL, Statement, Table, statement_of
 
 STATEMENTS_MAX: Final = 50_000
-"""The newest so many are kept in each pass."""
+"""Each pass keeps at most this many statements, the newest ones."""
 
 RENAMING: Final = (b"rename",)
 NAMING: Final = (*RENAMING, b"create", b"drop")
@@ -52,7 +52,7 @@ class Renames:
         self._has_match = False
         self._files: set[int] = set()
         self.criteria = criteria
-        """With all names, once the passes are over."""
+        """The search's criteria. Once the passes are over, they have all names of its tables."""
         self.unread = ""
         """Why a part of the log could not be read."""
 
@@ -61,7 +61,7 @@ class Renames:
         return ordinal in self._files or self.criteria != self._criteria or bool(self.unread)
 
     def criteria_at(self, ordinal: int, position: int) -> Criteria:
-        """With the names that apply to the transaction that begins there."""
+        """The criteria with the table names that applied at this file and position."""
         return self._by_point[bisect_left(self._places, (ordinal, position))]
 
     async def step(self) -> bool:

@@ -238,7 +238,7 @@ def events_in(
 
 
 def _gtids_of(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str]:
-    """Those of the batch's transactions with these rising numbers; "" for an anonymous one."""
+    """The GTIDs of the batch's transactions with these rising numbers; "" if anonymous."""
     at = before = 0
     for run in batch.meta.gtid_runs:
         first, end = run.first - before, before + run.last - run.first + 1

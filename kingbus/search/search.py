@@ -69,7 +69,7 @@ class Search:
         return found  # noqa: RET504 - `reading` may end the block early, and then raises
 
     async def _begin(self) -> Steps | None:
-        """None while the tables' other names are still looked for."""
+        """Set up the walk through the log; None while the tables' other names are looked for."""
         files, first = self._range = self._range or await self._choose_files()
         if self._follows and files:
             start = files[0].ordinal

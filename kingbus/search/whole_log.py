@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 RETRY_FOR_SECONDS: Final = 20.0
 RETRY_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 300.0
-"""A mount can hang for ever, but the first reading of a large catalogue takes minutes too."""
+"""The timeout of a request to the archive's store.
+
+A mount can hang for ever, but the first reading of a large catalogue takes minutes too.
+"""
 THREADS: Final = 2
 """Decompressing a chunk keeps a processor busy."""
 

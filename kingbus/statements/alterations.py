@@ -41,7 +41,7 @@ _HARMLESS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class ColumnChange:
-    """`old` is empty for an added column, and `new` for a dropped one."""
+    """The change of one column. `old` is empty for an added column, and `new` for a dropped one."""
 
     old: str
     new: str
@@ -52,7 +52,10 @@ class ColumnChange:
 
 @dataclass(slots=True, kw_only=True)
 class Alteration:
-    """A CREATE TABLE adds all of its columns, unless it has a `model` or a query."""
+    """The effects of one DDL statement on its table.
+
+    A CREATE TABLE adds all of its columns, unless it has a `model` or a query.
+    """
 
     doubt: str = ""
     """Why rows may not have come through unchanged. New types are judged by `kingbus.columns`."""
@@ -66,7 +69,7 @@ class Alteration:
     reorganizes: bool = False
     """It gives partitions other lists, which drops the rows that fit none."""
     charset: str = ""
-    """The table's new default."""
+    """The table's new default character set."""
     converts: bool = False
     """CONVERT TO. It leaves a doubt unless it names utf8mb4, which may only widen columns."""
     is_in_place: bool = False
@@ -81,7 +84,7 @@ class Alteration:
 
 
 def alteration_of(statement: Statement) -> Alteration:
-    """Read a statement that has its text."""
+    """Work out what a statement does to its table. The statement must include its text."""
     verb = statement.verb
     if statement.is_unreadable:
         return Alteration(doubt=UNREADABLE)

@@ -42,11 +42,11 @@ class ColumnSpec:
     type: str
     sizes: list[int] = field(default_factory=list)
     members: list[str | None] = field(default_factory=list)
-    """Of an ENUM or a SET; None for one that is not written as a string."""
+    """The members of an ENUM or a SET; None for one that is not written as a string."""
     is_unsigned: bool = False
     is_nullable: bool | None = None
     charset: str = ""
-    """Empty for the table's."""
+    """Empty if the column uses the table's default."""
     default: str | None = ""
     """A constant in SQL; empty without a default, and None if the text does not tell its value."""
     is_stamped: bool = False
@@ -55,7 +55,7 @@ class ColumnSpec:
     is_numbered: bool = False
     """AUTO_INCREMENT."""
     constraints: set[str] = field(default_factory=set)
-    """Of PRIMARY, UNIQUE, CHECK and REFERENCES."""
+    """Which of PRIMARY, UNIQUE, CHECK and REFERENCES the definition has."""
     after: str | None = None
     """The column that it is put after; empty for FIRST."""
 

@@ -12,7 +12,7 @@ from kingbus.texts import plain
 
 @dataclass(frozen=True)
 class Step:
-    """A statement in a history. `point` is the one before it."""
+    """A statement in a history. `point` is the number of statements before it."""
 
     point: int
     label: str
@@ -26,7 +26,7 @@ class Step:
         return alteration_of(self.statement)
 
     def doubt(self, reason: str) -> str:
-        """The text to follow the table's name."""
+        """Say that this step has altered a table, in words that follow the table's name."""
         how = "may have been" if self.statement.is_unreadable else "was"
         return f"{how} altered since, by {self} ({reason})"
 
@@ -119,7 +119,7 @@ def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Course:
-    """`table` is its name at the end, and None if it was dropped."""
+    """What became of a table. `table` is its name at the end, or None if it was dropped."""
 
     table: Table | None
     names: tuple[Table, ...] = ()
@@ -129,9 +129,9 @@ class Course:
     """The tables that were created under a name that it had left, with their names at the end."""
     steps: tuple[Step, ...] = ()
     doubts: tuple[str, ...] = ()
-    """Each is a text to follow the table's name."""
+    """Why its rows may not have come through unchanged, in words that follow its name."""
     assumed: tuple[str, ...] = ()
-    """Warnings."""
+    """What had to be assumed, as warnings for the user."""
     needs_earlier: bool = False
     """Whether statements from before the history's start might settle something."""
     former: tuple[ColumnSpec, ...] | None = None

@@ -29,7 +29,7 @@ class _Life:
     """One stored table, from its creation until it is dropped."""
 
     names: list[tuple[int, Table | None]] = field(default_factory=list)
-    """Each from that point on."""
+    """Its names, each with the point from which it applies."""
     steps: list[Step] = field(default_factory=list)
     created: Step | None = None
     presumed: Step | None = None
@@ -50,7 +50,10 @@ class _Life:
 
 
 def is_shadow_name(shadow: Table, table: Table) -> bool:
-    """Whether pt-online-schema-change, gh-ost, Spirit or LHM names its copy of a table so."""
+    """Whether `shadow` has a name that an online schema change gives its copy of `table`.
+
+    It knows pt-online-schema-change, gh-ost, Spirit and LHM.
+    """
     forms = [f"_{table.name}_gho", f"lhmn_{table.name}"]
     forms += [f"{'_' * count}{table.name}_new" for count in range(1, 11)]
     return shadow.schema == table.schema and any(
@@ -59,7 +62,7 @@ def is_shadow_name(shadow: Table, table: Table) -> bool:
 
 
 class TableHistory:
-    """Takes all DDL of a stretch of the log, in order."""
+    """The history of all tables in a stretch of the log. It must be given all DDL, in order."""
 
     def __init__(self, *, ignores_case: bool = False) -> None:
         self.now = 0
@@ -74,7 +77,10 @@ class TableHistory:
     # -- statements -------------------------------------------------------------------------
 
     def add(self, statement: Statement, label: str = "") -> None:
-        """`label` names the statement in messages, such as by its GTID."""
+        """Record the next statement.
+
+        `label` names the statement in messages, such as by its GTID.
+        """
         step = Step(self.now, label, statement)
         self.now += 1
         if statement.is_unfinished:
@@ -184,7 +190,10 @@ class TableHistory:
     # -- questions --------------------------------------------------------------------------
 
     def _asked(self, table: Table, point: int) -> _Life | None:
-        """Like `_holder`, but a question must not make a table exist for later statements."""
+        """Look up the table with this name at `point`.
+
+        Unlike `_holder`, this does not make an unknown table exist for later statements.
+        """
         table = self._key(table)
         is_known = table in self._holders
         life = self._holder(table, point)
@@ -202,11 +211,11 @@ class TableHistory:
         return life.name_at(point) if life else None
 
     def names(self, table: Table) -> set[Table]:
-        """All names of the tables that ever had this name, but those of copies."""
+        """All names of the tables that ever had this name, except those of shadow copies."""
         return {name for name, _, _ in self.spans(table)} | {self._key(table)}
 
     def spans(self, table: Table) -> list[tuple[Table, int, int | None]]:
-        """The same, each with its first point and the point at which it no longer applied."""
+        """The `names` of a table, each with the points at which it began and ceased to apply."""
         lives = [life for _, life in self._holders.get(self._key(table), ()) if life]
         found: list[tuple[Table, int, int | None]] = []
         for life in lives:
@@ -319,7 +328,7 @@ class TableHistory:
         return specs_after(seen, is_whole=is_whole), is_whole
 
     def _may_be_copy(self, rival: _Life, life: _Life, point: int) -> bool:
-        """Whether it was made like the table, or after it with most of its columns."""
+        """Whether `rival` was created LIKE the table, or later and with most of its columns."""
         if rival.model is life or (life.predecessor and life.predecessor[1] is rival):
             return True
         if not rival.created or (life.created and life.created.point > rival.created.point):
@@ -328,7 +337,10 @@ class TableHistory:
         return not (own and other) or 2 * len(own & other) > len(own)
 
     def _is_created_alike(self, life: _Life, copy: _Life, created: Step) -> bool:
-        """For a copy whose columns were spelled out. Their types are judged by the table maps."""
+        """Whether a copy whose CREATE TABLE lists its columns began with those of the table.
+
+        Their types are judged later, by the table maps.
+        """
         own, is_whole = self._specs(life, created.point)
         copied = {it.name.lower(): it for it in self._specs(copy, created.point + 1)[0]}
         if not all(_reads_alike(each, copied.get(each.name.lower())) for each in own):
@@ -368,7 +380,10 @@ def _reads_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
 
 
 def _unclear_columns(steps: list[Step]) -> Iterator[str]:
-    """Those of a copy with these steps. Tools copy by name, and know only renames by CHANGE."""
+    """The columns of a shadow copy for which its DDL does not show what was copied into them.
+
+    Tools copy columns by name, and follow a rename only if it is written as CHANGE.
+    """
     columns = lineages(steps)
     left = {each.old.lower() for each in columns if each.old}
     for step in steps:

@@ -39,7 +39,7 @@ _PROGRAM_OPTIONS: Final = frozenset(
 )
 _DATABASE_OPTIONS: Final = frozenset({"DEFAULT", "CHARACTER", "CHAR", "COLLATE", "READ"})
 _UNRESERVED_OPTIONS: Final = frozenset({"CHARSET", "COMMENT", "ENCRYPTION"})
-"""Of a database. They can also be its name, but then an option follows and not a value."""
+"""Options of a database. They can also be its name; then an option follows, not a value."""
 _INDEXES: Final = frozenset({"INDEX", "KEY", "UNIQUE", "FULLTEXT", "SPATIAL"})
 _AFTER_TABLES: Final = frozenset({"SET", "WHERE", "ORDER", "LIMIT"})
 _AFTER_SOURCES: Final = _AFTER_TABLES | {"GROUP", "HAVING", "SELECT", "UPDATE"}

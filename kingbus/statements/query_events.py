@@ -63,7 +63,7 @@ class Query:
 
     @classmethod
     def decode(cls, event: BytesLike) -> "Query":
-        """Raises MalformedEventError."""
+        """Split an event into its parts. Raises MalformedEventError."""
         if len(event) <= QUERY_POST_HEADER:
             raise MalformedEventError(TRUNCATED)
         is_load = event[EVENT_TYPE_AT] == EventType.EXECUTE_LOAD_QUERY
@@ -106,18 +106,18 @@ class Query:
 
     @property
     def time_zone(self) -> bytes:
-        """The session's; empty unless the statement has used it."""
+        """The session's time zone; empty unless the statement has used it."""
         at = status_places(self.status).get(_TIME_ZONE)
         return b"" if at is None else self.status[at + 1 : at + 1 + self.status[at]]
 
     @property
     def microseconds(self) -> int:
-        """Those of NOW(); 0 unless the statement has used them."""
+        """The microseconds of NOW(); 0 unless the statement has used them."""
         return self._number(_MICROSECONDS, 3) or self._number(_MICROSECONDS_MARIADB, 3)
 
     @property
     def opened_databases(self) -> tuple[str, ...]:
-        """For a change: those of all tables that it used, also by triggers, views and functions.
+        """The databases that a change has used, also through triggers, views and functions.
 
         Empty if unknown: MariaDB has no such list, and MySQL gives up at a foreign key's parent.
         """

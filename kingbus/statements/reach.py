@@ -41,7 +41,7 @@ class Reach:
 
 
 def reach_of(statement: Statement) -> Reach:
-    """Empty for a statement that computes no rows."""
+    """What a statement reads and calls; empty if it computes no rows."""
     reach = Reach(is_unknown=statement.has_unknown_tables)
     is_creation = (statement.verb, statement.object) == ("CREATE", "TABLE")
     if not reach.is_unknown and (is_creation or statement.effect is Effect.WRITES):

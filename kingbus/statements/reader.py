@@ -109,7 +109,9 @@ def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
 
 
 def _may_have_space(word: bytes, charset: int) -> bool:
-    """Some character sets have a space above ASCII, which would hide a keyword or change a name.
+    """Whether a word may contain a space that is not ASCII.
+
+    Some character sets have a space above ASCII, which would hide a keyword or change a name.
 
     A byte that could not be decoded may have been one too.
     """
@@ -118,7 +120,7 @@ def _may_have_space(word: bytes, charset: int) -> bool:
 
 
 def tokens_of(text: bytes, dialect: Dialect) -> Iterator[Token]:
-    """Raises RefusedStatementError."""
+    """Split a statement into tokens. Raises RefusedStatementError."""
     original = text
     if wide := _WIDE_CHARACTERS.get(charsets.codec_of(dialect.charset)):
         text = wide.sub(lambda found: b"\x80" * len(found[0]), text)

@@ -6,7 +6,7 @@ from kingbus.statements.reader import Name
 from kingbus.statements.statement import ALL_TABLES, Statement
 
 PROGRAMS_MAX: Final = 100_000
-"""With more, every name counts as having a trigger."""
+"""The most views and triggers to remember. With more, every table counts as having a trigger."""
 WORDS: Final = (b"trigger", b"view", b"rename", b"drop")
 """Each statement that matters has one of these. Only the first two create something."""
 

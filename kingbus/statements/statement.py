@@ -125,7 +125,10 @@ class Statement:
 
 
 def is_begin(event: bytes) -> bool:
-    """For one of `QUERIES`. Parsing it would take longer than all else in a small transaction."""
+    """Whether an event of `QUERIES` is a BEGIN.
+
+    Parsing it would take longer than all else in a small transaction.
+    """
     return (
         event.endswith(b"\0BEGIN")
         and event[4] == EventType.QUERY

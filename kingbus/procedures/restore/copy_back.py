@@ -94,7 +94,9 @@ def cautions(
     unapplied: Collection[str],
     renamed: Mapping[Table, Table],
 ) -> Iterator[str]:
-    """`unapplied` are the definitions whose changes were left out, such as `trigger shop.stamp`.
+    """Warn of what the source would lose or get wrong if the tables were copied back.
+
+    `unapplied` are the definitions whose changes were left out, such as `trigger shop.stamp`.
 
     `renamed` are the source's later renames that the commands do not follow.
     """

@@ -11,9 +11,9 @@ from kingbus.rows.exact_rows import ABSENT
 
 _HASHED: Final = "/*hashed*/"
 _STRING_BYTES_MAX: Final = 4000
-"""More than an index holds, so the values of foreign keys stay as they are."""
+"""Longer strings are hashed. No index holds so much, so the values of foreign keys never are."""
 _JSON_CHARACTERS_MAX: Final = 500_000
-"""A few of these fit into the smallest usual packet."""
+"""Longer JSON is not compared. A few values of this size fit into the smallest usual packet."""
 
 
 def shortened(literal: str) -> str:
@@ -47,7 +47,7 @@ def fingerprint(column: ExactColumn, value: str) -> str:
 
 
 def is_like(column: ExactColumn, literal: str) -> str:
-    """A condition."""
+    """The SQL condition that a column has this value, or what a dump makes of it."""
     name = column.quoted
     same = f"{fingerprint(column, name)} <=> {fingerprint(column, literal)}"
     if column.type == "float":

@@ -24,9 +24,9 @@ from kingbus.statements.statement import Statement, Table
 
 TABLES_MAX: Final = 50
 ROWS_MAX: Final = 200
-"""Of each table, on each side of the set."""
+"""The most rows sampled from each table, on each side of the GTID set."""
 KEYLESS_ROWS_MAX: Final = 10
-"""The same without a unique key, where each takes a scan of the table."""
+"""The limit for a table without a unique key, where each row takes a scan."""
 _STATES_MAX: Final = 8
 _UNPACKED_BYTES_MAX: Final = 8 << 20
 """Compressed transactions may be much larger than what is read of them."""

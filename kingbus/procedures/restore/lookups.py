@@ -23,7 +23,7 @@ _QUERY_CHARACTERS: Final = 500_000
 
 
 class Lookup:
-    """For one table. The methods block, and raise TargetError."""
+    """Looks up rows in one table. The methods block, and raise TargetError."""
 
     def __init__(self, target: Target, shape: Shape) -> None:
         self._target = target

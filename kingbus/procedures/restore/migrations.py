@@ -33,7 +33,9 @@ class Migrations:
     doubts: Sequence[tuple[str, str]] = ()
     """A GTID and a text for each column that is narrowed or converted after the mistake."""
     nulls: Sequence[tuple[str, str]] = ()
-    """The same for each that is made NOT NULL, and has a NULL without the mistake."""
+    """A GTID and a text for each column that is made NOT NULL, but has a NULL without the
+    mistake.
+    """
 
 
 def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
@@ -49,7 +51,10 @@ def read_migrations(
     left_out: GtidSet,
     wanted: Callable[[Table], bool],
 ) -> Migrations:
-    """For a server at the start of the plan. Raises KingbusError."""
+    """Find the DDL that the plan applies to the tables of left-out transactions.
+
+    The server must be at the start of the plan. Raises KingbusError.
+    """
     names = {name.casefold() for some in plan.get("left_out_tables", {}).values() for name in some}
     if not names:
         return Migrations()

@@ -29,7 +29,7 @@ from kingbus.statements.statement import DELETE, UPDATE, Statement, Table
 from kingbus.texts import plain
 
 _RUNS_MAX: Final = 100
-"""So many fit into one search."""
+"""The most GTID ranges that fit into one search."""
 
 
 def first_of(history: History, gtids: GtidSet) -> list[Found]:
@@ -41,23 +41,23 @@ def first_of(history: History, gtids: GtidSet) -> list[Found]:
 
 
 class MistakeCheck:
-    """For the `wanted` tables of a server at its end. The methods yield warnings.
+    """Checks that the `wanted` tables of a recovered server do not contain the mistake.
 
-    They raise KingbusError and sqlite3.Error.
+    The methods yield warnings, and raise KingbusError and sqlite3.Error.
     """
 
     def __init__(
         self, history: History, target: Target, wanted: Callable[[Table], bool], *, has_backup: bool
     ) -> None:
         self.rows: Counter[Table] = Counter()
-        """How many were looked up."""
+        """The number of rows looked up in each table."""
         self._history = history
         self._target = target
         self._wanted = wanted
         self._has_backup = has_backup
 
     def of_following(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
-        """For the transaction after the end, which only a backup can have brought."""
+        """Warn if the server has the transaction after the end, which its backup may have had."""
         found = first_of(self._history, gtid) if self._has_backup else []
         tables = _Tables(
             self._target, found, Timeline(), lambda table: compares_rows and self._wanted(table)
@@ -71,7 +71,10 @@ class MistakeCheck:
     def of_left_out(
         self, gtids: GtidSet, applied: GtidSet, earlier: Sequence[LoggedDdl]
     ) -> Iterator[str]:
-        """`applied` are all other transactions up to the end; `earlier` is from `Migrations`."""
+        """Warn where the server's data still shows the transactions that were left out.
+
+        `applied` are all other transactions up to the end; `earlier` is from `Migrations`.
+        """
         history, target, summary = self._history, self._target, Summary()
         found = history.select(Selection(gtids=gtids), summary, GtidSet())
         timeline = read_timeline(
@@ -141,7 +144,10 @@ class MistakeCheck:
                 )
 
     def _of_rows(self, touched: TouchedRows, shape: Shape, related: set[Table]) -> Iterator[str]:
-        """Yields the first difference. Only foreign keys between `related` tables are checked."""
+        """Look up a table's touched rows, and yield the first difference.
+
+        Only foreign keys between `related` tables are checked.
+        """
         lookup = Lookup(self._target, shape)
         keys = [
             key for key in (*shape.parents, *shape.children) if {key.child, key.parent} <= related
@@ -171,7 +177,7 @@ class MistakeCheck:
                     return
 
     def _of_splits(self, shape: Shape, timeline: Timeline, course: Course) -> Iterator[str]:
-        """A migration that moved a column to a new table has missed the deleted rows."""
+        """Warn if a migration may have moved a column to a new table without the deleted rows."""
         for column, point in _drops(course).items():
             if created := [str(each) for each in _created(timeline, point) if self._wanted(each)]:
                 yield (
@@ -182,7 +188,9 @@ class MistakeCheck:
     def _of_backfills(
         self, shape: Shape, deleted: int, course: Course, decoder: ExactTable, *, is_updated: bool
     ) -> Iterator[str]:
-        """A migration that filled a new column at the source has missed the `deleted` rows."""
+        """Warn if a migration filled a new column at the source, and so missed the `deleted`
+        rows.
+        """
         columns, drops = lineages(course.steps), _drops(course).values()
         added = {it.new.lower(): it.specs[0][0].point for it in columns if not it.old}
         for place in sorted(decoder.added):
@@ -255,7 +263,10 @@ class _Tables:
     def decoder_of(
         self, gtid: str, logged: Table, table_map: bytes
     ) -> tuple[Shape, ExactTable] | None:
-        """None for a table that is not to be compared. Raises InexactError."""
+        """The server's table for a logged one, and a decoder for its rows.
+
+        None for a table that is not to be compared. Raises InexactError.
+        """
         point = self._points[gtid]
         table = self._timeline.present(logged, point)
         if table is None or not self._wanted(table):

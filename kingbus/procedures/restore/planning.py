@@ -56,7 +56,7 @@ class Planner:
         self._target = target
         self._options = options
         self.only = options.only
-        """The run adds the tables that these need."""
+        """The patterns of `--only`. The run adds the tables that these need."""
         self.earlier: GtidSet | None = None
         """What an interrupted run omitted, if that is known."""
         self.is_left_out = True

@@ -41,7 +41,7 @@ def is_certain(row: LoggedRow) -> bool:
 
 
 def condition(row: LoggedRow, image: Image) -> str:
-    """True if the server has this image under the row's key, or for an empty one no row."""
+    """The SQL condition that the row's key has this image, or no row if the image is empty."""
     shape, unlogged = row.shape, _set_by_keys(row.shape)
     columns = {each.name.lower(): ExactColumn(each) for each in shape.columns if not each.is_hidden}
     values = dict(zip(shape.key, row.key, strict=True))

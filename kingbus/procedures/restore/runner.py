@@ -214,7 +214,7 @@ class Recovery:
     # -- the relay --------------------------------------------------------------------------
 
     def _note_scope(self, status: TargetStatus, scope: Scope | None) -> None:
-        """Tell the relay first: nothing at the server will show that it lacks other tables."""
+        """Record at the relay that the server gets only some tables, which it will not show."""
         if scope is not None:
             self.verification.warn(*scope.warnings)
             body: LeftOut = {
@@ -226,7 +226,7 @@ class Recovery:
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
 
     def _note_left_out(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
-        """Tell the relay, so that it stays out if this server becomes the source."""
+        """Record what is left out, so that it stays out if this server becomes the source."""
         if noted_at(status, plan) == self.planner.left_out:
             return
         body: LeftOut = {

@@ -23,7 +23,7 @@ from kingbus.texts import counted, plain
 
 TRANSACTIONS_MAX: Final = 500
 BYTES_MAX: Final = 1 << 20
-"""So much of the log is read on each side of the set."""
+"""How much of the log is read on each side of the GTID set."""
 SCANNED_ROWS_MAX: Final = 50_000
 """A larger table is only compared by a unique key."""
 _EXAMINED_MAX: Final = 50

@@ -40,7 +40,10 @@ def checked_scope(
     leaving_out: str = selection.ADD_WITHOUT,
     may_add: bool = True,
 ) -> Scope | None:
-    """None for all tables. Changes nothing. Raises TargetError if they cannot be recovered."""
+    """Work out which tables a recovery applies; None for all tables.
+
+    Changes nothing. Raises TargetError if they cannot be recovered.
+    """
     start = GtidSet.parse(plan["from"])
     reseeded = f"kingbus source reseeded {server_uuid}"
     reseeded += f" --channel {shell_word(channel)}" if channel else ""

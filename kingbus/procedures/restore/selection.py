@@ -27,13 +27,13 @@ ADD_WITHOUT: Final = "add --without"
 
 
 def option(only: Sequence[str]) -> str:
-    """As it is typed."""
+    """The `--only` option for these patterns, as it is typed in a shell."""
     text = ",".join(only)
     return f"--only {shell_word(text, keeps_backticks=True)}"
 
 
 def survey_of(plan: RecoveryPlanData) -> OnlyData:
-    """Raises TargetError if the node has planned without the filter."""
+    """The plan's survey for `--only`. Raises TargetError if the node planned without it."""
     found = plan.get("only")
     if found is None:
         raise TargetError("the relay does not know --only", hint="upgrade every member first")
@@ -258,7 +258,7 @@ def check_keys(
 
 
 def _adding(key: ForeignKey) -> str:
-    """For a key that changes no rows."""
+    """The ALTER TABLE that adds this foreign key, which must be one that changes no rows."""
     own, other = (", ".join(map(sql_name, names)) for names in (key.columns, key.referenced))
     return (
         f"ALTER TABLE {in_sql(key.child)} ADD CONSTRAINT {sql_name(key.name)} "

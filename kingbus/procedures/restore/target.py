@@ -233,7 +233,7 @@ class Target:
         return self._value("@@lower_case_table_names") != "0"
 
     def tables(self) -> set[Table]:
-        """Those that are not the system's, without views and sequences."""
+        """The server's tables, without system tables, views and sequences."""
         return self._tables("'VIEW', 'SEQUENCE'")
 
     def tables_and_sequences(self) -> set[Table]:
@@ -267,14 +267,17 @@ class Target:
         return {Table(row["s"], row["t"]) for row in self.ask(query)}
 
     def schemas(self) -> dict[str, str]:
-        """Each with its collation."""
+        """The server's schemas, each with its default collation."""
         rows = self.ask(
             "SELECT schema_name AS s, default_collation_name AS c FROM information_schema.schemata"
         )
         return {str(row["s"]): str(row["c"]) for row in rows}
 
     def _is_clone(self) -> bool:
-        """Only the plugin knows, and only if it has replaced the data of a running server."""
+        """Whether the server's data came from CLONE.
+
+        Only the plugin knows, and only if it has replaced the data of a running server.
+        """
         has_plugin = self._count("information_schema.plugins WHERE plugin_name = 'clone'")
         return bool(has_plugin and self._rows("SELECT 1 FROM performance_schema.clone_status"))
 
@@ -284,7 +287,9 @@ class Target:
         return [table for table in tables if not self.ask(query.format(in_sql(table)))]
 
     def shape(self, table: Table) -> Shape | None:
-        """None unless it is an ordinary table, all of whose changes are logged under its name.
+        """Read a table's definition.
+
+        None unless it is an ordinary table, all of whose changes are logged under its name.
 
         Foreign keys are remembered until `forget_shapes`.
         """
@@ -343,7 +348,7 @@ class Target:
         return self._count(f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM})")
 
     def foreign_keys(self) -> list[ForeignKey]:
-        """Those of all tables."""
+        """The foreign keys of all tables."""
         return keys_of(map(dict.values, self.ask(KEYS)), map(dict.values, self.ask(RULES)))
 
     def setting_keys(self) -> list[tuple[str, Table, Table]]:

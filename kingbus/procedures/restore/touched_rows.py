@@ -29,7 +29,7 @@ DecoderOf = Callable[[str, Table, bytes], tuple[Shape, ExactTable] | None]
 
 
 class TouchedRow(NamedTuple):
-    """A row before the mistake, and as that left it. An empty image: it does not exist."""
+    """A row before and after the mistake. An empty image means that the row does not exist."""
 
     former: Image
     left: Image
@@ -54,7 +54,10 @@ def places_of(shape: Shape, names: tuple[str, ...]) -> list[int]:
 
 
 class TouchedRows:
-    """Takes transactions, oldest first. Raises MalformedEventError and sqlite3.Error."""
+    """Collects the rows that transactions touch.
+
+    It must be given the oldest transaction first. Raises MalformedEventError and sqlite3.Error.
+    """
 
     def __init__(self, decoder_of: DecoderOf) -> None:
         self.shapes: dict[Table, Shape] = {}
@@ -65,7 +68,7 @@ class TouchedRows:
         self.repointed: set[ForeignKey] = set()
         """The foreign keys that refer to values that an update has changed."""
         self.orphaned: set[ForeignKey] = set()
-        """Those that have lost a parent row, directly or by a cascade."""
+        """The foreign keys that have lost a parent row, directly or by a cascade."""
         self._decoder_of = decoder_of
         self._altered: set[Table] = set()
         self._first_gtids: dict[Table, str] = {}

@@ -212,7 +212,10 @@ class Verification:
             self.warnings.append(f"the mistake could not be compared with the server: {error}")
 
     def _sample(self, plan: RecoveryPlanData, scope: Scope | None, at: GtidSet) -> Sample:
-        """Tables that lack what is left out differ from the source's on purpose."""
+        """Compare a sample of the server's rows with the log at `at`.
+
+        Tables of left-out transactions are skipped, since they differ from the source's on purpose.
+        """
         has_left_out = lacking(at, self._planner.left_out) != self._planner.left_out
         changes = plan.get("left_out_tables", {}).values() if has_left_out else ()
         spared = {name.casefold() for names in changes for name in names}
@@ -230,7 +233,10 @@ class Verification:
             return Sample()
 
     def _compare_end(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
-        """The first rows after the end are usually the mistake's, which a backup may have had."""
+        """Warn if the server's rows differ from those that the log shows at the end.
+
+        The first rows after the end are usually the mistake's, which a backup may have had.
+        """
         self.at_end = self._sample(plan, scope, GtidSet.parse(plan["end"]))
         if self.at_end.differ:
             self.warnings.append(f"at the end, {self.at_end.difference}")

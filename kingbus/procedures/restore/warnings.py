@@ -23,7 +23,7 @@ from kingbus.texts import plain
 BEHIND_SECONDS: Final = 5
 """A receiver that lags less has everything that was committed before somebody typed a command."""
 CLOCKS_SECONDS: Final = 60
-"""By so much the source's clock may be ahead of the one that dated a backup's file."""
+"""How far the source's clock may be ahead of the one that dated a backup's file."""
 UNCOMPARED: Final = (
     "no row could be compared with the log at the start, so nothing shows that the server held "
     "the backup of that moment, and not another day's"
@@ -42,7 +42,10 @@ def of_receiver(status: SyncerStatusData) -> str:
 
 
 def of_backup(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[str]:
-    """Raises TargetError for a position that cannot be the source's."""
+    """Yield warnings about the position that a backup states.
+
+    Raises TargetError for a position that cannot be the source's.
+    """
     if backup is None:
         return
     if backup.doubt:

@@ -135,7 +135,10 @@ class Checks:
         )
 
     def permit(self) -> None:
-        """Refuse before triggers run that must not."""
+        """Refuse hazards that were not accepted, and warn of the others.
+
+        Call it before any trigger can run.
+        """
         options, warnings = self._options, self._report.warnings
         found = list(self.found_hazards())
         _refuse([hazard for hazard in found if hazard.option not in options.accepted])
@@ -154,7 +157,10 @@ class Checks:
         return next(filter(None, doubts), "")
 
     def _check_as_left(self) -> None:
-        """Nothing came after them, so a row that looks undone is lost, or equals another one."""
+        """Refuse unless all rows are as the server's last transactions left them.
+
+        Nothing came after those, so a row that looks undone is lost, or equals another one.
+        """
         for work, found in zip(self._plan.tables, self._report.tables, strict=True):
             if found.undone or found.changed:
                 raise RefusedError(

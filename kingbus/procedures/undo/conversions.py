@@ -23,7 +23,7 @@ from kingbus.statements.course import lineages
 
 
 class Conversions:
-    """Those that one table may have gone through since the mistake."""
+    """Checks the column conversions that one table may have gone through since the mistake."""
 
     def __init__(
         self, session: Session, shape: Shape, mistake: Mistake, later: LaterLog, decoders: Decoders
@@ -39,7 +39,10 @@ class Conversions:
         self._is_followed = later.is_whole and shape.table not in later.unread
 
     def check(self, history: History, first: Found) -> Iterator[str]:
-        """Yield warnings. `first` begins the mistake. Raises RefusedError and InexactError."""
+        """Test each assumption about a column's former definition, and yield warnings.
+
+        `first` is the mistake's first transaction. Raises RefusedError and InexactError.
+        """
         runs = self._mistake.runs(self._table) if self._course.changes_columns else ()
         decoders = dict.fromkeys(map(self._decoder, runs))
         assumptions = {it.refusal: it for each in decoders for it in each.assumptions}.values()
@@ -114,7 +117,10 @@ class Conversions:
             yield from ((group[0], rows) for rows in self._decoder(group[0]).decode_all(events))
 
     def _precedes(self, run: Run, assumption: Assumption) -> bool:
-        """Not judged by points: the ALTER TABLE of an online schema change acts at its swap."""
+        """Whether these events were logged before the change that the assumption is about.
+
+        Points cannot tell: the ALTER TABLE of an online schema change takes effect at its swap.
+        """
         return any(each.refusal == assumption.refusal for each in self._decoder(run).assumptions)
 
     def _decoder(self, run: Run) -> ExactTable:

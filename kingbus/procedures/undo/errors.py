@@ -7,7 +7,10 @@ from kingbus.statements.statement import Table
 
 
 class RefusedError(KingbusError):
-    """Nothing was changed. Besides what `hint` says, a recovery from a backup helps."""
+    """The undo was refused, and nothing was changed.
+
+    Besides what `hint` says, a recovery from a backup helps.
+    """
 
 
 class NoRowsError(RefusedError):

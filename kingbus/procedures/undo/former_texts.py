@@ -23,7 +23,10 @@ _SAMPLE_ROWS: Final = 10_000
 
 
 class FormerTexts:
-    """Reads the rows at once. The later log must be read afterwards, to cover all their writes."""
+    """Reads its table's rows when it is created.
+
+    The later log must be read afterwards, to cover all writes to them.
+    """
 
     def __init__(self, ask: Ask, shape: Shape, mistake: Mistake) -> None:
         self.table = shape.table

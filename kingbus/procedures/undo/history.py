@@ -30,7 +30,7 @@ Found = Mapping[str, Any]
 
 _CATCH_UP_SECONDS_MAX: Final = 5.0
 _RANGES_AT_ONCE: Final = 600
-"""Their text must fit into a URL."""
+"""The most GTID ranges in one request, whose text must fit into a URL."""
 _SET_CHARS_MAX: Final = 8000
 _NAMES_BYTES_MAX: Final = 2000
 _EARLIER_TRANSACTIONS: Final = 5000
@@ -76,7 +76,7 @@ class History:
         return self.select(Selection(gtids=transactions(",".join(texts))), Summary(), GtidSet())
 
     def select(self, selection: Selection, summary: Summary, lacking: GtidSet) -> list[Found]:
-        """The same for any selection. `lacking` is what the server has, and the relay has not."""
+        """Find the selected transactions. `lacking` is what the server has and the relay lacks."""
         if lacking and selection.gtids is None:
             raise KingbusError(
                 f"the selection is not certain: the relay lacks {plain(str(lacking), 200)}",
@@ -186,7 +186,7 @@ class History:
         return list(kept)
 
     def _later(self, first: Found, executed: GtidSet) -> GtidSet:
-        """Those that may have come after a transaction."""
+        """The GTIDs of `executed` that may have come after the transaction `first`."""
         earlier = GtidSet()
         uuid, tag, number, _ = next(transactions(first["gtid"]).runs())
         earlier.add(uuid, tag, 1, number)
@@ -264,7 +264,10 @@ def is_among(found: Found, gtids: GtidSet) -> bool:
 
 @lru_cache
 def _origin(text: str) -> tuple[bytes, str]:
-    """Of a GTID without its number. Parsing each one of a job would take seconds."""
+    """The uuid and tag of a GTID without its number.
+
+    Parsing every GTID of a large job would take seconds.
+    """
     return next(transactions(f"{text}1").runs())[:2]
 
 
@@ -277,7 +280,10 @@ def _follows(hit: Found, first: Found, later: GtidSet) -> bool:
 
 
 def is_after(one: Found, other: Found) -> bool:
-    """Compare by place or by one server's GTIDs; otherwise either file or time suffices."""
+    """Whether `one` came after `other`, by their positions or by one server's GTIDs.
+
+    If neither tells, a later file or a later time suffices.
+    """
     if one["file"] == other["file"]:
         return bool(one["position"] > other["position"])
     runs = [run for found in (one, other) for run in transactions(found["gtid"] or "").runs()]

@@ -20,7 +20,7 @@ def read_timeline(
     ignores_case: bool,
     known: Sequence[LoggedDdl] = (),
 ) -> Timeline:
-    """For transactions, oldest first, that change the tables with these `names`.
+    """Read the DDL for the transactions `own`, oldest first, which change the tables `names`.
 
     Earlier DDL is only read if later DDL calls for it, and none is `known`.
     """
@@ -62,5 +62,8 @@ def read_timeline(
 
 
 def _schema_of(name: str) -> str:
-    """Only the first part of a schema with a dot, which selects more DDL but never less."""
+    """The schema of a table's name.
+
+    One that has a dot is cut there, which selects more DDL but never less.
+    """
     return name.partition(".")[0].casefold()

@@ -33,7 +33,7 @@ class Plan:
     is_first: bool = False
     """The log shows no earlier undo of these transactions."""
     is_last: bool = False
-    """They are the last ones that the server has executed."""
+    """The transactions to undo are the last ones that the server has executed."""
     of_ddl: list[hazards.Hazard] = field(default_factory=list)
     originals: dict[Table, list[Shape]] = field(default_factory=dict)
     """The tables of which one of the mistake's may be a copy; see `unknown_copies`."""

@@ -178,7 +178,10 @@ class Preparation:
     def _check_former_keys(
         self, mistake: Mistake, shapes: Sequence[Shape], catalogue: Catalogue
     ) -> None:
-        """A DELETE cascaded through the foreign keys of its time, which may not be today's."""
+        """Find cascades that the mistake may have caused through foreign keys that have changed.
+
+        A DELETE cascaded through the foreign keys of its time, which may not be today's.
+        """
         timeline = mistake.timeline
         uses = {table: use for table, use in mistake.uses.items() if DELETE in use.cascading}
         names = {name for table, use in uses.items() for name in (table, *use.names.values())}
@@ -229,7 +232,10 @@ class Preparation:
             self._report.warnings.append(f"{text} ({hint})")
 
     def _is_newer(self, table: Table, moment: float) -> bool:
-        """The log lacks DDL that ran with sql_log_bin off, so the server is asked too."""
+        """Whether the server says that the table was created or rebuilt after `moment`.
+
+        The log lacks DDL that ran with sql_log_bin off, so the server is asked too.
+        """
         return bool(
             self._session.ask(
                 "SELECT 1 FROM information_schema.tables WHERE table_schema = %s"
@@ -241,7 +247,10 @@ class Preparation:
     def _doubt_age(
         self, table: Table, first: Found, stamp: int, history: History, *, is_log_whole: bool
     ) -> None:
-        """A table's age proves nothing after SET timestamp, or on a server copied since."""
+        """Record a hazard for a table that is newer than the mistake without any logged DDL.
+
+        It is only a warning if SET timestamp or a later copy of the server can explain the age.
+        """
         uptime = int(self._session.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
         now, server_id = self._session.ask("SELECT UNIX_TIMESTAMP(), @@server_id")[0]
         is_explained = stamp < now - uptime - 1 and (
@@ -283,7 +292,7 @@ def _altered_parents(shapes: Iterable[Shape], mistake: Mistake) -> Iterator[tupl
 def _columns(
     catalogue: Catalogue, shapes: Iterable[Shape], later: LaterLog
 ) -> dict[Table, Sequence[Definition]]:
-    """Those of the mistake's tables, and of the parents that have changed since."""
+    """The columns of the mistake's tables, and of parent tables whose rows have changed since."""
     columns = {shape.table: shape.columns for shape in shapes}
     for table in filter(later.has_rows_of, later.tables.keys() - columns.keys()):
         try:

@@ -26,7 +26,10 @@ _CHECK: Final = re.compile(r"(?m)^  CONSTRAINT `(.*?)` CHECK (.*?),?$")
 
 
 class Preview:
-    """For compared tables, until their plans change. It writes only to temporary tables."""
+    """The checks of a dry run. It writes only to temporary tables.
+
+    The tables must have been compared, and it is valid until their plans change.
+    """
 
     def __init__(self, session: Session, tables: Sequence[TableWork], generation: int) -> None:
         self.unchecked: list[str] = []
@@ -50,7 +53,10 @@ class Preview:
         return False
 
     def check(self) -> None:
-        """After `keep_tied` has found nothing. Raises RefusedError."""
+        """Raise RefusedError if the undo would break a constraint.
+
+        Call it once `keep_tied` has found nothing.
+        """
         if self._broken:
             raise RefusedError(self._broken)
         for table, work in self._works.items():
@@ -152,7 +158,10 @@ class Preview:
                     self._note(key.child, row, f"would refer to a row that is gone: {key}")
 
     def _read(self, work: TableWork, key: ForeignKey, query: str) -> Iterator[tuple[Any, ...]]:
-        """For a query that counts children, of which a few rows may have millions."""
+        """Run a query that counts child rows, and note the key as unchecked if it takes too long.
+
+        A few parents may have millions of children.
+        """
         for part in work.stage.in_parts(query):
             if (rows := self._session.ask_briefly(part)) is None:
                 self.unchecked.append(f"{key}, whose rows take too long to count")
@@ -163,7 +172,10 @@ class Preview:
         self._broken = self._broken or f"a row of {table} ({row}) {what}"
 
     def _can_follow(self, key: ForeignKey, *, is_mended: bool) -> bool:
-        """Not if triggers or cascades may satisfy the key, or the server computes its values."""
+        """Whether a dry run can check this foreign key; if not, it is noted as unchecked.
+
+        It cannot if triggers or cascades may satisfy the key, or the server computes its values.
+        """
         child = self._works.get(key.child)
         if not is_mended and (child is None or child.logged.places.keys() >= set(key.columns)):
             return True

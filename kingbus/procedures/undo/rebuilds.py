@@ -66,7 +66,7 @@ def has_older_write(
 
 
 def _is_mysql_8(session: Session) -> bool:
-    """Or a later one."""
+    """Whether the server is MySQL 8 or later."""
     return not session.is_mariadb and version_of(session.ask("SELECT VERSION()")[0][0]).series > (
         8,
     )

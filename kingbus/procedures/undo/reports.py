@@ -46,7 +46,7 @@ class UndoReport:
     refused: str | None = None
     instead: str | None = None
     skipped_file: str | None = None
-    """It has the former values of the skipped rows."""
+    """The file with the former values of the skipped rows."""
 
     @property
     def planned(self) -> int:

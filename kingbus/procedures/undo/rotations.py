@@ -24,7 +24,10 @@ def check_rotation(session: Session, catalogue: Catalogue, shape: Shape, course:
 
 
 def _may_share_rows(session: Session, catalogue: Catalogue, old: Shape, new: Table) -> bool:
-    """Equal keys are not enough, since a new table numbers its rows from 1 again."""
+    """Whether sampled rows of the new table resemble rows of the old one.
+
+    Equal keys are not enough, since a new table numbers its rows from 1 again.
+    """
     common = {it.name.lower() for it in catalogue.columns(new) if not it.is_hidden}
     common &= {it.name.lower() for it in old.columns}
     if 2 * len(common) < len(old.columns):

@@ -105,7 +105,10 @@ class Undo:
         return [parent for work in self._plan.tables for parent in work.logged.parents]
 
     def _preview(self, bar: Update) -> None:
-        """It begins no transaction, which would hold the tables' metadata locks until its end."""
+        """Do a dry run.
+
+        It begins no transaction, which would hold the tables' metadata locks until its end.
+        """
         report, tables = self._report, self._plan.tables
         warnings = list(report.warnings)
         for generation in range(_GENERATIONS_MAX):
@@ -248,7 +251,10 @@ class Undo:
                 )
 
     def _insert_directly(self, bar: Update) -> bool:
-        """The short way for a plain DELETE. If anything is in the way, the long one names it."""
+        """Try to undo a plain DELETE by INSERT alone; False if anything is in the way.
+
+        The full comparison then runs instead, and names the obstacle.
+        """
         if not all(work.is_plain_delete for work in self._plan.tables):
             return False
         advance = phase(bar, "following rows", self._plan.size)

@@ -32,7 +32,7 @@ _LOGIN_SECONDS_MAX: Final = 30.0
 _ANSWER_SECONDS_MAX: Final = 6 * 3600
 _BRIEF_SECONDS_MAX: Final = 1
 _TIMED_OUT: Final = frozenset((1028, 1969, 3024))
-"""MySQL 5.7 reports an aborted sort instead."""
+"""The errors of a query that ran out of time. MySQL 5.7 reports an aborted sort, 1028."""
 _STATEMENT_BYTES: Final = 1 << 20
 _PAGE_ROWS: Final = 5000
 _LONG_VALUE: Final = re.compile(r"(?:_(\w+) ?)?([Xx]?)'([^']*)'")
@@ -80,7 +80,10 @@ class Session:
             return client.rows(query, arguments)
 
     def ask_briefly(self, query: str) -> list[tuple[Any, ...]] | None:
-        """None if the SELECT takes too long. An ALTER waits for it, and all writers behind that."""
+        """Run a SELECT with a time limit; None if it takes too long.
+
+        An ALTER TABLE would wait for a long one, and all writers would wait behind it.
+        """
         if self.is_mariadb:
             query = f"SET STATEMENT max_statement_time = {_BRIEF_SECONDS_MAX} FOR {query}"
         else:

@@ -19,7 +19,7 @@ from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 _PROGRESS: Final = "_ghc"
 """The ending of the table in which gh-ost notes its progress."""
 _KEPT_CHARS_MIN: Final = 50
-"""Of a long name, in that of its shadow."""
+"""A shadow's name contains at least this many characters of a long table name."""
 
 
 class ShadowTables:
@@ -45,7 +45,7 @@ class ShadowTables:
         )
 
     def leave_out(self) -> list[str]:
-        """Take them out of the mistake, and return warnings."""
+        """Remove the shadow tables from the mistake, and return warnings."""
         self._check_swaps_ended()
         shadows = dict((*self._by_triggers(), *self._by_name(), *self._by_history()))
         for shadow, table in shadows.items():
@@ -67,7 +67,7 @@ class ShadowTables:
         ]
 
     def _by_history(self) -> Iterator[tuple[Table, Table]]:
-        """Those that were swapped in or dropped since."""
+        """The shadows that were swapped in or dropped since, each with its table."""
         history = self._timeline.tables
         for shadow, use in self._uses.items():
             if any(self._timeline.present(name, point) for point, name in use.names.items()):
@@ -99,7 +99,11 @@ class ShadowTables:
         )
 
     def _by_triggers(self) -> Iterator[tuple[Table, Table]]:
-        """A copy may be a permanent one with columns of its own, so it is undone if it can be."""
+        """The shadows that triggers fill, each with its table.
+
+        A copy may be a permanent one with columns of its own, so it only counts as a shadow if it
+        cannot be undone like any other table.
+        """
         for table in self._with_triggers:
             own = self._catalogue.triggers(table)
             for copy in triggers.copies(table, own, self._uses):
@@ -132,7 +136,10 @@ class ShadowTables:
         return {ROW_EVENTS[event[EVENT_TYPE_AT]] for run in apart for event in run.events}
 
     def _check_swaps_ended(self) -> None:
-        """A swap may take two renames, and foreign keys follow the old table at first."""
+        """Refuse while an online schema change is in the middle of its swap.
+
+        A swap may take two renames, and foreign keys follow the old table at first.
+        """
         timeline = self._timeline
         for name in {name for use in self._uses.values() for name in use.names.values()}:
             if name not in self._present and any(is_shadow_name(t, name) for t in self._present):
@@ -153,7 +160,7 @@ class ShadowTables:
                 )
 
     def _check_successors(self) -> None:
-        """A table that has taken another one's name may have been its shadow."""
+        """Refuse if a table has taken another one's name, and may have been its shadow."""
         for table, use in self._uses.items():
             for name in set(use.names.values()) - {table}:
                 if self._may_echo(name, table):
@@ -171,7 +178,10 @@ class ShadowTables:
         )
 
     def _check_unique_keys(self, shadow: Table, table: Table) -> None:
-        """The tools write with REPLACE and INSERT IGNORE, which drop duplicates silently."""
+        """Refuse if the shadow has a unique key that its table lacks.
+
+        The tools write with REPLACE and INSERT IGNORE, which drop duplicates silently.
+        """
         if not self._kinds(table) & {DELETE, UPDATE} or shadow.name.endswith(_PROGRESS):
             return
         if not {shadow, table} <= self._present:
@@ -187,7 +197,9 @@ class ShadowTables:
                 )
 
     def _check_hidden_triggers(self) -> None:
-        """Without the triggers, a table with like columns that has got rows may be a shadow."""
+        """Refuse if the user cannot see triggers, and a similar table with new rows may be a
+        shadow.
+        """
         tables = [table for table in self._uses if table in self._present]
         for table in tables:
             if self._catalogue.grants.allow("TRIGGER", table):

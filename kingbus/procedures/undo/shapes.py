@@ -33,12 +33,12 @@ class Trigger:
         return bool(re.search(r'(?i)\bOLD[`"]?\.', self.body))
 
     def may_write_to(self, table: Table) -> bool:
-        """A guess by the words of its body, which misses what it calls."""
+        """Whether its body may write and names this table. Routines that it calls are missed."""
         name = re.escape(table.name.replace("`", "``"))
         return self.may_write and bool(re.search(rf"(?i)(?<![\w$]){name}(?![\w$])", self.body))
 
     def adds_to(self, table: Table) -> bool:
-        """Likewise whether it inserts there."""
+        """Whether its body has an INSERT or REPLACE for this table."""
         return self._names_after(r"(INSERT|REPLACE)\s+((IGNORE|INTO)\s+)*", table)
 
     def updates(self, table: Table) -> bool:
@@ -52,7 +52,7 @@ class Trigger:
         return bool(re.search(rf'(?i)\b{words}([^\s(]+\.)?[`"]?{name}(?![\w$])', self.body))
 
     def may_set(self, column: str) -> bool:
-        """Likewise for a column of its own row."""
+        """Whether its body assigns to this column of its own row."""
         name = re.escape(column.replace("`", "``"))
         return bool(re.search(rf'(?i)\bNEW[`"]?\.[`"]?{name}[`"]?\s*:?=', self.body))
 
@@ -95,7 +95,10 @@ class Catalogue:
         self.foreign_keys = keys_of(ask(KEYS, ()), ask(RULES, ()))
 
     def shape(self, table: Table) -> Shape | None:
-        """None for a sequence, which like AUTO_INCREMENT is never set back. Raises RefusedError."""
+        """Read a table's definition. Raises RefusedError if its changes cannot be undone.
+
+        None for a sequence, which like AUTO_INCREMENT is never set back.
+        """
         found = self._engine(table)
         if not found:
             raise RefusedError(f"{table} does not exist at the target, or this user may not see it")
@@ -110,7 +113,7 @@ class Catalogue:
         return self.any_shape(table)
 
     def check_unversioned(self, table: Table) -> None:
-        """Raises RefusedError."""
+        """Raise RefusedError for a system-versioned table."""
         if self._is_mariadb and "SYSTEM VERSIONED" in self._listed(table).values():
             raise RefusedError(
                 f"{table} is system-versioned, and its history cannot be rewritten",
@@ -122,7 +125,7 @@ class Catalogue:
         return self.grants.allow("SELECT", table) and "BASE TABLE" in self._listed(table).values()
 
     def any_shape(self, table: Table) -> Shape:
-        """That of a table that exists, whatever its engine. Raises InexactError."""
+        """Read the definition of an existing table, whatever its engine. Raises InexactError."""
         names = (table.schema, table.name)
         parts = self._ask(
             "SELECT index_name, column_name, nullable, sub_part FROM information_schema.statistics"
@@ -156,7 +159,7 @@ class Catalogue:
         )
 
     def columns(self, table: Table) -> list[Definition]:
-        """Raises InexactError."""
+        """Read a table's column definitions. Raises InexactError."""
         return definitions(self._ask, table.schema, table.name, is_mariadb=self._is_mariadb)
 
     def leading_columns(self, table: Table) -> set[str]:
@@ -173,7 +176,7 @@ class Catalogue:
         return self._doubt_of_view(name, self._listed(name))
 
     def doubt_of_writing(self, name: Table) -> str:
-        """Likewise why a change of it may change other tables."""
+        """Why a change of this table may change others; empty if it cannot."""
         listed = self._listed(name)
         if doubt := self._doubt_of_view(name, listed):
             return doubt
@@ -186,7 +189,7 @@ class Catalogue:
         return ""
 
     def doubt_of_calling(self, name: Table) -> str:
-        """Likewise for a function. One that is not listed may only be hidden."""
+        """Why calling this function may change rows. One that is not listed may only be hidden."""
         bodies = self._ask(
             "SELECT routine_definition FROM information_schema.routines"
             " WHERE routine_schema = %s AND routine_name = %s AND routine_type = 'FUNCTION'",

@@ -76,5 +76,5 @@ class StageTables:
 
 
 def _may_be_garbled(column: Definition) -> bool:
-    """The catalogue shows `?` for emoji and bytes in a list of values."""
+    """Whether the catalogue may misreport an ENUM or SET: it shows `?` for emoji and bytes."""
     return column.type in {"enum", "set"} and ("?" in column.declared or column.charset == "binary")

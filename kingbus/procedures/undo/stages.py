@@ -25,17 +25,23 @@ from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 _KEPT, _PUT_BACK, _CLOCK = "012"
-"""In a mask. A clock, such as ON UPDATE CURRENT_TIMESTAMP, is put back unless it has moved on."""
+"""What a mask says of each column.
+
+A clock, such as ON UPDATE CURRENT_TIMESTAMP, is put back unless it has moved on.
+"""
 _ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
 _ONE: Final = "LIMIT 1 LOCK IN SHARE MODE"
 """Locks the parents that a query finds, as the server's own check would."""
 TIMES: Final = frozenset({"datetime", "timestamp", "date"})
 """The types that NOW() is assigned to."""
 SERVERS_ZONE: Final = "SET time_zone = @@GLOBAL.time_zone"
-"""For what the server computes as it does for applications. Literals and comparisons need UTC."""
+"""Sets the time zone of applications, for values that the server computes.
+
+Literals and comparisons need UTC instead.
+"""
 UTC_ZONE: Final = "SET time_zone = '+00:00'"
 _PART: Final = "p.n >= 0"
-"""Stands in the statements that `in_parts` can divide."""
+"""A placeholder condition, which `in_parts` replaces with ranges of rows."""
 _PART_ROWS: Final = 2000
 _BINARY: Final = ("binary", "blob", "bit", "geom", "point", "line", "polygon", "vector")
 
@@ -96,7 +102,9 @@ class Staging:
         return f"DROP TEMPORARY TABLE IF EXISTS {', '.join(self._names[it] for it in _ALIASES)}"
 
     def inserts(self) -> dict[str, str]:
-        """For `Session.load`, with the rows of `values`."""
+        """The INSERT for each temporary table, to which `Session.load` adds the rows of
+        `values`.
+        """
         return {alias: self.insert(alias) for alias in self._pieces("plfwm")}
 
     def insert(self, alias: str) -> str:
@@ -229,7 +237,7 @@ class Staging:
             )
 
     def index_held(self) -> tuple[str, ...]:
-        """Prepares `mark_taken`."""
+        """Store the digests of the keys that the planned rows hold, for `mark_taken`."""
         return (
             f"DELETE FROM {self._names['d']}",
             f"{self.insert('d')} SELECT p.n, {self._digest('h')} FROM {self._from('ph')}",
@@ -281,7 +289,7 @@ class Staging:
         )
 
     def skipped(self) -> str:
-        """For `Session.pages`."""
+        """Select the numbers and marks of the skipped rows, for `Session.pages`."""
         return f"SELECT m.n, m.mark FROM {self._from('m')} WHERE m.mark <> {Mark.UNDONE}"
 
     def count_written(self) -> str:
@@ -311,7 +319,10 @@ class Staging:
     # -- for a dry run ----------------------------------------------------------------------
 
     def in_parts(self, statement: str) -> Iterator[str]:
-        """Short statements that do the same, since writers wait behind an ALTER that waits."""
+        """Split a statement into short ones, by ranges of rows.
+
+        An ALTER TABLE would wait for a long statement, and all writers would wait behind it.
+        """
         if _PART not in statement:
             yield statement
             return
@@ -360,7 +371,10 @@ class Staging:
     # -- changing ---------------------------------------------------------------------------
 
     def delete_rows(self, kind: str) -> str:
-        """Needs a current schema, as every DELETE with an alias does."""
+        """Delete the planned rows of this kind.
+
+        Needs a current schema, as every DELETE with an alias does.
+        """
         if not self._key:
             return f"DELETE t FROM {self._by_values('l')}"
         return f"DELETE t FROM {self._from('pl')} {self._join('l')} WHERE p.kind = '{kind}'"
@@ -397,7 +411,10 @@ class Staging:
         return f"DELETE t FROM {self._from('pw')} {self._join('w')} WHERE {self._is_wrong(among)}"
 
     def delete_wanted(self) -> str:
-        """Without a key. The comparison has found no such row, so a trigger has made these."""
+        """Delete the rows of a table without a key that equal wanted ones.
+
+        The comparison has found no such row, so a trigger has made these.
+        """
         return f"DELETE t FROM {self._by_values('w')}"
 
     def lacking(self) -> str:
@@ -406,7 +423,9 @@ class Staging:
         return f"SELECT p.n FROM {rows} WHERE {self._absent('t')}"
 
     def wrong_times(self) -> str:
-        """Likewise those of wrong rows, each with the time that one of its columns should have."""
+        """Select the numbers of wrong rows, each with the time that one of its columns should
+        have.
+        """
         times = "".join(
             f"IF({self._same('t', 'w', [at])}, NULL, UNIX_TIMESTAMP({self._column('w', at)})), "
             for at in self._written
@@ -416,7 +435,7 @@ class Staging:
         return f"SELECT p.n, COALESCE({times}0) FROM {rows} WHERE {self._is_wrong(())}"
 
     def count_rows(self) -> str:
-        """It reads the transaction's snapshot, so only the undo itself changes the answer."""
+        """Count the table's rows in the transaction's snapshot, which only the undo changes."""
         return f"SELECT COUNT(*) FROM {self._names['t']}"
 
     # -- verifying: each query names a row that is wrong --------------------------------------
@@ -438,7 +457,10 @@ class Staging:
         )
 
     def wrong_copies(self) -> Iterator[str]:
-        """An assignment can alter a value even within one type, as MariaDB does with -0."""
+        """Find a wanted row that differs from the former values that were copied into it.
+
+        An assignment can alter a value even within one type, as MariaDB does with -0.
+        """
         if self._masked:
             yield (
                 f"SELECT {self._shown('f')} FROM {self._from('pfw')}"
@@ -449,7 +471,7 @@ class Staging:
         return f"SELECT {self._shown('w')} {self._from_parentless(key)} {_ONE}"
 
     def all_without_parent(self, key: ForeignKey) -> str:
-        """Their numbers, in a table with a key."""
+        """Select the numbers of all rows that lack their parent. The table must have a key."""
         return f"SELECT p.n {self._from_parentless(key)} LOCK IN SHARE MODE"
 
     def _from_parentless(self, key: ForeignKey) -> str:
@@ -466,7 +488,7 @@ class Staging:
         return f"SELECT {self._shown('l')} {self._from_orphans(key)} {_ONE}"
 
     def all_with_orphans(self, key: ForeignKey) -> str:
-        """The numbers of the removed rows among them."""
+        """Select the numbers of all removed rows that still have children."""
         rows = self._from_orphans(key)
         return f"SELECT DISTINCT p.n {rows} AND p.kind = '{DELETE}' LOCK IN SHARE MODE"
 
@@ -494,7 +516,7 @@ class Staging:
         return {at for at in self._all if self._columns[at].updates_itself}
 
     def _from(self, aliases: str) -> str:
-        """In a fixed order, because the server has no statistics of temporary tables."""
+        """Join these tables in a fixed order, since temporary tables have no statistics."""
         first, rest = aliases[0], aliases[1:]
         joins = (f" {self._by_number(a, first)}" for a in rest)
         return f"{self._names[first]} {first}{''.join(joins)}"
@@ -521,7 +543,10 @@ class Staging:
         return f"{self._names['d']} d FORCE INDEX (digest) ON d.digest = {self._digest('t')}"
 
     def _join(self, alias: str, how: str = "STRAIGHT_JOIN", real: str = "t") -> str:
-        """With stale statistics, as after a mistake, the server would scan once for each row."""
+        """Join the real table by its key, and force that index.
+
+        With stale statistics, as after a mistake, the server would scan once for each row.
+        """
         index = f"FORCE INDEX ({quoted(self._logged.shape.key_index)})"
         return f"{how} {self._names['t']} {real} {index} ON {self._equal(real, alias, self._key)}"
 
@@ -533,7 +558,10 @@ class Staging:
         )
 
     def _counted(self, alias: str, lock: str) -> str:
-        """Ends with the number of rows that equal a planned one."""
+        """A FROM and WHERE that end with the number of rows equal to a planned one.
+
+        The caller appends the comparison.
+        """
         return (
             f"FROM {self._from('p')} LEFT JOIN (SELECT d.n, COUNT(*) AS copies"
             f" FROM {self._by_values(alias)} GROUP BY d.n{lock}) x ON x.n = p.model"
@@ -556,11 +584,11 @@ class Staging:
         return f"({self._column(alias, self._key[0])} <=> NULL)"
 
     def _equal(self, one: str, two: str, places: Iterable[int]) -> str:
-        """As an index sees it."""
+        """The condition that these columns are equal by their collation, as an index compares."""
         return " AND ".join(f"{self._column(one, at)} = {self._column(two, at)}" for at in places)
 
     def _same(self, one: str, two: str, places: Iterable[int]) -> str:
-        """Byte for byte."""
+        """The condition that these columns are equal byte for byte."""
         each = (f"{self._exact(one, at)} <=> {self._exact(two, at)}" for at in places)
         return f"({' AND '.join(each)})"
 
@@ -572,7 +600,10 @@ class Staging:
         return f"({' AND '.join(each)})"
 
     def _digest(self, alias: str) -> str:
-        """Only narrows a search: an index of the values themselves may be too long."""
+        """An expression for a checksum of a row's key, or of its values if it has no key.
+
+        It only narrows a search. An index of the values themselves may be too long.
+        """
 
         def value(at: int) -> str:  # it must be the same in every time zone
             column = self._column(alias, at)
@@ -594,7 +625,9 @@ class Staging:
 
 
 def count_orphans(key: ForeignKey) -> str:
-    """It reads the transaction's snapshot, so only the undo itself changes the answer."""
+    """Count children without a parent in the transaction's snapshot, which only the undo
+    changes.
+    """
     own = [f"c.{quoted(name)}" for name in key.columns]
     return f"SELECT COUNT(*) FROM {in_sql(key.child)} c {_orphans(key, own, 'TRUE')}"
 

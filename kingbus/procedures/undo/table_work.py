@@ -40,7 +40,7 @@ _TIES: Final = {
 
 
 class TableWork:
-    """The methods raise RefusedError and ServerError."""
+    """Loads, compares and undoes one table's rows. Raises RefusedError and ServerError."""
 
     def __init__(
         self, session: Session, logged: LoggedTable, number: int, permit: Callable[[], None]
@@ -55,7 +55,7 @@ class TableWork:
         self.has_replaced_rows = False
         """Whether a key has passed from one row to another; known after `load`."""
         self.written_children: list[ForeignKey] = []
-        """Then: the keys of those children that others have written to since."""
+        """If `has_replaced_rows`: the foreign keys of child tables that others wrote to since."""
         self.is_unscanned = False
         """Whether a dry run has given up comparing a table without a key."""
         self._permit = permit
@@ -67,7 +67,10 @@ class TableWork:
 
     @property
     def is_plain_delete(self) -> bool:
-        """Whether INSERT alone does it: the key then locks, and refuses a row that is there."""
+        """Whether INSERT alone can undo the mistake.
+
+        The table's key then does the locking, and refuses a row that exists.
+        """
         return (
             self.logged.use.kinds == {DELETE}
             and bool(self.shape.key)
@@ -105,7 +108,10 @@ class TableWork:
         return logged.frees_keys_later(advance) and any(c.fate for c in logged.changes(advance))
 
     def name_new_rows(self) -> None:
-        """After the later log was followed, and before any row is locked."""
+        """Format the keys of new rows for the report.
+
+        Call it after the later log was followed, and before any row is locked.
+        """
         queries = map(self.stage.name_values, self.logged.new_rows.first)
         self._new_keys = [self._session.ask(query)[0][0] for query in queries]
 
@@ -147,7 +153,10 @@ class TableWork:
             self._create_stages()
 
     def compare(self, *, locks: bool, limit: int) -> TableReport:
-        """Without `locks` nothing is rolled back, so a later call goes on from the earlier one."""
+        """Compare the table's rows with those that the mistake left, and plan the undo.
+
+        Without `locks` nothing is rolled back, so a later call goes on from the earlier one.
+        """
         session, stage, lock = self._session, self.stage, " FOR UPDATE" if locks else ""
 
         def run(statements: Iterable[str]) -> None:
@@ -195,7 +204,10 @@ class TableWork:
         )
 
     def _scan(self, lock: str) -> None:
-        """MySQL limits the time of a plain SELECT only, so a dry run tries that first."""
+        """Compare a table without a key by reading all of it.
+
+        MySQL limits the time of a plain SELECT only, so a dry run tries that first.
+        """
         queries = list(self.stage.scans(lock))
         if not lock:
             found = [self._session.ask_briefly(f"{query} LIMIT 1") for query in queries]
@@ -205,7 +217,10 @@ class TableWork:
         self._session.run(*(f"{self.stage.insert('m')} {query}" for query in queries))
 
     def check(self, *, is_proven_undone: bool) -> None:
-        """Refuse what no option makes right. The proof is that of other tables."""
+        """Refuse an undo of this table that no option can make right.
+
+        `is_proven_undone` says that other tables show the mistake to be undone already.
+        """
         table = self.shape.table
         if not self.shape.key and self._marked:
             if self.planned or self._marked.keys() != {Mark.UNDONE}:
@@ -234,7 +249,10 @@ class TableWork:
             self._check_copies()
 
     def _check_copies(self) -> None:
-        """The triggers of LHM, for one, would leave a row in the copy under its wrong key too."""
+        """Refuse if triggers copy the table but do not follow a change of its key.
+
+        The triggers of LHM, for one, would leave a row in the copy under its wrong key too.
+        """
         table, own = self.shape.table, self.shape.triggers
         for copy in triggers.copies(table, own, ()):
             if not any(t.kind == UPDATE and t.may_write_to(copy) and t.reads_old for t in own):
@@ -245,7 +263,10 @@ class TableWork:
                 )
 
     def check_parents(self, *, changed: Collection[str]) -> None:
-        """`changed` are the tables in which some rows would not be undone."""
+        """Refuse if restored rows could get the wrong parent.
+
+        `changed` are the tables in which some rows would not be undone.
+        """
         for parent in self.logged.parents:
             if self.planned and parent.needs_parents_undone and str(parent.key.parent) in changed:
                 raise RefusedError(
@@ -275,7 +296,10 @@ class TableWork:
         self._session.load({"m": self.stage.insert("m")}, rows)
 
     def skipped_rows(self) -> Iterator[dict[str, object]]:
-        """Read from the log again, since the server has only the columns that count."""
+        """The skipped rows, with their former and their mistaken values.
+
+        They are read from the log again, since the temporary tables have only some of the columns.
+        """
         changes = enumerate(self.logged.changes(lambda _: None))
         names = [column.name for column in self.logged.columns]
 
@@ -296,7 +320,7 @@ class TableWork:
         return int(self._session.ask(self.stage.count_rows())[0][0])
 
     def estimate_rows(self) -> int:
-        """The server's statistics stand in for a count that takes too long."""
+        """Count the table's rows, or use the server's statistics if that takes too long."""
         session, table = self._session, self.shape.table
         found = session.ask_briefly(self.stage.count_rows()) or session.ask(
             "SELECT IFNULL(MAX(table_rows), 0) FROM information_schema.tables"
@@ -312,7 +336,7 @@ class TableWork:
         return self._session.run(self.stage.drop_marked())
 
     def apply(self, *, is_disturbed: bool) -> None:
-        """In the order that frees unique values before they are needed.
+        """Delete, update and then insert, which frees unique values before they are needed.
 
         If it `is_disturbed`, triggers may have done some of this already.
         """

@@ -28,9 +28,9 @@ _OVERWRITES: Final = re.compile(r"(?i)\bON\s+DUPLICATE\b|\bREPLACE\b(?!\s*\()")
 
 
 def writers_first(shapes: Sequence[Shape]) -> list[Shape]:
-    """Each table before those that its triggers write, where they form no circle.
+    """Sort tables before those that their triggers write, unless they form a circle.
 
-    A row that a trigger has made can be corrected. One that is there before it makes it fail.
+    A row that a trigger has made can be corrected, but an existing one makes the trigger fail.
     """
 
     def writers(shape: Shape) -> int:

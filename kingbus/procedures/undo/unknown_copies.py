@@ -59,7 +59,10 @@ def find_originals(
 
 
 def check_copies(plan: Plan) -> None:
-    """For loaded tables. Raises KingbusError."""
+    """Raise KingbusError if the undo would remove rows from a copy but not from its original.
+
+    The plan's tables must be loaded.
+    """
     works = {work.shape.table: work for work in plan.tables}
     for table, originals in plan.originals.items():
         copy = works[table]

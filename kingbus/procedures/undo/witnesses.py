@@ -30,7 +30,7 @@ class Witnesses:
         self.needed: set[str] = set()
         """The claims of the values that the undo writes, or finds rows by."""
         self.doubted: set[str] = set()
-        """Those of them that the values themselves do not bear out."""
+        """The needed claims that the values themselves do not bear out."""
         self.confirmed: set[str] = set()
         self.contradicted: set[str] = set()
         self._shape = shape

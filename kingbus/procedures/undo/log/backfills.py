@@ -18,7 +18,10 @@ _BLANK: Final = re.compile(r"NULL|X?''|[0.]*")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Backfills:
-    """The fields are places in the images, without generated columns and clocks."""
+    """Recognizes updates that fill a new column.
+
+    The fields are places in the images, without generated columns and clocks.
+    """
 
     added: Collection[int]
     recent: Collection[int]
@@ -37,7 +40,9 @@ class Backfills:
                 yield at
 
     def _keeps_others(self, old: Image, new: Image) -> bool:
-        """A version number or a flag may go up by one."""
+        """Whether the other columns are unchanged, except that a version or flag may rise by
+        one.
+        """
         return all(
             new[at] in {"", old[at]} or (old[at].isdigit() and new[at] == str(int(old[at]) + 1))
             for at in self.others

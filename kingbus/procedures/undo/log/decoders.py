@@ -13,7 +13,7 @@ from kingbus.statements.statement import Table
 
 
 class Decoders:
-    """They turn rows of any point of the timeline into images of the server's present `columns`."""
+    """Decoders that turn rows from any point of the timeline into images of today's `columns`."""
 
     def __init__(
         self,
@@ -25,7 +25,7 @@ class Decoders:
         self.only: dict[Table, tuple[str, ...]] = {}
         """For some tables, the columns to decode. The others are absent, as added ones are."""
         self.texts: dict[Table, set[str]] = {}
-        """For `map_columns`."""
+        """For each table, the redefined columns known not to have been numbers or times."""
         self._timeline = timeline or Timeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
@@ -34,7 +34,9 @@ class Decoders:
     def of(
         self, table: Table, table_map: bytes, point: int = 0, only: tuple[str, ...] = ()
     ) -> ExactTable:
-        """`table` is the present name; `only` is for `map_columns`.
+        """The cached decoder for a table map.
+
+        `table` is the present name; `only` is for `map_columns`.
 
         Raises InexactError and MalformedEventError.
         """
@@ -49,7 +51,7 @@ class Decoders:
     def mapping(
         self, table: Table, table_map: bytes, point: int, only: tuple[str, ...]
     ) -> ColumnMap | None:
-        """None if the table has had no DDL since."""
+        """Match a table map's columns with today's; None if the table has had no DDL since."""
         logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
         course = self._timeline.course(Table(logged.schema, logged.name), point)
         columns, texts = self._columns[table], self.texts.get(table, ())

@@ -121,7 +121,7 @@ def _rebuilds_keys(timeline: Timeline, point: int) -> bool:
 
 
 def _may_cascade(statement: Statement, parents: Collection[Table]) -> bool:
-    """Errs towards True."""
+    """Whether a statement may define a key that cascades from these parents. Errs towards True."""
     clauses = re.sub('[`"]', " ", statement.text.lower()).partition("references")[2]
     words = set(re.findall(r"\w+", clauses))
     is_named = any(words.issuperset(re.findall(r"\w+", each.name.lower())) for each in parents)

@@ -34,7 +34,7 @@ class KeyMove(NamedTuple):
     turn: int
     mover: Mover
     digest: bytes
-    """Of the row's values with the new key, or else with the old one."""
+    """A hash of the row's values with the new key, or else with the old one."""
 
 
 def key_moves(
@@ -70,7 +70,7 @@ def key_moves(
 
 
 def key_of(image: Image, places: Sequence[int]) -> Key:
-    """Empty if it refers to nothing."""
+    """The values of a key in a row image; empty if there is no row, or one of them is NULL."""
     values = [image[at] for at in places] if image else []
     return () if NULL in values else tuple(values)
 

@@ -18,7 +18,7 @@ class LoggedDdl(NamedTuple):
 
     @property
     def ended(self) -> int:
-        """A Unix time. The one that a search shows may be that of the statement's start."""
+        """The Unix time at which the statement ended. A search may show that of its start."""
         head = self.query.head
         seconds = int.from_bytes(head[HEADER_BYTES + 4 : HEADER_BYTES + 8], "little", signed=True)
         return EventHeader.decode(head).timestamp + seconds

@@ -44,7 +44,7 @@ class LaterLog:
     def __init__(self, mistake: Mistake, keys: Iterable[ForeignKey]) -> None:
         """`keys` lead from the mistake's tables to their parents."""
         self.tables = {table: use.turn for table, use in mistake.uses.items()}
-        """Those that matter, and from which turn on."""
+        """The tables that matter, each with the turn from which it does."""
         for key in keys:
             if (use := mistake.uses[key.child]).kinds != {INSERT} or key.on_update:
                 self.tables[key.parent] = min(use.turn, self.tables.get(key.parent, use.turn))

@@ -47,7 +47,10 @@ _CLOCK_NAME: Final = re.compile(
 
 
 class LoggedTable:
-    """Raises RefusedError, InexactError and MalformedEventError."""
+    """Decodes the changes of one table.
+
+    Raises RefusedError, InexactError and MalformedEventError.
+    """
 
     def __init__(
         self,
@@ -58,7 +61,7 @@ class LoggedTable:
         ask: Ask,
         limit: int,
     ) -> None:
-        """`limit` is for the names of new rows."""
+        """`limit` is the most new rows that a report names."""
         self.shape = shape
         self.use = mistake.uses[shape.table]
         self.is_followed = later.is_whole
@@ -82,9 +85,9 @@ class LoggedTable:
             if not each.is_generated or each.name.lower() in needed
         ]
         self.columns = [every[at] for at in self._kept]
-        """Those of the images: a generated one only if rows are found by it."""
+        """The columns of the images. A generated one is included only if rows are found by it."""
         self.added = [at for at, place in enumerate(self._kept) if place in first.added]
-        """Those that the table has got since the mistake began. Older images lack them."""
+        """The places of columns added since the mistake began. Older images lack them."""
         self._course = mistake.timeline.course(self.use.names[oldest.point], oldest.point)
         self.is_migrated = self._course.changes_columns
         self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
@@ -106,11 +109,11 @@ class LoggedTable:
         redefined = {it.new.lower() for it in lineages(self._course.steps) if it.old}
         self._redefined = [at for name, at in self.places.items() if name in redefined]
         self._rewritten: set[str] = set()
-        """The names of those that were also updated in bulk, as a change of unit would be."""
+        """Altered columns that were also updated in bulk, as for a change of unit."""
         self.named = self.key or stored[:_NAMED_COLUMNS]
         """The columns by which a report names a row."""
         self.new_rows = NewRows(self.key, self.named, limit)
-        """Known after `changes`, or after `frees_keys_later` has said no."""
+        """The rows inserted since. Known after `changes`, or a false `frees_keys_later`."""
         self.clocks = {at for at, each in enumerate(self.columns) if _is_clock(each)}
         self.clocks -= set(self.key)
         self.rows = KeyedRows(self.key, self.clocks)
@@ -118,7 +121,7 @@ class LoggedTable:
         """Referenced columns that were updated, and whether to NULL; known after `changes`."""
         self._referenced = {name for key in shape.children for name in key.referenced}
         self.parents: list[ParentKeys] = []
-        """Those that have changed since. They are told every step that is read."""
+        """The parent tables that have changed since. They are told every step that is read."""
         defined = {each.name.lower(): each for each in shape.columns if not each.is_hidden}
         for key in watched:
             places = [self.places[name] for name in key.columns]
@@ -196,7 +199,10 @@ class LoggedTable:
         )
 
     def _all_steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
-        """In the order of the log: within a turn, `merge` takes the mistake's first."""
+        """The mistake's steps and later ones, in log order.
+
+        In one turn the mistake's come first.
+        """
         turns = heapq.merge(self._own_turns(advance), self._later_turns(advance), key=itemgetter(0))
         return chain.from_iterable(steps for _, steps in turns)
 
@@ -236,7 +242,7 @@ class LoggedTable:
             advance(sum(run.size for run in runs))
 
     def _later_steps(self, run: Run, *sides: list[Image]) -> Iterator[Step]:
-        """They are not undone, so their keys are enough."""
+        """The steps of a later event. They are not undone, so only their keys must be known."""
         step = UndoStep if run.is_undo else LaterStep
         for before, after in zip_longest(*sides, fillvalue=Image()):
             known = before or after
@@ -275,7 +281,10 @@ class LoggedTable:
         return before, after
 
     def _check_sources(self, updates: Sequence[Step], *, lost: bool) -> None:
-        """`lost`: they have changed a dropped column."""
+        """Refuse if these updates changed a column from which a migration may have filled another.
+
+        `lost` says whether they changed a dropped column.
+        """
         for name, doubt in self._sources.items():
             at = self.places.get(name)
             if lost if at is None else any(old[at] != new[at] for old, new in updates):
@@ -298,7 +307,10 @@ class LoggedTable:
                 )
 
     def _check_nulls(self, change: Change) -> None:
-        """Servers would turn some of these into a time or a number instead of refusing them."""
+        """Refuse to put NULL back into a column that is now NOT NULL.
+
+        Servers would turn some of these into a time or a number instead of refusing them.
+        """
         for at, column in enumerate(self.columns):
             is_put_back = change.former[at] == NULL and change.left[at : at + 1] != [NULL]
             if is_put_back and not column.is_nullable:

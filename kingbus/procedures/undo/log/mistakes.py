@@ -32,7 +32,7 @@ class Use:
     cascading: set[str] = field(default_factory=set)
     """The kinds that foreign keys may have passed on without a trace in the log."""
     turn: int = 0
-    """That of the first transaction that has changed it."""
+    """The number of the mistake's first transaction that has changed it."""
     names: dict[int, Table] = field(default_factory=dict)
     """What it was called at the timeline's points at which it was changed."""
     start: int = 0
@@ -50,7 +50,7 @@ class Mistake:
     def __init__(self, file: IO[bytes], timeline: Timeline | None = None) -> None:
         self.timeline = timeline or Timeline()
         self.points = [self.timeline.start]
-        """Those of the timeline, by turn."""
+        """The timeline's point for each turn."""
         self.uses: dict[Table, Use] = {}
         self.turns: dict[bytes, int] = {}
         """The transactions' numbers from 1, by their GTID events."""

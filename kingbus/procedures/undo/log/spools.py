@@ -21,7 +21,7 @@ class Run(NamedTuple):
     table_map: bytes
     events: list[bytes]
     point: int = 0
-    """That of the timeline, which says what the table map means."""
+    """Their point in the timeline, which says what the table map means."""
     is_undo: bool = False
 
     @property
@@ -41,7 +41,7 @@ class Mapped(NamedTuple):
 
 
 def together(runs: Iterable[Run]) -> Iterator[list[Run]]:
-    """Neighbours with one table map, since the small events of a job are decoded faster at once."""
+    """Group adjacent runs with one table map, since small events are decoded faster together."""
     group: list[Run] = []
     room = 0
     for run in runs:
@@ -56,7 +56,10 @@ def together(runs: Iterable[Run]) -> Iterator[list[Run]]:
 
 
 class Spool:
-    """Everything is added before anything is read. Tables go by their present names."""
+    """Stores row events in a file, and reads them back by table.
+
+    Everything is added before anything is read. Tables go by their present names.
+    """
 
     def __init__(self, file: IO[bytes], timeline: Timeline) -> None:
         self.size = 0

@@ -7,7 +7,10 @@ from kingbus.statements.statement import Table
 
 
 class Timeline:
-    """The points are those of `tables`. Without DDL, every table is what it was."""
+    """The DDL around a mistake.
+
+    The points are those of `tables`. Without DDL, every table is what it was.
+    """
 
     def __init__(self, *, ignores_case: bool = False) -> None:
         self.tables = TableHistory(ignores_case=ignores_case)
@@ -16,7 +19,7 @@ class Timeline:
         self.start = 0
         """The point of the mistake's first transaction."""
         self.own_points: dict[str, int] = {}
-        """Those of its other transactions by GTID, where they differ from the one before."""
+        """The points of its other transactions by GTID, where they differ from the one before."""
         self.ddl_points: dict[bytes, int] = {}
         """The point after each DDL transaction, by its GTID event."""
         self.unseen = ""
@@ -41,7 +44,10 @@ class Timeline:
         return self._translated(table, self.tables.now, point)
 
     def present(self, logged: Table, point: int) -> Table | None:
-        """The opposite. None for a dropped table, and for the copy of an online schema change."""
+        """Today's name of the table that had this name at that point.
+
+        None for a dropped table, and for the copy of an online schema change.
+        """
         table = self._translated(logged, point, self.tables.now)
         former = table and self.former(table, point)
         return table if former and former.meets(logged) else None
