@@ -19,12 +19,12 @@ def switch_off(address: str) -> str:
 
 
 def release(address: str) -> str:
-    """That command as advice."""
+    """Advise the command that lets the source commit without the relay."""
     return f"To commit without the relay meanwhile: `{switch_off(address)}`"
 
 
 def waiting_commits(source: SyncerStatusData) -> str:
-    """That commits wait while nothing is pulled, by the last known settings; "" if they do not."""
+    """Say that commits wait while nothing is pulled, by the last known settings; "" if not."""
     if not source.get("semi_sync"):
         return ""
     settings: Mapping[str, str] = source.get("source_semi_sync") or {}

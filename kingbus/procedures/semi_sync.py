@@ -208,7 +208,10 @@ def _untold(error: KingbusError) -> str:
 
 
 def _log_in(server: Server) -> Facts:
-    """Each client that a full server turns away holds the reserved connection for a moment."""
+    """Log in and read the facts, trying again while the server has no free connection.
+
+    Each client that a full server turns away holds the reserved connection for a moment.
+    """
     give_up_at = time.monotonic() + ANSWER_SECONDS
     while True:
         try:
@@ -228,7 +231,10 @@ def _log_in(server: Server) -> Facts:
 
 
 def _release(server: Server, state: Facts, *, is_stuck: bool) -> None:
-    """A commit that begins during this is confirmed, as are all after it."""
+    """Switch semi-sync off at the server, after ending any stuck commits.
+
+    A commit that begins during this is confirmed, as are all after it.
+    """
     needs = rights.SWITCH + (rights.END_COMMITS if is_stuck else ())
     try:
         if is_stuck:

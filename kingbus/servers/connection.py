@@ -250,7 +250,7 @@ class SourceConnection:
         return await self._run(self._questions.request_semi_sync)
 
     async def end_former_dump(self, server_id: int) -> None:
-        """Before a semi-sync dump of MariaDB."""
+        """End this replica's previous dump at MariaDB; call it before a semi-sync dump."""
         await self._run(lambda: self._questions.end_former_dump(server_id))
 
     async def register(self, *, server_id: int, host: str, port: int) -> None:

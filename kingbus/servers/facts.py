@@ -14,7 +14,7 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import SemiSync
 
 GUARDS: Final = ("tx_read_only", "transaction_read_only", "super_read_only", "read_only")
-"""In the order in which they are switched off: the last lets applications write."""
+"""The read-only variables, in the order of switching off: the last lets applications write."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +38,7 @@ class Facts:
     configures_semi_sync: bool = False
     """Whether its configuration is known to enable semi-sync, so only a persisted OFF lasts."""
     links: tuple[ReplicaStatus, ...] = ()
-    """Empty without `SEE_REPLICATION`, for which every step is refused."""
+    """Its replication channels; empty if the user lacks `SEE_REPLICATION`, which all steps need."""
     has_one_channel: bool = False
     """MySQL 5.7 that keeps its replication state in files."""
     is_in_group: bool = False
@@ -51,10 +51,10 @@ class Facts:
     filters: tuple[str, ...] = ()
     """MariaDB's replication filters, which it has without a channel too."""
     binlog_filters: Mapping[str, str] | None = None
-    """None if they were not asked for."""
+    """The filters of its binary log; None if they were not asked for."""
     version: str = ""
     started: int = 0
-    """Unix time by its own clock. It changes only with a restart."""
+    """The Unix time of its start, by its own clock. It changes only with a restart."""
     purged: GtidSet = field(default_factory=GtidSet)
     """Executed transactions that its binary log lacks, as after loading a dump. On MariaDB, only
     those that it has never logged."""

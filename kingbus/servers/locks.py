@@ -17,9 +17,12 @@ _WAITS: Final = frozenset(
     for kind in ("table metadata", "table level", "global read", "commit", "backup")
 )
 _STOP_NOTHING: Final = "SQL_THREAD FOR CHANNEL 'kingbus_no_such_channel'"
-"""MySQL checks the backup lock before it looks for the channel."""
+"""A STOP that only tests the backup lock, which MySQL checks before it looks for the channel."""
 _LOCK_NOTHING: Final = "1 FROM mysql.help_topic LIMIT 0 FOR UPDATE"
-"""On MariaDB this table is not transactional, so BACKUP STAGE BLOCK_COMMIT blocks it too."""
+"""A SELECT that only tests the global read lock.
+
+On MariaDB this table is not transactional, so BACKUP STAGE BLOCK_COMMIT blocks it too.
+"""
 
 
 def blocking_lock(server: Client, dialect: Dialect) -> str:

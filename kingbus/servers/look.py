@@ -24,7 +24,7 @@ _LOADS: Final = (
     "SELECT 1 FROM performance_schema.user_variables_by_thread AS own {}"
     " WHERE own.variable_name = 'OLD_UNIQUE_CHECKS' LIMIT 1"
 )
-"""Every file of mysqldump sets this variable in its first lines."""
+"""Finds sessions that load a dump, by a variable that mysqldump sets in its first lines."""
 _UNFINISHED: Final = (
     "JOIN performance_schema.variables_by_thread AS now ON now.thread_id = own.thread_id"
     " AND now.variable_name = 'unique_checks' AND now.variable_value = 'OFF'"
@@ -172,7 +172,10 @@ def _configures(server: Server, semi_sync: SemiSync | None, persisted: Mapping[s
 
 
 def _is_member(server: Server) -> bool:
-    """Raises KingbusError if the user may not see it."""
+    """Whether the server is in a replication group.
+
+    Raises KingbusError if the user may not see that.
+    """
     try:
         rows = server.ask(f"SELECT member_state AS state FROM {_MEMBERS}")  # noqa: S608
     except ServerRefusedError as error:

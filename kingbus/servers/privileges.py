@@ -128,13 +128,13 @@ SET_VARIABLES: Final = Need(
     mariadb=("READ_ONLY ADMIN", "REPLICATION MASTER ADMIN", "SUPER"),  # SUPER for `tx_read_only`
 )
 PROMOTE: Final[Needs] = (*SEE_REPLICATION, *CONTROL_REPLICATION, SET_VARIABLES, *SEE_FILTERS)
-"""At the candidate."""
+"""Needed at the candidate of a promotion."""
 _INSTALLING: Final = "install the semi-sync plugin"
 INSTALL_PLUGIN: Final[Needs] = (
     Need(purpose=_INSTALLING, mysql=("INSERT",), on=Table("mysql", "plugin")),
     Need(purpose=_INSTALLING, mysql=("CONNECTION_ADMIN",)),  # because `read_only` is on
 )
-"""At a candidate without the plugin, which MariaDB has built in."""
+"""Needed at a candidate without the semi-sync plugin, which MariaDB has built in."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

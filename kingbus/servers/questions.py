@@ -51,12 +51,12 @@ SPARE_IDLE_SECONDS: Final = 900
 """After so long without a ping, the source drops the spare connection of a node that vanished."""
 _BRIEFLY: Final = "/*+ MAX_EXECUTION_TIME(100) */ "
 _TIMED_OUT: Final = frozenset((3024, 3547))
-"""The second is for a statement that was waiting for the lock of the accounts."""
+"""The errors of a statement that timed out; 3547 if it waited for the lock on the accounts."""
 
 _FORMER_DUMP_SECONDS: Final = 2
 _NO_KILL_OR_LOCK: Final = frozenset({1064, 1094, 1095, 1235, 1305})
 _MARIADB_CAPABILITY: Final = 4
-"""MariaDB then sends its own events as they are in its files."""
+"""The replica capability with which MariaDB sends its own events as they are in its files."""
 _MARIADB_PREFIX: Final = "5.5.5-"
 """The prefix of the version in greetings of MariaDB 10, for replicas that expect one digit."""
 
@@ -168,7 +168,10 @@ class Questions(Reader):
         return self._with_mariadb(info) if is_mariadb else info
 
     def make_spare(self) -> SpareAccount:
-        """After `info`: from now on, `info` sends nothing that a waiting commit can block."""
+        """Prepare the connection as a spare, after a first call of `info`.
+
+        From now on, `info` sends nothing that a waiting commit can block.
+        """
         self._is_spare = True
         self.rows(f"SET SESSION wait_timeout = {SPARE_IDLE_SECONDS}")
         user, _, host = self._value("SELECT CURRENT_USER()").rpartition("@")
@@ -211,7 +214,10 @@ class Questions(Reader):
             self.rows(f"DO GET_LOCK({lock}, {_FORMER_DUMP_SECONDS})")
 
     def server_uuid(self) -> str:
-        """As in `info`, in lower case. Needs no privilege, and leaves the session as it is."""
+        """The server's identity in lower case.
+
+        Needs no privilege, and leaves the session as it is.
+        """
         if self._flavor != MARIADB:
             return self._value("SELECT @@GLOBAL.SERVER_UUID", unknown="").lower()
         server_id = int(self._value("SELECT @@GLOBAL.SERVER_ID"))
@@ -539,7 +545,10 @@ def _reaches(end_file: str, end: int, file: str, position: int) -> bool:
 
 @contextmanager
 def _unless_refused() -> Iterator[None]:
-    """The session may be gone or another user's, and not every server has locks or roles."""
+    """Ignore the errors of an optional KILL, lock or role statement.
+
+    The session may be gone or another user's, and not every server has locks or roles.
+    """
     try:
         yield
     except ServerError as error:

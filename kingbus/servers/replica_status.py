@@ -22,7 +22,7 @@ _TLS_COLUMNS: Final = {
     "TLS_VERSION": "Source_TLS_Version",
 }
 _IDLE: Final = "has read all relay log"
-"""Servers give this state no number."""
+"""Recognizes an idle applier by its text, since servers give this state no number."""
 _ACCESS_DENIED: Final = 1045
 _INSECURE_TRANSPORT: Final = 3159
 _FATAL_DUMP_ERRORS: Final = frozenset((1236, 13114))

@@ -15,7 +15,10 @@ SEMI_SYNC_PREFIX: Final = "rpl_semi_sync_"
 TIMEOUT_MILLISECONDS_MAX: Final = 0xFFFF_FFFF
 """MySQL's limit, 49 days."""
 TIMEOUT_SECONDS_MIN: Final = 86400.0
-"""A source that was replaced while it hung must not confirm commits before somebody has seen it."""
+"""The shortest semi-sync timeout that counts as safe.
+
+A source that was replaced while it hung must not confirm commits before somebody has seen it.
+"""
 MARKER_VALUE: Final = "32"
 OFF_BY_HAND: Final = 2
 """An unused bit of `marker`. On MySQL 5.7 it tells guards that an operator switched it off."""
@@ -195,7 +198,7 @@ class Loophole:
 
 
 def loopholes(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Loophole]:
-    """For both `source check` and the status."""
+    """The settings that may lose confirmed commits, for both `source check` and the status."""
     settings = semi_sync.settings
     if (point := settings.get("wait_point", "AFTER_SYNC")) != "AFTER_SYNC":
         yield Loophole(

@@ -73,7 +73,7 @@ class Server(Client, Reader):
                 raise
 
     def holds(self, lock: str, *, seconds: int = 0) -> bool:
-        """Take a named lock, unless another session keeps it for so long.
+        """Take a named lock, waiting up to `seconds`. Returns whether this session has it.
 
         A killed command frees it at once.
         """

@@ -90,7 +90,10 @@ class StatementLink:
         return block
 
     def _arrived(self) -> bytes:
-        """A piece is larger than a record, so TLS keeps nothing that the socket does not show."""
+        """Read what has arrived, without waiting.
+
+        A piece is larger than a record, so TLS keeps nothing that the socket does not show.
+        """
         pieces: list[bytes] = []
         size, reason = 0, "the source has closed it"
         try:

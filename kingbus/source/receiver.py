@@ -372,7 +372,7 @@ class Receiver:
                 await changed.wait()
 
     async def _notice_silence(self) -> None:
-        """A source that has stopped sending heartbeats is not `running`, and not 0 s behind."""
+        """Show a source without heartbeats as `connecting`, so that it does not seem up to date."""
         while True:
             left = self._timings.silent - self._sessions.silent_seconds
             await trio.sleep(max(left, POLL_SECONDS / 5))

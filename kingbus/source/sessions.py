@@ -84,7 +84,7 @@ from kingbus.state.records import RECEIVED_VERSION
 _log = log.get_logger("receiver")
 
 REGISTER_SECONDS_MAX: Final = 0.5
-"""If there is a spare connection, which the next attempt can use."""
+"""The timeout for registering, if there is a spare connection that the next attempt can use."""
 
 
 class NotPulledError(KingbusError):
@@ -342,7 +342,10 @@ class Sessions:
         return self._identity.server_id_of(config), self._identity.server_uuid_of(config)
 
     def _decide_again(self, login: Login, examined: Examined, context: Context) -> None:
-        """Batches of an earlier session may have been applied since the decision."""
+        """Repeat the decision to pull if the relay has more transactions by now.
+
+        Batches of an earlier session may have been applied since the decision.
+        """
         if examined.known.is_empty or self._inquiry.needed() == examined.known.needed:
             return
         known = replace(

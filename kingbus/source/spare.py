@@ -36,9 +36,9 @@ from kingbus.source.monitor.restarts import Process, Restarts
 _log = log.get_logger("receiver")
 
 SPARES: Final = 2
-"""One for the dump. Comparing the last transaction may use up another before that."""
+"""Spare connections per voter: one for the dump, and one to compare the last transaction first."""
 LEADER_CONNECTIONS: Final = 3
-"""For the dump, the pulse and the polls."""
+"""The connections that the leader needs: for the dump, the pulse and the polls."""
 PING_SECONDS: Final = 1.0
 SILENT_SECONDS: Final = 3.0
 """A connection that owes an answer for so long does not count, and is replaced if possible."""
@@ -46,11 +46,17 @@ RETRY_SECONDS: Final = 1.0
 REFUSED_SECONDS: Final = 60.0
 ENDED_SECONDS: Final = 10.0
 REPORT_SECONDS: Final = 10.0
-"""A shorter lack of connections is normal after a start, or a change of leader or source."""
+"""Missing connections are reported after this time.
+
+A shorter lack is normal after a start, or a change of leader or source.
+"""
 
 
 def allowed_spares(connections_max: int, voters: int) -> int:
-    """How many each voter may keep without locking the leader out. A limit of 0 is none."""
+    """How many spares each voter may keep without locking the leader out.
+
+    A `connections_max` of 0 means no limit.
+    """
     if not connections_max:
         return SPARES
     return max(0, min(SPARES, (connections_max - LEADER_CONNECTIONS) // voters))
@@ -71,7 +77,7 @@ class _Held:
 
 
 class SpareConnections:
-    """For one channel; `run` it on every node."""
+    """This node's spare connections to the source of one channel. `run` it on every node."""
 
     def __init__(
         self,
@@ -121,7 +127,10 @@ class SpareConnections:
         return bool(self._held) and self._kept_for == self._target()
 
     async def is_read_only(self) -> bool | None:
-        """Ask the source; None without a connection. The caller limits the wait."""
+        """Whether the source is read-only; None without a connection.
+
+        The caller limits the wait.
+        """
         asked_at = trio.current_time()
         self._ping_wanted.notify()
         while self._is_current():
@@ -187,10 +196,11 @@ class SpareConnections:
         has_caught_up: Callable[[], bool],
         changed: Callable[[], trio.Event],
     ) -> None:
-        """Never returns. `voters` counts them, and is 0 unless this node is one.
+        """Keep the spare connections open. Never returns.
 
-        A node that replays its log sees former sources and passwords, so it logs in only once it
-        `has_caught_up`. `changed` returns an event for the next change of the configuration.
+        `voters` returns the number of voters, or 0 if this node is not one. A node that replays its
+        log sees former sources and passwords, so it logs in only once it `has_caught_up`. `changed`
+        returns an event for the next change of the configuration.
         """
 
         def target() -> tuple[object, ...] | None:

@@ -73,7 +73,7 @@ _MAY_PASS: Final = frozenset({Code.UNDRAINED, Code.LAGGING, Code.UNCOMPARED})
 
 
 class SourceFailover:
-    """For one channel. `propose` returns when the command is applied here."""
+    """Changes one channel's source. `propose` returns when the command is applied here."""
 
     def __init__(
         self,

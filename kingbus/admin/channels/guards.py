@@ -39,7 +39,7 @@ _NO_GUARD: Final = "no guard runs (`kingbus source guard --as USER`)"
 
 
 class Guards:
-    """For one channel."""
+    """Answers the guards of one channel, and keeps their reports."""
 
     TAG = "source"
 

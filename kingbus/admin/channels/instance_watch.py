@@ -34,15 +34,15 @@ FACTS_SECONDS: Final = 5.0
 """Older facts count as unknown."""
 ASK_SECONDS: Final = 3.0
 COMPARE_SECONDS: Final = 30.0
-"""Between comparisons of a fit server, which may have to read a binlog file for each."""
+"""The pause between comparisons of a fit server, which may read a binlog file for each."""
 REFUSED_SECONDS: Final = 60.0
-"""After a refused login, since many of them may lock the account."""
+"""The pause after a refused login, since many of them may lock the account."""
 DOWN_SECONDS: Final = 10.0
-"""A shorter silence is no problem yet."""
+"""A server is reported once it has been silent or unfit for this long."""
 _TICK_SECONDS: Final = 1.0
 _SILENT: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
 _PASSING: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
-"""A nightly backup at a replica is no problem while another one is fit."""
+"""Temporary flaws, as during a nightly backup, for which no replica is reported as unfit."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -66,7 +66,7 @@ class _Seen:
 
 
 class InstanceWatch:
-    """For one channel."""
+    """Watches and judges the recorded servers of one channel."""
 
     def __init__(self, *, relay: ChannelLog, receiver: Receiver, identity: Identity) -> None:
         self._relay = relay
@@ -121,7 +121,7 @@ class InstanceWatch:
                 yield from self._unfit(entry, seen)
 
     def _unfit(self, entry: Instance, seen: _Seen) -> Iterator[Problem]:
-        """A candidate that stays unfit, which nobody would notice while another one is fit."""
+        """Report a candidate that stays unfit, which nobody would notice while another is fit."""
         found, now = self.judged(entry, waived=_PASSING), trio.current_time()
         is_unfit = entry.role == REPLICA and found.verdict == "unfit"
         seen.unfit_since = min(seen.unfit_since, now) if is_unfit else math.inf
@@ -238,7 +238,10 @@ def _down(entry: Instance, found: Judgement) -> Problem:
 
 
 def _undecided(entry: Instance, identity: str) -> Iterator[Problem]:
-    """What a guard leaves to an operator. `identity` answers at the address; "" if unknown."""
+    """The problems of a server that guards leave to an operator.
+
+    `identity` is that of the server at the entry's address, or "" if unknown.
+    """
     address, word = entry.address, shell_word(entry.address)
     seed, remove = f"kingbus instance seed {word} --as USER", f"kingbus instance remove {word}"
     is_stranger = identity and entry.identity not in {"", identity}

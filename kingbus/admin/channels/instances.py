@@ -47,7 +47,7 @@ NOTE_FILTERED: Final = "/internal/source/filtered"
 
 
 class Instances:
-    """For one channel."""
+    """Lists, edits and compares the recorded servers of one channel."""
 
     TAG = "source"
 
@@ -168,7 +168,11 @@ class Instances:
         return with_replicas(rows, request.replicas, self._stored.channel_name())
 
     def _for_operator(self, entry: Instance | None, compared: Judgement) -> Judgement:
-        """An operator may name any server, and without a guard the command looks for itself."""
+        """Judge a server for a promotion by hand.
+
+        An operator needs no permission in the record. Nor are a guard's facts needed, since the
+        command reads them itself.
+        """
         if entry is None or entry.role == SOURCE or not compared.is_promotable:
             return compared
         found = self.watch.judged(entry, compared, waived={Flaw.NOT_PERMITTED})

@@ -19,7 +19,7 @@ WITHOUT_SETS: Final = {"gtids": False}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LeaderStatus:
-    """For one channel."""
+    """Reports what only the leader knows about one channel's source."""
 
     relay: ChannelLog
     receiver: Receiver

@@ -47,7 +47,10 @@ now refuses the login, as a wiped one does.
 
 
 class Probe:
-    """All who ask meanwhile share it, so a source whose logins hang gets only one at a time."""
+    """One attempt to reach the source.
+
+    Concurrent callers share it, so a source whose logins hang gets only one at a time.
+    """
 
     def __init__(
         self, receiver: Receiver, restarts: Restarts, login: Login, previous: "Probe | None"
@@ -117,7 +120,7 @@ class Probe:
             probing.cancel()
 
     async def _log_in(self) -> Answer | None:
-        """None after a timeout."""
+        """Log in to the source and classify the result; None after a timeout."""
         try:
             with self.progress.noted():
                 connection = await self._receiver.inquiry.connect(self.login)

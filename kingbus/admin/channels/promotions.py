@@ -40,7 +40,7 @@ PRIMARY: Final = "/internal/source/primary"
 MAINTENANCE: Final = "maintenance is on (`kingbus source maintenance off`)"
 FENCED_MAX: Final = 8
 REACH_SECONDS: Final = 4.0
-"""Enough for one round with a frozen source."""
+"""How long to wait for the members' probes: enough for one round with a frozen source."""
 OPEN_SECONDS: Final = 10
 PRIMARY_SECONDS: Final = 1.0
 UNCERTAIN: Final = "may or may not take writes"
@@ -74,7 +74,7 @@ def check_kept(records: SourceRecords) -> None:
 
 
 class Promotions:
-    """For one channel."""
+    """Records the promotions of one channel, and says which server is its primary."""
 
     TAG = "source"
 
@@ -113,7 +113,10 @@ class Promotions:
         return views.promotion(stored.promotion).model_dump()
 
     def _is_abandoned(self, present: Promotion, request: schema.BeginPromotion) -> bool:
-        """A sender that cannot ask the candidate must leave others the time to open it."""
+        """Whether the request may replace a promotion that switched but did not finish.
+
+        A sender that cannot ask the candidate must leave others the time to open it.
+        """
         if present.state != SWITCHED or request.abandons != present.id:
             return False
         if self._doubted[0] != present.id:

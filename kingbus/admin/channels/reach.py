@@ -28,21 +28,24 @@ SILENT_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
 DOUBT_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
 """After this silence the leader finds out whether another member would do better."""
 START_SECONDS: Final = 0.2
-"""With semi-sync, it also does if a dump takes longer to begin."""
+"""With semi-sync, the leader also looks for a better member if a dump takes this long to begin."""
 CALL_SECONDS: Final = 0.5
-"""Added for the way between two members."""
+"""Added to the timeout of a probe for the round trip between two members."""
 FRESH_SECONDS: Final = 2.0
 """How long a result counts after the time that the next round may take."""
 PAUSE_SECONDS: Final = 0.3
 REFUSED_PAUSE_SECONDS: Final = 60.0
-"""Many refused logins may lock the account."""
+"""The pause after a refused login, since many of them may lock the account."""
 _REPEAT_SECONDS: Final[Mapping[Answer | None, float]] = {
     "refuses": REFUSED_PAUSE_SECONDS,
     "busy": 10.0,
     "silent": 10.0,
     "frozen": 10.0,
 }
-"""Between logins that nobody has asked for. Each one that hangs costs the source a connection."""
+"""The pause between unrequested logins, by the last answer.
+
+Each login that hangs costs the source a connection.
+"""
 
 LOST_COMMITS: Final = "does not have all transactions that the relay has received"
 _LOGGED_IN: Final = frozenset({"writable", "read-only"})
@@ -68,7 +71,10 @@ _FOR_OLD_LEADERS: Final[Mapping[Answer, Answer]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reach:
-    """`heard`: the receiver gets its events. `lost`: neither the leader nor a majority reach it."""
+    """Whether the cluster reaches the source.
+
+    `heard`: the receiver gets its events. `lost`: neither the leader nor a majority reach it.
+    """
 
     state: Literal["heard", "reached", "lost", "unknown"]
     is_read_only: bool = False
@@ -110,7 +116,10 @@ def reach_of(answers: Mapping[str, Answer], *, leader: str, voters: int) -> Reac
 
 
 class SourceReach:
-    """For one channel. `ask_member` takes a member's id, an address and a limit in seconds."""
+    """Finds out which members reach the source of one channel.
+
+    `ask_member` takes a member's id, an address and a limit in seconds.
+    """
 
     def __init__(
         self,
@@ -128,14 +137,14 @@ class SourceReach:
         self._wanted = trio.Event()
         self._found = Broadcast()
         self._last: tuple[str, float, Reach] | None = None
-        """With its address, and until when it counts."""
+        """The last result, with the address that it is about and its expiry time."""
         self._probe: Probe | None = None
         self._nursery: trio.Nursery | None = None
         self._without_dump = 0, math.inf
         """In which term and since when this leader has had no dump."""
 
     async def now(self, *, seconds: float) -> Reach:
-        """The leader's present knowledge; waits that long if it has none."""
+        """What the leader knows now. If it knows nothing, wait up to `seconds` for a result."""
         with trio.move_on_after(seconds):
             while (found := self._known()) is None:
                 self._wanted.set()
@@ -256,7 +265,10 @@ class SourceReach:
                     await trio.sleep(PAUSE_SECONDS / 6)
 
     async def _round(self, address: str) -> tuple[Reach, float]:
-        """The result as soon as it is certain, and the pause until the next round."""
+        """Ask all voters.
+
+        Returns the result once it is certain, and the pause before the next round.
+        """
         voters = [member for member in self._node.cluster if not member.learner]
         own_id, seconds = self._node.status().member_id, self._seconds()
         leader = next((member.name for member in voters if member.id == own_id), "")
@@ -301,14 +313,14 @@ class SourceReach:
         return probe.finding()
 
     def _last_probe(self) -> Probe | None:
-        """The latest one, unless the source or its configuration has changed."""
+        """The latest probe, unless the source or its configuration has changed."""
         probe, config = self._probe, self._relay.state.source_config
         if probe is None or (probe.login.address, probe.login.config) != (self._address(), config):
             return None
         return probe
 
     def _recent_probe(self, seconds: float) -> Probe | None:
-        """An ended one that stands for a new one, which would do harm or need over `seconds`."""
+        """A finished probe to reuse, if a new one would do harm or take more than `seconds`."""
         probe = self._last_probe()
         if probe is None or not probe.ended.is_set() or self._receiver.spare.is_ready:
             return None
@@ -317,7 +329,7 @@ class SourceReach:
         return probe if trio.current_time() < probe.ended_at + lasts else None
 
     def _begin_probe(self) -> Probe | None:
-        """The one that is running, or a new one; None if this member cannot try."""
+        """Return the running probe, or start one; None if this member cannot try."""
         config, address, last = self._relay.state.source_config, self._address(), self._last_probe()
         if config is None or self._nursery is None:
             return None

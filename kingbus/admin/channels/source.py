@@ -66,13 +66,16 @@ def _has_failed_over(applied: Applied, body: Any) -> bool:
 
 
 def _failover_hint(body: Any) -> str:
-    """A failover without an address must not move two candidates further."""
+    """Advise checking the status before a failover without an address is repeated.
+
+    If the first one succeeded, the second would move on to yet another candidate.
+    """
     names_source = bool(body and body.get("to"))
     return "" if names_source else "kingbus source status shows the present source"
 
 
 class SourceOperations:
-    """`receiver` and `identity` are those of the channel with this number."""
+    """Starts, stops and changes the source of one channel."""
 
     TAG = "source"
 
@@ -188,7 +191,7 @@ class SourceOperations:
         return await self._store(lambda stored: merged_source(stored, request))
 
     async def _switch_semi_sync(self, *, is_on: bool) -> None:
-        """The receiver connects again, and asks for semi-sync or no longer does."""
+        """Store the semi-sync setting. The receiver then connects again with it."""
         config = self.stored.config()
         if not is_on and self._receiver.status().commits_are_safe:
             raise ConflictError(

@@ -23,7 +23,7 @@ from kingbus.inputs.addresses import SOURCE_PORT, Address
 from kingbus.source.choice.candidates import WITHHELD
 
 PRIMARY_SECONDS_MAX: Final = 3.0
-"""A frozen leader would hold a balancer's check for as long as any other call."""
+"""Limits a balancer's check, which a frozen leader would hold as long as any other call."""
 
 
 class SourceStatus:

@@ -29,7 +29,7 @@ CHANGE_PASSWORD: Final = "/binlog/syncer/password"
 
 
 class StoredSource:
-    """For the channel with this number."""
+    """Reads and changes the stored source of one channel."""
 
     TAG = "source"
 
@@ -49,7 +49,7 @@ class StoredSource:
         self._receiver = receiver
         self._keys = keys
         self.lock = trio.Lock()
-        """Checks take seconds, and two requests must not decide with the same state."""
+        """Serializes changes: checks take seconds, and two must not decide on the same state."""
 
     def config(self) -> SourceConfig:
         stored = self._channel_log.state.source_config

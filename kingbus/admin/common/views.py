@@ -263,7 +263,7 @@ def server_status(
 
 
 _SET_CHARACTERS_MAX = 4000
-"""For each of up to a few hundred candidates, because a reply has at most 1 MiB."""
+"""The longest GTID set shown for a candidate: a few hundred must fit a reply of 1 MiB."""
 
 
 def candidate(

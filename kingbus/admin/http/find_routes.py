@@ -42,7 +42,7 @@ QUERY_CHARACTERS_MAX: Final = 32 << 10
 LEADER_SECONDS_MAX: Final = 2.0
 """A search also works without a leader, so it does not wait long for one."""
 ARCHIVE_SECONDS_MAX: Final = 10.0
-"""For the changes of the catalogue, or for one chunk of a file."""
+"""The timeout for reading the changes of the catalogue, or one chunk of a file."""
 
 _log = get_logger("admin")
 _Text = Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)]

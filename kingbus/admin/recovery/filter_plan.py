@@ -62,7 +62,7 @@ class FilteredServerData(Data):
 async def only_data(
     log: Readable, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
 ) -> OnlyData:
-    """Reads these transactions. Raises the errors of `survey_filter`."""
+    """Survey these transactions for a table filter. Raises the errors of `survey_filter`."""
     found = await survey_filter(log, patterns, gtids, end)
     return OnlyData(
         ignores_case=patterns.ignore_case,
@@ -85,7 +85,7 @@ async def only_data(
 
 
 def filtered_servers(choice: SourceChoice | None) -> dict[str, FilteredServerData]:
-    """Those on record, by their uuids."""
+    """The servers that are recorded as having only some tables, by their uuids."""
     return {
         each.server_uuid: FilteredServerData(
             only=list(each.tables), since=text_of(decoded(each.since))

@@ -66,7 +66,7 @@ def _misses(patterns: TablePatterns, names: Sequence[tuple[str, str]], where: st
 async def _slips_at_source(
     access: SourceAccess, account: SourceAccount, patterns: TablePatterns | None
 ) -> list[str]:
-    """Without patterns it only logs in."""
+    """Log in at the source, and return warnings about the table patterns, if there are any."""
     server = access.present()
     with trio.move_on_after(SOURCE_SECONDS_MAX):
         with closing(await access.open(server, account, ClientTraits())) as link:

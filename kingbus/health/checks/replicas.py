@@ -134,7 +134,7 @@ def _rebuild(replica: SeenReplicaData) -> str:
 
 
 def _away(report: Report) -> list[SeenReplicaData]:
-    """Those that were not refused, with the least time left first."""
+    """The absent replicas that were not refused, those with the least time left first."""
     status = report["cluster_status"]
     found = status["away"] if status else ()
     return sorted((each for each in found if not each.get("refusal")), key=urgency)

@@ -101,7 +101,10 @@ def waiting(report: Report) -> Iterator[Finding]:
 
 
 def _with_outage(found: Finding, source: SyncerStatusData) -> Finding:
-    """With semi-sync, whatever keeps the receiver away also stops the source's writes."""
+    """Add to a finding that the source's commits are waiting, if they are.
+
+    With semi-sync, whatever keeps the receiver away also stops the source's writes.
+    """
     waiting = waiting_commits(source)
     if not waiting:
         return found
@@ -215,7 +218,7 @@ def keeping(report: Report) -> Iterator[Finding]:
 
 
 def _keep_longer(source: SyncerStatusData, lacks: float) -> str:
-    """In the source's dialect, for a month or for a week more than the relay lacks."""
+    """Advise a longer binlog retention: a month, or a week more than the relay lacks."""
     if not source.get("source_keeps_seconds"):  # only a provider deletes files at once
         return "raise the binlog retention in the settings of the source's provider"
     days, version = max(30, int(lacks // 86400) + 8), source.get("source_version") or ""

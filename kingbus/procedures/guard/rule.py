@@ -160,7 +160,7 @@ def _tend_lost_source(entry: Instance, facts: Facts) -> Do:
 
 
 def _tend_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
-    """Also for a former source that is left to an operator."""
+    """Decide on a replica, or on a former source that is left to an operator."""
     links = [link for link in facts.links if leads_to(link, ours)]
     is_former = entry.role == FORMER_SOURCE
     has_restarted = entry.started not in {0, facts.started}

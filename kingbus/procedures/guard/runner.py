@@ -27,7 +27,7 @@ from kingbus.texts import plain, unmarked
 REPORT_SECONDS: Final = 0.2
 ANSWER_SECONDS_MAX: Final = 3.0
 RETRY_SECONDS: Final = 5.0
-"""After a failed promotion of one candidate."""
+"""The pause before a candidate whose promotion has failed is tried again."""
 _NOT_ALLOWED: Final = frozenset({400, 401, 403, 404, 405})
 
 
@@ -47,7 +47,10 @@ class GuardOptions:
 
 
 class Guard:
-    """`report` receives a line for each change, from any thread."""
+    """Watches one channel, and replaces a lost source.
+
+    `report` receives a line for each change, from any thread.
+    """
 
     def __init__(
         self, member: Member, options: GuardOptions, report: Callable[[str], None]
@@ -70,7 +73,7 @@ class Guard:
         self._ended = threading.Event()
 
     def run(self) -> None:
-        """Until KeyboardInterrupt. Raises AdminApiError if the relay does not let it in."""
+        """Watch until KeyboardInterrupt. Raises AdminApiError if the relay does not let it in."""
         try:
             while self._crash is None:
                 self._turn()

@@ -52,7 +52,7 @@ def _holding(server: Server, work: Callable[[], None]) -> None:
 
 
 class Steps:
-    """For one server and one thread. `may_act` says whether a view is still current."""
+    """Performs steps at one server, in one thread. `may_act` says whether a view is current."""
 
     def __init__(
         self,
@@ -71,7 +71,7 @@ class Steps:
         self._retry_at = self._pause = 0.0
 
     def take(self, do: Do, view: GuardViewData, entry: Instance, facts: Facts) -> bool:
-        """Returns whether it was done. A step that fails is repeated after a growing pause."""
+        """Perform a step; True if it was done. A failed one is retried after a growing pause."""
         attempt = do, facts.started, facts.guards, view["source"]
         if attempt != self._failure[0]:
             self._retry_at = self._pause = 0.0

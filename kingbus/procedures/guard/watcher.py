@@ -55,7 +55,10 @@ class Sight:
 
 
 class Watcher:
-    """Other threads may read `sight`, and set `is_doubted` to have the server compared again."""
+    """Looks at one server and tends it.
+
+    Other threads may read `sight`, and set `is_doubted` to have the server compared again.
+    """
 
     def __init__(self, steps: Steps) -> None:
         self.sight = Sight()

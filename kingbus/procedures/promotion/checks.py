@@ -31,7 +31,7 @@ _MAKE_REACHABLE: Final = (
 
 
 def check(scene: Scene) -> None:
-    """Raises PromotionError."""
+    """Raise PromotionError if the promotion must not go on."""
     old, relay = scene.old, scene.relay
     check_candidate(scene)
     is_back = relay.status == "running" and not (relay.is_changed or scene.abandons)

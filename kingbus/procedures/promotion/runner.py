@@ -56,9 +56,12 @@ from kingbus.texts import add_command
 
 ANSWER_SECONDS_MAX: Final = 10.0
 STARVED_SECONDS: Final = 2.0
-"""It doubles with each new attachment, because a large event shows no progress while it arrives."""
+"""How long a candidate may receive nothing before it is attached anew.
+
+It doubles with each new attachment, because a large event shows no progress while it arrives.
+"""
 FINISH_SECONDS: Final = 30.0
-"""Granted after the change, however little of the time is left: nobody can write until the end."""
+"""The time granted after the change of source, even past the timeout: nobody can write yet."""
 ABSENT_SECONDS: Final = 5.0
 """How long a guard waits for a candidate that no longer answers."""
 STUCK_SECONDS: Final = 10.0
@@ -125,7 +128,10 @@ class Promotion:
         self._late_at = self._progress_at + options.seconds / 2
 
     def run(self) -> None:
-        """Raises KingbusErrors; then `notes` say in which state the servers are."""
+        """Promote the candidate.
+
+        After a KingbusError, `notes` say in which state the servers are.
+        """
         try:
             self._take_turns()
         except (KingbusError, KeyboardInterrupt):
@@ -232,7 +238,10 @@ class Promotion:
         self._record = self._records.advance(self._record, state)
 
     def _pass_point_of_no_return(self) -> None:
-        """The relay's change records that, unless it pulled from the candidate from the start."""
+        """Record that the promotion can no longer be called off.
+
+        The relay's change of source does that, unless it pulled from the candidate from the start.
+        """
         if self._record is not None and self._record.state == BEGUN:
             self._advance(SWITCHED)
 
@@ -293,7 +302,10 @@ class Promotion:
         return self._options.by_guard or self._olds[old.address].server.holds(LOCK)
 
     def _is_cut_off(self, relay: RelayState) -> bool:
-        """Before a guard has begun, the relay has yet to confirm it."""
+        """Whether the old source was lost while its commits were safe.
+
+        A guard assumes so until it begins the promotion, when the relay confirms it.
+        """
         if self._record is not None:
             return self._record.is_cut_off
         last = relay.promotion
@@ -309,8 +321,10 @@ class Promotion:
         return (count - had) / (now - since) if now > since else 0.0
 
     def _verdict(self, relay: RelayState, new: Facts) -> Judgement:
-        """The relay compares transactions for each verdict, and again for the change. So after the
-        first one it is only asked while something is amiss.
+        """The relay's judgement of the candidate.
+
+        Each one compares transactions, as does the change of source. So after the first, the relay
+        is only asked while something is amiss.
         """
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
         if self._scene is None or is_amiss or beyond(new, relay.executed, new.executed):
@@ -355,7 +369,7 @@ class Promotion:
     # -- steps ------------------------------------------------------------------------------
 
     def _take(self, step: Step, scene: Scene) -> str:
-        """Returns what to wait for if the step has failed."""
+        """Perform a step. Returns what to wait for if the step has failed."""
         names = [link.name for link in step.links] or [step.old.address if step.old else ""]
         marks = {(step.kind, name) for name in names}
         if marks <= self._done:
@@ -631,7 +645,7 @@ class Promotion:
         return found + self._left_at_candidate(scene.new)
 
     def _was_called_off(self, record: Record) -> bool:
-        """Whether somebody else has done that, perhaps before this run's last step."""
+        """Whether somebody else has called it off, perhaps before this run's last step."""
         with suppress(KingbusError):
             relay = self._relay.state()
             last = relay.promotion

@@ -45,7 +45,7 @@ class Step:
 
 
 def next_step(scene: Scene) -> Step:
-    """Raises PromotionError if waiting would not help."""
+    """Decide what a promotion does next. Raises PromotionError if waiting would not help."""
     check(scene)
     # After the change the receiver shows that, and may have the account's only connection.
     if scene.verdict.verdict == "unreachable" and not _is_pulled_from(scene):

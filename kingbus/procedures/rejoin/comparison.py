@@ -25,7 +25,7 @@ _OTHER_HISTORY: Final = frozenset({Code.ON_RECORD, Code.DIFFERS, Code.ABANDONED}
 
 
 def executed_at(server: Server) -> GtidSet:
-    """With the commits that wait for semi-sync."""
+    """The server's executed GTIDs, including commits that wait for semi-sync."""
     if not server.dialect().is_mariadb:
         owned = owned_set(server.rows("SELECT @@GLOBAL.gtid_owned")[0][0])
         return owned.union(GtidSet.parse(server.rows("SELECT @@GLOBAL.gtid_executed")[0][0]))
@@ -42,7 +42,7 @@ class Comparison:
         self._account = account
 
     def split(self, server: Server, state: Facts) -> Split:
-        """Judge by GTIDs alone."""
+        """Split the server's transactions into shared ones and its own, by GTIDs alone."""
         executed = executed_at(server)  # first, so that it cannot seem to be ahead
         status = self._member.api.get_binlog_syncer_status(channel=self._request.channel)
         relayed = GtidSet.parse(status["executed_gtid_set"])
@@ -70,7 +70,10 @@ class Comparison:
         return split
 
     def check_history(self, server: Server, state: Facts, split: Split) -> None:
-        """A server that lost the end of its log, or was restored, reuses GTIDs for other rows."""
+        """Check that the GTIDs that it shares with the relay mean the same transactions.
+
+        A server that lost the end of its log, or was restored, reuses GTIDs for other rows.
+        """
         compared = self._request.compare(self._member.api, ignores_old_source=True)
         if compared.get("code") in _OTHER_HISTORY:
             raise InexactRewindError(compared["reason"])

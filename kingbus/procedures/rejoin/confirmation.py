@@ -14,9 +14,9 @@ from kingbus.servers.semi_sync import TIMEOUT_SECONDS_MIN
 
 GTID_TYPES: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
 SKEW_SECONDS: Final = 2
-"""Allowed between the clocks of a server and the relay."""
+"""The allowed difference between the clocks of a server and the relay."""
 STOP_SECONDS: Final = 2
-"""Between the first commit that waits and the last one that still reaches the log."""
+"""The longest time from the first commit that waits to the last one that reaches the log."""
 GROUPS_MAX: Final = 2
 """MariaDB logs one more group of commits behind the one that waits. A fence releases a third."""
 _CLOCK: Final = struct.Struct("<9xqq")

@@ -4,7 +4,7 @@ from kingbus.errors import KingbusError
 
 
 class OwnTransactionsError(KingbusError):
-    """It has transactions of its own, which were not to be taken back."""
+    """The server has transactions of its own, and no rewind was asked for."""
 
 
 class MaybeConfirmedError(OwnTransactionsError):

@@ -43,7 +43,9 @@ class OwnLog:
 
 
 def read(server: Server, split: Split, directory: Path, spool: IO[bytes]) -> OwnLog:
-    """Raises ServerError, and KingbusError if the file cannot be written.
+    """Read the server's own transactions from its binary log, and save them in a file.
+
+    Raises ServerError, and KingbusError if the file cannot be written.
 
     The file is named by its events: repeated attempts fill no disk, and replace no other file.
     """

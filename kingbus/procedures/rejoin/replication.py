@@ -27,11 +27,11 @@ from kingbus.source.choice.fitness import leads_to
 USER_PREFIX: Final = "replica_"
 """With its server id, the name of the relay's user that is created for it."""
 CHANNEL: Final = "kingbus"
-"""For a server whose default channel leads elsewhere."""
+"""The channel's name at a server whose default channel leads elsewhere."""
 WAIT_SECONDS: Final = 60.0
 STALL_SECONDS: Final = 600.0
 _PURGED: Final = re.compile("purged|Could not find GTID state")
-"""Other refusals have the same number, and may pass."""
+"""Recognizes a dump refused for purged GTIDs. Temporary refusals have the same error number."""
 
 
 class Replication:
@@ -59,7 +59,9 @@ class Replication:
     def start(
         self, server: Server, *, recorded: Mapping[str, str], tls: Mapping[str, str], replaces: bool
     ) -> None:
-        """A channel to the relay is kept. So is one to the source, unless this `replaces` it.
+        """Start replicating from the relay.
+
+        A channel to the relay is kept. So is one to the source, unless this `replaces` it.
 
         A new channel gets the `recorded` TLS settings; `tls` overrides any. Raises KingbusErrors.
         """
@@ -131,7 +133,7 @@ class Replication:
         return str(link.receive_error) or "it connects"
 
     def _set_up(self, server: Server, name: str) -> None:
-        """An existing channel is changed in place, so it keeps its delay and filters."""
+        """Point a channel at the relay. An existing one keeps its delay and filters."""
         state, sources = look(server), self._relay.sources
         dialect = state.dialect
         nodes = self._listeners or [
@@ -166,6 +168,6 @@ class Replication:
 
 
 def _take_position(server: Server, state: Facts) -> None:
-    """MariaDB's position as a replica leaves out what it wrote itself."""
+    """Set MariaDB's position as a replica, which would lack what the server wrote itself."""
     if state.dialect.is_mariadb:
         server.ask(f"SET GLOBAL gtid_slave_pos = '{Position.of(state.executed)}'")

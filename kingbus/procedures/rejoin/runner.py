@@ -52,7 +52,7 @@ __all__ = ["RebuildError", "Rejoin", "RejoinOptions", "fence", "isolate"]
 
 LOCK: Final = "kingbus_rejoin"
 IDLE_SECONDS: Final = 6 * 3600
-"""The lock's session is idle during an undo."""
+"""The `wait_timeout` of the session that holds the lock, which is idle during an undo."""
 LOCK_SECONDS_MAX: Final = 8
 STOP_SECONDS_MAX: Final = 120.0
 _TABLES_MAX: Final = 20
@@ -143,7 +143,7 @@ def _shut(old: OldSource) -> Facts:
 
 
 def _retire_events(server: Server, before: Facts) -> list[str]:
-    """Returns notes."""
+    """Keep scheduled events from running at a former MariaDB source. Returns notes."""
     if not before.dialect.is_mariadb:
         return []
     return list(events.retire(server, look(server), was_on=before.runs_events))
@@ -173,7 +173,10 @@ class Rejoin:
         return self._old.server
 
     def run(self) -> None:
-        """Raises KingbusErrors, among them OwnTransactionsError and RebuildError."""
+        """Make the server a read-only replica of the relay.
+
+        Raises KingbusErrors, among them OwnTransactionsError and RebuildError.
+        """
         options, api = self._options, self._member.api
         entry = roles.entry_at(self._member, options.channel, self._address)
         with closing(self._old):
@@ -304,7 +307,10 @@ class Rejoin:
             )
 
     def _disable_events(self, state: Facts) -> None:
-        """MySQL would run them whenever `super_read_only` is off for a moment."""
+        """Disable the scheduled events of a MySQL server.
+
+        MySQL would run them whenever `super_read_only` is off for a moment.
+        """
         schedule = None if state.dialect.is_mariadb else events.schedule_at(self._server, state)
         if schedule is None or not schedule.events:
             return
@@ -395,7 +401,10 @@ class Rejoin:
 
 
 def _doubts(server: Server, status: SyncerStatusData, state: Facts) -> list[str]:
-    """GTIDs prove nothing about the rows of a server that has lost writes with its machine."""
+    """Warn if a lost source did not sync each commit to its disk.
+
+    GTIDs prove nothing about the rows of a server that has lost writes with its machine.
+    """
     was_lost = any(
         old["server_uuid"] == state.uuid and old.get("awaits_rejoin")
         for old in status.get("retired", ())

@@ -21,10 +21,10 @@ OTHERWISE: Final = "name a command that copies, with --with; for MariaDB see con
 
 _PLUGIN: Final = {"clone": "mysql_clone.so"}
 _ANY_PATCH: Final = (8, 0, 37)
-"""From here on, the releases of one series can clone each other."""
+"""From this version on, the releases of one series can clone each other."""
 _NO_SUPERVISOR: Final = 3707
 _COPIED: Final = frozenset(("InnoDB", "", "BLACKHOLE", "FEDERATED"))
-"""The tables of other engines have rows, and would arrive empty."""
+"""The engines that lose no rows in a clone. Tables of other engines would arrive empty."""
 
 
 def is_running(server: Server) -> bool:
@@ -81,7 +81,10 @@ def install(server: Server, report: Callable[[str], None], *, like: Server | Non
 
 
 def copy(server: Server, donor: str, account: Account, report: Callable[[str], None]) -> bool:
-    """Returns True if the server now restarts, False if it is lost. Raises ServerRefusedError."""
+    """Run CLONE INSTANCE at the server, and report its progress.
+
+    Returns True if the server now restarts, False if it is lost. Raises ServerRefusedError.
+    """
     at, before, pause = Address.parse(donor), _received(server), 1.0
     server.ask(f"SET GLOBAL clone_valid_donor_list = {quoted(donor)}")
     statement = (

@@ -17,12 +17,12 @@ from kingbus.state.choice import written_by
 from kingbus.state.instances import REPLICA, SOURCE, Instance
 
 _HARMLESS: Final = (Flaw.NOT_PERMITTED, Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
-"""They hinder a promotion, but not a copy."""
+"""Flaws that prevent a server's promotion, but not a copy from it."""
 _SECONDS_MAX: Final = 120.0
 
 
 class Donors:
-    """For the server of the entry `target`. `check` raises KingbusError for an unusable donor."""
+    """Finds a donor for the entry `target`. `check` raises KingbusError for an unusable one."""
 
     def __init__(
         self,
@@ -40,7 +40,7 @@ class Donors:
         self._status = member.api.get_binlog_syncer_status(channel=channel)
 
     def choose(self, named: str, report: Callable[[str], None]) -> Facts:
-        """Take the `named` one if there is one. Raises KingbusErrors."""
+        """Return the `named` donor, else a fit replica, else the source. Raises KingbusErrors."""
         # The last one first, since guards prefer the first for a promotion.
         for entry in () if named else reversed(roles.entries(self._member, self._channel)):
             if entry.role == REPLICA and entry.address != self._target.address:

@@ -15,7 +15,7 @@ CLONE: Final[Needs] = (
 END_PREPARED: Final[Needs] = (
     Need(purpose="roll back prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
 )
-"""Not checked: without it, they hold up the copy."""
+"""Needed to end prepared XA transactions. Not checked: without it, they hold up the copy."""
 BACK_UP: Final[Needs] = (
     Need(purpose="run conf/seed-mariadb.sh", mariadb=("BINLOG MONITOR", "LOCK TABLES")),
 )

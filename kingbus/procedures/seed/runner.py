@@ -76,7 +76,7 @@ class Seed:
         self._server = options.account.at(options.address, login_seconds=5.0, seconds=60.0)
 
     def run(self) -> None:
-        """Raises KingbusErrors."""
+        """Copy the data, and isolate the server. Raises KingbusErrors."""
         entry = roles.entry_at(self._member, self._options.channel, self._address)
         with closing(self._server):
             if self._options.command:
@@ -146,7 +146,7 @@ class Seed:
         self._check_copy(self._await_server(), donor, tables)
 
     def _check_copy(self, facts: Facts, donor: Facts, tables: Mapping[Table, str]) -> None:
-        """`tables` are those that the donor had before the copy."""
+        """Refuse a copy that lacks the donor's GTIDs, or `tables` that it had before the copy."""
         lacks = str(facts.lacks(donor.executed))
         if missing := tables.keys() - tables_at(self._server).keys():
             with closing(self._options.account.at(donor.address)) as other:

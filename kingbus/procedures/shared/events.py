@@ -84,7 +84,10 @@ def _events(server: Server, statuses: frozenset[str]) -> dict[Table, Row]:
 
 
 def _alter(server: Server, rows: Collection[Row], status: str) -> Iterator[str]:
-    """ALTER EVENT would give an event the definer and the character set of this session."""
+    """Set the status of events, and yield what has failed.
+
+    Each one's definer and character set are repeated, or ALTER EVENT would use the session's.
+    """
     with closing(server.twin()) as session:
         for row in rows:
             user, _, host = str(row["definer"]).rpartition("@")

@@ -27,7 +27,7 @@ class Request:
     """The id of the promotion that it is part of."""
 
     def _body(self) -> Failover:
-        """Only what is set, because members of 0.2.0 refuse fields that they do not know."""
+        """The request, with only the fields that are set: members of 0.2.0 refuse unknown ones."""
         body: Failover = {"to": self.to} if self.to else {}
         if self.accept_errant:
             body["accept_errant"] = self.accept_errant
@@ -53,7 +53,7 @@ class Request:
         return found
 
     def change(self, api: "AdminClient", *, is_repeatable: bool = False) -> FailoverData:
-        """The cluster's reply. If it `is_repeatable`, a change that is already made succeeds."""
+        """Change the source. If it `is_repeatable`, a change that is already made succeeds."""
         from kingbus.admin.api.client import AdminApiError
 
         try:

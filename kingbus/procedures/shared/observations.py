@@ -112,7 +112,7 @@ class RelayState:
     """The uuids of its former sources."""
     source: str = ""
     user: str = ""
-    """As which it logs in there."""
+    """The user with which the relay logs in at its source."""
     known_loss: str = ""
     """Why the source may have confirmed commits that the relay lacks."""
     is_rolled_back: bool = False
@@ -120,4 +120,4 @@ class RelayState:
     keeps_instances: bool = False
     keeps_promotions: bool = False
     promotion: Record | None = None
-    """The last one."""
+    """The latest promotion, if any."""

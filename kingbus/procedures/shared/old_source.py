@@ -19,14 +19,14 @@ from kingbus.servers.server import Server
 from kingbus.texts import plain
 
 LOGIN_SECONDS: Final = 1.0
-"""What a frozen server costs."""
+"""The timeout of a login, and so the delay that a frozen server causes."""
 PROMPT_SECONDS: Final = 0.2
 ANSWER_SECONDS: Final = 3.0
 GRACE_SECONDS: Final = 1.0
 """How long running statements may hold up the change to read-only, which holds up all others."""
 FENCE_SECONDS_MAX: Final = 10
 RETRY_SECONDS: Final = 10.0
-"""Between two attempts while the same sessions run, since each holds up all writes."""
+"""The pause between attempts to fence while the same sessions run; each blocks all writes."""
 
 _SHUT_TRIES: Final = 2
 _LOCK_WAIT_TIMEOUT: Final = 1205
@@ -44,7 +44,10 @@ _T = TypeVar("_T")
 
 
 class OldSource:
-    """`is_heard` says within about a second whether the server answers the relay."""
+    """Observes and fences the server that is being replaced.
+
+    `is_heard` says within about a second whether the server answers the relay.
+    """
 
     def __init__(
         self,
@@ -78,7 +81,10 @@ class OldSource:
         return self._asked
 
     def observe(self, *, candidate: str) -> Old:
-        """Once it has not answered, this no longer waits for it. `candidate` is a uuid."""
+        """Read the server's state. Once it has failed to answer, later calls do not wait for it.
+
+        `candidate` is the uuid of its successor.
+        """
         asked = self.begin_observing()
         if self._silent is not None and not asked.done():
             return self._silent
@@ -204,7 +210,10 @@ class OldSource:
                     self._server = server.twin()
 
     def _second(self) -> Server:
-        """Another connection. A full server keeps only one for administrators, and this has it."""
+        """Open a second connection, raising `max_connections` for a moment if necessary.
+
+        A full server reserves only one for administrators, and the first connection has taken it.
+        """
         other = self._server.twin()
         try:
             other.dialect()
@@ -323,7 +332,7 @@ def _clients(server: Server) -> list[Row]:
 
 
 def _long_sessions(server: Server) -> list[Row]:
-    """Those whose statement has run for a second or more, the oldest first."""
+    """The sessions whose statement has run for a second or more, the oldest first."""
     rows = [row for row in _clients(server) if row["Command"] != "Sleep" and row["Time"]]
     return sorted(
         (row for row in rows if row["State"] not in _BLOCKED), key=lambda row: -row["Time"]
@@ -339,7 +348,7 @@ def _may_be_committing(row: Row) -> bool:
 
 
 def _kill(server: Server, ids: Iterable[int]) -> set[int]:
-    """Those that are ended; the user may not end all."""
+    """Kill sessions, and return the ids of those for which the server allowed it."""
     ended = set()
     for session in ids:
         with contextlib.suppress(ServerRefusedError):

@@ -20,7 +20,10 @@ from kingbus.statements.statement import Table
 
 
 class Records:
-    """All methods block, and raise AdminApiError: with OTHER_PROMOTION if somebody came first."""
+    """Stores the progress of a promotion.
+
+    All methods block, and raise AdminApiError: with OTHER_PROMOTION if somebody came first.
+    """
 
     def __init__(self, member: Member, channel: str) -> None:
         self._member = member
@@ -36,7 +39,7 @@ class Records:
         has_semi_sync: bool,
         abandons: bool,
     ) -> Record:
-        """Begin one, or continue that of the same candidate."""
+        """Record a new promotion, or continue the open one of the same candidate."""
         if not relay.keeps_promotions:
             return Record(
                 state=BEGUN, replaces=relay.source, candidate=candidate, had_semi_sync=has_semi_sync

@@ -33,7 +33,7 @@ _NO_SOURCE: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_syn
 
 
 class Relay:
-    """All methods block, and raise AdminApiError."""
+    """The requests of a promotion to the relay. All methods block, and raise AdminApiError."""
 
     def __init__(self, member: Member, request: Request) -> None:
         self._member = member
@@ -53,7 +53,11 @@ class Relay:
         return relay_state(status, self.sources["nodes"], to=self._request.to)
 
     def verdict(self, *, with_old_source: bool) -> Judgement:
-        """It may take a second longer `with_old_source`, which the change asks in any case."""
+        """Ask the relay to judge the candidate.
+
+        `with_old_source` also asks the old source, which may take a second. The change of the
+        source asks it in any case.
+        """
         found = self._request.compare(self._member.api, ignores_old_source=not with_old_source)
         # Somebody writes there already, so what it lacks may conflict with that.
         is_in_use = found.get("code") == "stray" and found["extra_transactions"]
@@ -87,9 +91,10 @@ class Relay:
         return [Address(host=node["host"], port=node["port"]) for node in nodes]
 
     def create_user(self, name: str, *, otherwise: str) -> str:
-        """Returns its password. An interrupted run may have left the user.
+        """Create a replication user, and return its password.
 
-        `otherwise` is the advice for an account that may not create it.
+        An interrupted run may have left the user. `otherwise` is the advice for an account that may
+        not create it.
         """
         password = secrets.token_hex(16)  # MySQL takes at most 32 characters
         body: CreateUser = {"name": name, "role": "replication", "password": password}
@@ -110,7 +115,10 @@ class Relay:
         return password
 
     def drop_user(self, name: str) -> bool:
-        """Whether there was one. An account that may not list users did not create it."""
+        """Drop the user, and return whether it existed.
+
+        An account that may not list users cannot have created it.
+        """
         try:
             users = self._member.api.get_users(channel=self._channel, seconds=ASK_SECONDS_MAX)
         except AdminApiError as error:

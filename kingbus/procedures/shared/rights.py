@@ -21,15 +21,15 @@ _LOCK: Final = Need(
 )
 
 SWITCH: Final[Needs] = (SET_VARIABLES,)
-"""At a source whose semi-sync is switched."""
+"""Needed at a source whose semi-sync is switched."""
 FENCE: Final[Needs] = (*SEE_REPLICATION, SET_VARIABLES, _LOCK)
-"""At a server that is made read-only."""
+"""Needed at a server that is made read-only."""
 INSTALL: Final = INSTALL_PLUGIN
 END_SESSIONS: Final[Needs] = (
     Need(purpose="end sessions that hold up read-only", mysql=("PROCESS", "CONNECTION_ADMIN")),
     Need(purpose="end those of administrators", mysql=("SYSTEM_USER",)),
 )
-"""Not checked: without them the promotion waits for those sessions."""
+"""Needed to end sessions. Not checked beforehand: without them the promotion waits."""
 END_COMMITS: Final[Needs] = (
     Need(
         purpose="end the commits that wait",
@@ -46,7 +46,10 @@ MOVE_EVENTS: Final[Needs] = (
         mariadb=("SET USER", "BINLOG ADMIN"),
     ),
 )
-"""Checked if the old source has any. Without `EVENT` they are unseen, and a note says so."""
+"""Needed if the old source has scheduled events.
+
+Without `EVENT` those are unseen, and a note says so.
+"""
 
 ALWAYS: Final = PROMOTE + FENCE
 SOMETIMES: Final = END_SESSIONS + MOVE_EVENTS + INSTALL + SEE_GROUP + EXPLAIN_WORKERS

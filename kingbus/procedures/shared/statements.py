@@ -13,7 +13,7 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import MARKER_VALUE, SemiSync, plugin_for
 
 CHANNEL: Final = "kingbus_promotion"
-"""A channel of its own leaves the settings of the others as they are."""
+"""The promotion's own replication channel, so that the others keep their settings."""
 
 Undoable: TypeAlias = dict[str, list[str]]
 """Statements in their order, each with those that undo it."""
@@ -77,7 +77,10 @@ def switch(semi_sync: SemiSync, value: str, scope: str = "GLOBAL") -> str:
 
 
 def marking(server: Facts) -> list[str]:
-    """Run before semi-sync is switched on, which hides that the configuration does that too."""
+    """Persist a marker if the server's configuration enables semi-sync.
+
+    Run this before semi-sync is switched on, after which that can no longer be seen.
+    """
     if server.semi_sync is None or not server.configures_semi_sync:
         return []
     return [f"SET PERSIST {server.semi_sync.marker} = {MARKER_VALUE}"]
@@ -124,7 +127,7 @@ def start(dialect: Dialect, name: str) -> str:
 
 
 def _letting_apply(server: Facts) -> Undoable:
-    """`tx_read_only`, as it is left on a former MariaDB source, would stop the applier."""
+    """Switch off the `tx_read_only` of a former MariaDB source, which would stop the applier."""
     return {"SET GLOBAL tx_read_only = OFF": []} if "tx_read_only" in server.guards else {}
 
 
@@ -133,7 +136,10 @@ def starting(server: Facts, link: ReplicaStatus) -> list[str]:
 
 
 def discards_relay_log(server: Facts, link: ReplicaStatus) -> bool:
-    """MariaDB does that when a channel that uses GTIDs starts after both its threads stopped."""
+    """Whether starting this channel would discard its relay log.
+
+    MariaDB does that when a channel that uses GTIDs starts after both its threads stopped.
+    """
     return server.dialect.is_mariadb and link.is_stopped and link.received is not None
 
 

@@ -23,7 +23,7 @@ from kingbus.source.choice.decision import Context, Known, ServerReport, decide,
 from kingbus.texts import unmarked
 
 RETENTION_SECONDS_MIN: Final = 86400.0
-"""An interruption of a night must not become a gap."""
+"""The shortest binlog retention that is advised, so that an outage overnight leaves no gap."""
 
 _RELAY_IDS: Final = range(1 << 30, 1 << 31)
 """The server ids that relays give themselves."""
@@ -32,7 +32,10 @@ OK: Final = "ok"
 WARNING: Final = "warning"
 ERROR: Final = "error"
 UNKNOWN: Final = "unknown"
-"""The user may not see a setting that is seldom wrong, and the relay needs no right to see it."""
+"""The verdict on a setting that the user may not see.
+
+It is no warning, since the setting is seldom wrong and the relay works without seeing it.
+"""
 
 _RETENTION_HINT_SECONDS: Final = 7 * 86400
 _KEEPS_NOTHING: Final = "it deletes binary logs at once, so a short interruption causes a gap"
@@ -225,7 +228,7 @@ _RIGHT_VALUES: Final = {
 
 
 def _contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
-    """The content of the binary log, and what it lacks."""
+    """Check the settings that decide what the binary log contains."""
     for name, (right, problem) in _RIGHT_VALUES.items():
         yield from _setting(info, survey, name, right, problem)
     if survey.filters is None:
@@ -364,7 +367,7 @@ def _clock(info: SourceInfo, clock: float) -> Check:
 def _setting(
     info: SourceInfo, survey: Survey, name: str, right: str, problem: str
 ) -> Iterator[Check]:
-    """A variable that should have one value. Those that the source's version lacks are left out."""
+    """Check that a variable has the `right` value, unless the server's version lacks it."""
     value = survey.variables.get(name, "").upper()
     if value == right:
         yield Check(name=name, value=value)

@@ -36,15 +36,18 @@ _log = log.get_logger("receiver")
 
 CHECK_SECONDS_MAX: Final = 10.0
 ASK_SECONDS_MAX: Final = 8.0
-"""For all candidates at the same time."""
+"""The timeout for asking all candidates, in parallel."""
 SLOW_SECONDS_MAX: Final = 15.0
 """How far `connect-timeout` extends a request: another member waits 20 s for the leader."""
 COMPARE_SECONDS_MAX: Final = 3.0
-"""The receiver compares again, and waits longer if the server has to read a large file first."""
+"""The timeout for comparing histories.
+
+The receiver compares again, and waits longer if the server has to read a large file first.
+"""
 SEARCH_SECONDS_MAX: Final = 1.5
-"""For the time of the first transaction that a candidate lacks."""
+"""The timeout for finding the time of the first transaction that a candidate lacks."""
 SIZE_SECONDS_MAX: Final = 3.0
-"""Short, because an operator is waiting and the answer only matters for a warning."""
+"""The timeout for reading `max_binlog_size`: an operator waits, and it only affects a warning."""
 _ORIGINS_MAX: Final = 8
 
 UNNAMED: Final = "unnamed"

@@ -85,7 +85,7 @@ class Known:
     """The MariaDB domains that the last source has not deleted."""
     is_empty: bool = True
     flavor: str = ""
-    """That of the log; "" until it has a file."""
+    """The flavor of the relay's log; "" until it has a file."""
     differing: Mapping[str, HistoryDiffers] = field(default_factory=dict)
     own_id: int = 0
     own_uuid: str = ""

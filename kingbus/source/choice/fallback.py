@@ -14,9 +14,9 @@ from kingbus.servers.server_info import SourceInfo
 _log = log.get_logger("receiver")
 
 HEAD_START_SECONDS: Final = 0.2
-"""For the login, before a spare connection is tried beside it."""
+"""How long the login runs alone, before a spare connection is tried beside it."""
 PING_SECONDS_MAX: Final = 1.0
-"""After the login has failed, for a spare connection that owes an answer."""
+"""How long to wait for a spare connection's pending ping after the login has failed."""
 
 Opened: TypeAlias = tuple[SourceConnection, SourceInfo]
 TakeSpare: TypeAlias = Callable[[], Awaitable[SourceConnection | None]]
@@ -39,7 +39,7 @@ class Fallback:
         """Whether a spare connection was taken, so that few are left."""
 
     async def open(self) -> Opened:
-        """Whichever answers first. Raises the login's error if neither does."""
+        """Return the connection that answers first. Raises the login's error if neither does."""
         opened: list[Opened] = []
         failures: list[KingbusError] = []
         head_start, taking = trio.move_on_after(HEAD_START_SECONDS), trio.CancelScope()

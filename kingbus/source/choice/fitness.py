@@ -72,7 +72,10 @@ class Judgement:
     missing: int = 0
     missing_set: GtidSet = field(default_factory=GtidSet)
     extra_set: GtidSet = field(default_factory=GtidSet)
-    """What only the relay has, and only the server. Outside the leader both sets are empty."""
+    """The transactions that only the relay has, and those that only the server has.
+
+    Both sets are empty outside the leader.
+    """
     seconds_behind: int | None = None
 
     @property
@@ -189,7 +192,10 @@ def named(filters: Mapping[str, str]) -> str:
 
 
 def on_record(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
-    """What the record has against the server of this identity, which is "" if it is unknown."""
+    """The obstacles to a promotion that the record shows.
+
+    `identity` is that of the server at the entry's address, or "" if unknown.
+    """
     address = entry.address
     adopt = f"if it has all data: {add_command(address)}; otherwise: {seed_command(address)}"
     if entry.role == SEEDING:
@@ -228,7 +234,10 @@ def _of_server(facts: Facts) -> Iterator[Obstacle]:
 
 
 def unlogged(facts: Facts) -> Obstacle:
-    """The relay gets only what a server logs, and knows of MariaDB only what it has logged."""
+    """The obstacle for a server that does not log what it replicates.
+
+    The relay gets only what a server logs, and knows of MariaDB only what it has logged.
+    """
     return Obstacle(
         Flaw.UNLOGGED,
         f"{facts.address} has {facts.unlogged}=OFF, so its binary log lacks what it has applied",

@@ -53,7 +53,7 @@ LAG_PAUSE_SECONDS: Final = 0.3
 REACH_TRIES: Final = 24
 """Connections that may be needed to reach the same server again through a balancer."""
 MEMBERS_SECONDS_MAX: Final = 1.0
-"""For all members to say which replicas they have; without their answers the older list holds."""
+"""How long members get to list their replicas; without their answers the older list holds."""
 _MAY_CATCH_UP: Final = frozenset({Code.LAGGING, Code.STRAY, Code.LOST})
 
 
@@ -132,7 +132,10 @@ async def until_ready(examine: Callable[[], Awaitable[Examined]]) -> Examined:
 
 
 class Inquiry:
-    """`binlog_size` is the source's last known max_binlog_size in bytes, 0 if unknown."""
+    """Connects to servers, and decides whether the relay may pull from them.
+
+    `binlog_size` is the source's last known max_binlog_size in bytes, 0 if unknown.
+    """
 
     def __init__(
         self,
@@ -268,8 +271,9 @@ class Inquiry:
         return connection
 
     def _is_stored(self, login: Login) -> bool:
-        """Members of a source's group count: the source names them, and it may have the
-        password.
+        """Whether the address is a stored one, and so may be sent the password.
+
+        Members of a source's group count: the source names them, and it may have the password.
         """
         config = login.config
         return (
@@ -441,7 +445,10 @@ class Inquiry:
         )
 
     async def _is_attached(self, info: SourceInfo) -> bool:
-        """The list of replicas is some seconds old. The server's own answer takes precedence."""
+        """Whether the server replicates from this relay.
+
+        The list of replicas is some seconds old. The server's own answer takes precedence.
+        """
         is_galera = info.is_galera  # as a replica it is known by its server id alone
         uuid = identity_of("", info.server_id) if is_galera else info.server_uuid.lower()
         if info.replication in {"stopped", "none"} or uuid not in map(str.lower, self._attached()):
@@ -475,7 +482,10 @@ class Inquiry:
         connection: SourceConnection,
         compare_seconds: float,
     ) -> Proof | None:
-        """Compare. Uses the connection up before it opens another: the user may have only one."""
+        """Compare the server's transactions with the relay's.
+
+        It uses the connection up before it opens another: the user may be allowed only one.
+        """
         unused = [(connection, info)]
         again = partial(self.reach, login, info)
 

@@ -46,7 +46,10 @@ from kingbus.state.gaps import before_files
 SEARCH_SECONDS_MAX: Final = 20.0
 """The limit for finding all that differs once something does; after that, fewer are named."""
 SAMPLE_TRIES: Final = 2
-"""A dump that is killed, or whose server shuts down, may end like one that has nothing to send."""
+"""How often a server is asked for a transaction that it does not send.
+
+A dump that is killed, or whose server shuts down, may end like one that has nothing to send.
+"""
 EMPTY_ONES_MAX: Final = 16
 """The most heartbeats to skip that the server has as empty transactions."""
 
@@ -55,7 +58,7 @@ Reach: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
 
 
 async def fingerprints_of(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]:
-    """These identify a server with the lost transactions after the relay has dropped them."""
+    """Fingerprints that identify a server with the lost transactions after the relay drops them."""
     found = [await find_stored(relay, *gtid) for gtid in ends_of(lost) if lost.contains_gtid(*gtid)]
     return [fingerprint_of(stored[0]) for stored in found if stored is not None]
 
@@ -152,7 +155,10 @@ class Prover:
         return ""
 
     def _searching(self) -> contextlib.ExitStack:
-        """For naming more of a difference that is certain, which may fail or take too long."""
+        """A context that limits the time and ignores errors.
+
+        It is for finding more details of a difference that is already certain.
+        """
         stack = contextlib.ExitStack()
         stack.enter_context(trio.move_on_after(SEARCH_SECONDS_MAX))
         stack.enter_context(contextlib.suppress(KingbusError))

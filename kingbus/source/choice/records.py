@@ -81,7 +81,10 @@ def choice_after(known: Known, report: ServerReport, decision: Decision) -> Sour
 
 
 def _for_new_source(choice: SourceChoice, known: Known, report: ServerReport) -> SourceChoice:
-    """With what was given up for this server. What it has after all must reach every replica."""
+    """Add to a choice what was given up for its server.
+
+    Whatever the server has after all is not given up, since it must reach every replica.
+    """
     info = report.info
     assert info is not None
     if not is_present(info, known.source):
@@ -94,7 +97,7 @@ def _for_new_source(choice: SourceChoice, known: Known, report: ServerReport) ->
 
 
 class SourceRecords:
-    """For one channel."""
+    """Reads and changes what the log records about one channel's servers."""
 
     def __init__(self, *, node: Node, relay: ChannelLog, lowest_version: Callable[[], int]) -> None:
         """`lowest_version` returns the version of commands that all members understand."""
@@ -103,7 +106,7 @@ class SourceRecords:
         self.lowest_version = lowest_version
         self._differing: dict[str, HistoryDiffers] = {}
         self._choice: tuple[SourceChoice, SourceConfig] | None = None
-        """With the configuration under which it was made."""
+        """A choice that is not in the log, and the configuration under which it was made."""
 
     # -- the choice ---------------------------------------------------------------------------
 
@@ -186,12 +189,12 @@ class SourceRecords:
             await self.choose(choice)
 
     def session_began(self) -> None:
-        """What applying a session does to a choice in the log."""
+        """Mark a choice that is only in memory as no longer new, as a session does in the log."""
         if self._choice is not None:
             self._choice[0].is_new = False
 
     def forget_choice(self) -> None:
-        """Another member may have led."""
+        """Drop a choice that is only in memory, since another member may have led meanwhile."""
         self._choice = None
 
     # -- histories that differ ----------------------------------------------------------------

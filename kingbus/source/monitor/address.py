@@ -27,7 +27,7 @@ from kingbus.source.monitor.stalls import PULSES_KEPT
 _log = log.get_logger("receiver")
 
 REFUSAL_CHECK_SECONDS: Final = 1.0
-"""Between checks whether a refusal is over; storing a password has no event."""
+"""The pause between checks whether a refusal is over; storing a password has no event."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -64,9 +64,9 @@ class AddressMonitor:
         self._changed = changed
         self._refused_seconds = refused_seconds
         self._login: tuple[SourceConfig | None, LoginCheck] | None = None
-        """With the stored configuration, whose password it is about."""
+        """The state of the logins, and the stored configuration whose password they used."""
         self._commits: tuple[str, Commits] | None = None
-        """With the uuid of the server."""
+        """The server's uuid, and the commits that were seen there."""
         self.source: Examined | None = None
         """The last poll that reached the chosen server."""
         self.other: Examined | None = None

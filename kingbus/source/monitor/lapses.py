@@ -33,7 +33,10 @@ class Lapse:
 
 
 class Lapses:
-    """For one term of a leader. It outlives sessions, since most lapses happen between two."""
+    """Follows the counter during one term of a leader.
+
+    It outlives sessions, since most lapses happen between two.
+    """
 
     def __init__(self) -> None:
         self.last: Lapse | None = None

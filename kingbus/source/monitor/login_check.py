@@ -12,7 +12,7 @@ from kingbus.problems import NEXT_LOGIN_FAILS, Problem
 from kingbus.servers.errors import SourceLoginError, SourcePrivilegeError, SourceRefusedError
 
 PRIVILEGE_SECONDS: Final = 45.0
-"""Between checks of the privilege, each of which lists the relay as a replica for a moment."""
+"""The pause between checks of the privilege; each lists the relay as a replica for a moment."""
 DENIED_SECONDS: Final = (3600.0, 6 * 3600.0, 86400.0)
 """After the second, third and every later refusal of a password. FAILED_LOGIN_ATTEMPTS counts them
 however far apart they are, and a locked account would not take the right password either."""
@@ -20,7 +20,10 @@ however far apart they are, and a locked account would not take the right passwo
 
 @dataclass(slots=True, kw_only=True)
 class LoginCheck:
-    """For one stored password and one server. Other refusals are retried after `retry_seconds`."""
+    """Decides when to retry one stored password at one server.
+
+    Refusals that are not about the password are retried after `retry_seconds`.
+    """
 
     retry_seconds: float
     privilege_at: float

@@ -53,11 +53,11 @@ class Pace:
     """Seconds; tests set shorter ones."""
 
     source: float = 10.0
-    """Between polls of the source's address while it is healthy."""
+    """The pause between polls of the source's address while it is healthy."""
     others: float = 3.0
     troubled: float = 0.5
     refused: float = 60.0
-    """After a refused login, since many of them may lock the account."""
+    """The pause after a refused login, since many of them may lock the account."""
     doubt: float = 3.0
     """A source that is silent for so long is doubtful, and a relay that receives nothing while
     another server has more is stalled."""
@@ -86,7 +86,7 @@ class SessionState:
 
 
 class Monitor:
-    """For one channel; `run` it while the receiver is started on the leader."""
+    """Polls one channel's servers. `run` it while the receiver is started on the leader."""
 
     def __init__(
         self,

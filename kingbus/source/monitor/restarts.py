@@ -16,8 +16,11 @@ from kingbus.source.choice.inquiry import Inquiry, Login
 from kingbus.source.choice.records import SourceRecords
 
 Doubt: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
-"""The first two have all GTIDs of the relay, but perhaps other transactions under them. The last
-two are a restarted source and a stranger that lack some."""
+"""Why a server is not verified.
+
+The first two have all GTIDs of the relay, but perhaps other transactions under them. The last two
+are a restarted source and a stranger that lack some.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,7 +33,7 @@ class Process:
 
 
 class Restarts:
-    """For one channel, on every member."""
+    """Notices on every member that a channel's source was restarted or replaced."""
 
     def __init__(self, *, relay: ChannelLog, records: SourceRecords, inquiry: Inquiry) -> None:
         self._relay = relay

@@ -9,7 +9,7 @@ from kingbus.servers.semi_sync import ACKNOWLEDGE, SWITCH_ON
 from kingbus.servers.server_info import Pulse
 
 PULSES_KEPT: Final = 4
-"""They span three seconds. A change of the leader holds commits for one."""
+"""The polls that are kept span three seconds. A change of the leader holds commits for one."""
 
 
 def stall(

@@ -34,11 +34,14 @@ from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 
 POLL_SECONDS: Final = 1.0
-"""Between checks for a new file, and between two of `Pulse`."""
+"""The pause between checks for a new file, and between two polls of `Pulse`."""
 SWITCH_SECONDS: Final = 0.05
 ASK_SECONDS: Final = 10.0
 GROUP_SECONDS: Final = 2.0
-"""Between queries of a group's member, since with semi-sync a new primary waits for the relay."""
+"""The pause between queries of a group's member.
+
+It is short, since with semi-sync a new primary waits for the relay.
+"""
 INTERVALS_PER_SECOND: Final = 1000
 """The source sends its complete GTID set for each check of its binary log. So a set with many
 intervals is checked less often."""
@@ -65,7 +68,7 @@ class SemiSyncInstalledError(KingbusError):
 
 
 class SourceWatch:
-    """For one session; `run` it during the dump."""
+    """Watches the source during one session. `run` it beside the dump."""
 
     def __init__(
         self,
