@@ -69,7 +69,7 @@ class WriterThread:
             self._tell()
 
     def _tell(self) -> None:
-        """Both threads may find a listener of a write that has ended; only one can pop it."""
+        """Notify the listener of a finished write. Both threads may try; only one can pop it."""
         with suppress(IndexError, trio.RunFinishedError):
             token, callback = self._listeners.pop()
             token.run_sync_soon(callback)

@@ -35,9 +35,9 @@ from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.state.gaps import executed_after
 
 POLL_SECONDS: Final = 1.0
-"""Between checks for closed files; files are closed every few minutes at most."""
+"""The pause between checks for closed files; files are closed every few minutes at most."""
 REFRESH_SECONDS: Final = 30.0
-"""Between reads of what others have added."""
+"""The pause between reads of what others have added to the archive."""
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
 
@@ -103,7 +103,7 @@ class Archiver:
         """The ordinal that the last step archived, and how many readings had ended before."""
         self._measured_at = -math.inf
         self._origin = Origin()
-        """That of the last uploaded file."""
+        """The origin of the last uploaded file."""
         self.also: dict[str, Callable[[], Awaitable[object]]] = {}
         """Further tasks in the archive, repeated and shown in the status like the archiving."""
         self._quiet_at = quiet_at

@@ -22,7 +22,7 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.gaps import missing_before
 
 PAUSES_SECONDS: Final = (1.0, 3.0)
-"""Between attempts to read a chunk: a busy store refuses some requests."""
+"""The pauses between attempts to read a chunk: a busy store refuses some requests."""
 SHOWN_SETS_MAX: Final = 500
 """The characters of a GTID set that are shown in a sentence."""
 

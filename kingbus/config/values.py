@@ -68,9 +68,10 @@ def read_duration(value: object, *, needs_unit: bool = False) -> float:
 
 
 def read_duration_with_unit(value: object) -> float:
-    """For Raft's timers, which etcd takes in milliseconds, and for how long data is kept.
+    """Read a duration that must have a unit.
 
-    `7` that was meant in days would delete it after seven seconds.
+    It is for Raft's timers, which etcd takes in milliseconds, and for how long data is kept: a `7`
+    that was meant in days would delete it after seven seconds.
     """
     return read_duration(value, needs_unit=True)
 

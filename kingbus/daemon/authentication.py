@@ -191,7 +191,10 @@ class ClusterAuthentication:
 
     @property
     def _is_undecided(self) -> bool:
-        """Also in a new cluster, until the log has what another member is about to announce."""
+        """Whether this member cannot tell yet if authentication is required.
+
+        That includes a new cluster, until the log has what another member is about to announce.
+        """
         if not self._is_known:
             return True
         announced = self._view.state().members

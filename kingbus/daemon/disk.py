@@ -45,7 +45,9 @@ class NodeDisk:
         self._caught_up_at = starts[-1], sizes[-1]
 
     def _passing_bytes(self, usage: Usage) -> int:
-        """Everything while it catches up. Afterwards its segments end elsewhere than those of the
+        """The bytes that the log takes only temporarily, because the member catches up.
+
+        Until it has, that is all of them. Afterwards its segments end elsewhere than those of the
         others, so up to one more is not packed yet. That one uses the next segment's space, until
         as much has been written.
         """

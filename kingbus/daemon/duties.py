@@ -67,7 +67,7 @@ class Duties:
         return {name: each for name, each in reaches.items() if each.is_pulled}
 
     async def _access(self, member_id: int | None = None) -> dict[str, Access]:
-        """Of this member, or of one that is too old for CALL_METHOD."""
+        """How far this member, or one that is too old for CALL_METHOD, gets at each source."""
         found = {}
 
         async def ask(name: str, reach: SourceReach) -> None:

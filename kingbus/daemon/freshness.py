@@ -29,7 +29,10 @@ POLL_SECONDS: Final = 0.5
 
 
 class Freshness:
-    """Run `run` in the member's nursery. `is_disk_full` means that nothing can be applied."""
+    """Holds back logins while this member's accounts are outdated.
+
+    Run `run` in the member's nursery. `is_disk_full` means that nothing can be applied.
+    """
 
     def __init__(
         self,
@@ -83,7 +86,10 @@ class Freshness:
         return node.applied < max(self._stored, missed)
 
     def _is_new(self) -> bool:
-        """A member's own attributes follow everything that was decided before it first ran."""
+        """Whether this member has yet to apply what was committed before it joined.
+
+        A member's own attributes follow everything that was decided before it first ran.
+        """
         node, announced = self._node, self._view.state().members
         if node.member_id in announced or node.leadership.is_ready or node.lag.was_answered:
             return node.is_behind_members

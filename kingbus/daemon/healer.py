@@ -29,14 +29,17 @@ _log = log.get_logger("daemon")
 POLL_SECONDS: Final = 1.0
 RETRY_SECONDS: Final = (2.0, 120.0)
 PATROL_SECONDS: Final = 600.0
-"""So often the ends of all segments are checked, and entries have to be verified again."""
+"""The interval at which the ends of all segments are checked, and entries count as unverified."""
 PAUSE_SECONDS: Final = 0.002
-"""After each MiB of a scan, for commits."""
+"""The pause after each MiB of a scan, which lets commits through."""
 
 
 @dataclass(slots=True, kw_only=True)
 class _Retry:
-    """A repair scans its segment. So it waits until `at`, or until a peer has entry `missing`."""
+    """When to retry a repair: at `at`, or once a peer has entry `missing`.
+
+    Each attempt scans the whole segment.
+    """
 
     at: float = 0.0
     missing: int = 0

@@ -19,7 +19,7 @@ class ProblemSource(Protocol):
     """A part of the node that raises problems."""
 
     def problems(self) -> Iterable[Problem]:
-        """Those that it has now."""
+        """Its current problems."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

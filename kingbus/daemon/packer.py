@@ -61,7 +61,10 @@ class SegmentPacker:
                 await self._runner(self._packing.discard)
 
     def _is_due(self) -> bool:
-        """Until the last member is upgraded, this one may be downgraded with its directory."""
+        """Whether there is a segment to pack, and all members could read the packed form.
+
+        Until the last member is upgraded, this one may be downgraded with its directory.
+        """
         view = self._view
         return (
             self._packing.has_work(view.applied())

@@ -17,7 +17,10 @@ from kingbus.transport.transport import Transport
 CALL_METHOD: Final = "entries"
 CALL_SECONDS_MAX: Final = 5.0
 ENTRIES_MAX: Final = 1024
-"""So many heads fit half a reply. Only a single large entry takes several replies."""
+"""The most entries in a reply, whose heads then fill at most half of it.
+
+Only a single large entry takes several replies.
+"""
 REPLIES_MAX: Final = 65
 
 _REQUEST = struct.Struct("<QQQ")  # first index, stop index, offset in the answer
@@ -25,7 +28,7 @@ _HEAD = struct.Struct("<QQBII")  # term, index, type, length, checksum
 
 
 class PeerEntries:
-    """Both ends of CALL_METHOD."""
+    """Fetches entries from peers, and answers their requests for entries."""
 
     def __init__(self, store: LogStore, transport: Transport, view: ClusterView) -> None:
         self._store = store

@@ -35,7 +35,7 @@ DAMAGES_SECONDS: Final = 600.0
 
 
 class Reopening:
-    """One for the process: it outlasts the node's objects."""
+    """Decides when to reopen the node. It belongs to the process, and outlasts the node."""
 
     def __init__(self, data_dir: Path) -> None:
         self._data_dir = data_dir

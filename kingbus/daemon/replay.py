@@ -18,7 +18,7 @@ from kingbus.storage.log import LogStore
 
 POLL_SECONDS: Final = 0.5
 SPARE_SEGMENTS: Final = 3
-"""Nothing waits while so many fit: the new one, its packed copy, and the growth of the index."""
+"""No append waits while this many segments fit: a new one, its packed copy, and index growth."""
 
 
 class Replay:

@@ -37,7 +37,7 @@ _LOG_AND_STATE: Final = (
     "kingbus.relay.channel_log",
 )
 _COPIES: Final = frozenset({"kingbus.storage.packing", "kingbus.storage.packed_writer"})
-"""These work on a copy, which a failure discards."""
+"""Modules whose failed assertions are not fatal: they work on a copy, which is discarded."""
 
 
 def is_fatal(error: BaseException) -> bool:
@@ -62,7 +62,7 @@ class _Failure:
 
 
 class SideTasks:
-    """Those of a node or of one channel, by the names that the status shows."""
+    """The side tasks of a node or of one channel, by the names that the status shows."""
 
     def __init__(self) -> None:
         self._failures: dict[str, _Failure] = {}
@@ -110,7 +110,7 @@ class SideTasks:
         )
 
     def problems(self) -> Iterator[Problem]:
-        """One for each task that has failed lately."""
+        """Yield a problem for each task that has failed lately."""
         for name, failure in self._failures.items():
             if trio.current_time() < failure.retry_at + PROBATION_SECONDS:
                 yield Problem(

@@ -21,7 +21,7 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import Frame, Query, bare_query, completed_xid, frame_of
 
 HELD_BYTES_MAX: Final = 16 << 20
-"""Of the table maps or variables of one statement."""
+"""The most bytes of table maps or variables that are held back for one statement."""
 SUPPRESS_USE: Final = b"\x08\0"
 COMMIT: Final = bare_query(b"COMMIT")
 _PREPARED_MAX: Final = 10_000

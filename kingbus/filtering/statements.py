@@ -68,7 +68,7 @@ class Ruling:
 
 
 class _LastingError(RefusedStatementError):
-    """The patterns have to change."""
+    """A refusal that only a change of the table patterns can resolve."""
 
 
 _KEEP: Final = Ruling(Action.KEEP)
@@ -91,7 +91,7 @@ class StatementFilter:
         self.side_effects = SideEffects()
 
     def judge(self, query: Query, text: bytes, server_version: str) -> Ruling:
-        """`text` is that of the query."""
+        """Decide what to send of a query event, whose statement is `text`."""
         return judge(
             text,
             database=query.database.decode(errors="surrogateescape"),

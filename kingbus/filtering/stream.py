@@ -34,7 +34,7 @@ _EVENT_BYTES: Final = 4 << 10
 _STATEMENT_BYTES: Final = 16
 """And so does reading this much of a statement."""
 _PAUSES_MAX: Final = 16
-"""So long the start of a transaction is held back, in case that the rest is refused."""
+"""For how many pauses the start of a transaction is held back, in case the rest is refused."""
 _LONG_STATEMENT_BYTES: Final = 8 << 10
 
 

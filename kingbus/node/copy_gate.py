@@ -12,7 +12,7 @@ from kingbus.raft.types import Message, MessageType
 
 
 class CopyGate:
-    """Open until `entries_min` is set. `last_index` is that of this member's log."""
+    """Filters Raft messages once `entries_min` is set. `last_index` is that of the log here."""
 
     def __init__(self, last_index: Callable[[], int]) -> None:
         self._last_index = last_index
@@ -53,7 +53,7 @@ class CopyGate:
 
     @contextmanager
     def copying(self) -> Iterator[None]:
-        """Apply nothing meanwhile: the index is about to be replaced."""
+        """Suspend applying for the block, since the index is about to be replaced."""
         self.is_copying = self.is_engaged = True
         try:
             yield

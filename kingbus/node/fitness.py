@@ -39,7 +39,7 @@ class Fitness:
     is_damaged: bool = False
     """Whether its log has damage that it could not repair."""
     access: Mapping[str, Access] = field(default_factory=dict)
-    """For each channel that pulls."""
+    """How far it gets at the source of each channel that pulls."""
     semi_sync: frozenset[str] = frozenset()
     """The channels whose commits wait for the relay."""
     delay: float = 0.0

@@ -27,7 +27,10 @@ _log = log.get_logger("node")
 SURVEY_SECONDS: Final = 0.1, 1.0
 """The first and the longest pause between surveys while the same trouble lasts."""
 RETRY_SECONDS: Final = 1.0, 60.0
-"""The same after a transfer that failed, or to a member that did not say whether it has space."""
+"""The first and the longest pause before another transfer.
+
+They apply after one that failed, or went to a member that did not say whether it has space.
+"""
 
 
 class Duties(Protocol):
@@ -43,7 +46,10 @@ class Duties(Protocol):
 
 
 class Handover:
-    """Only reads from the core; `connection_to` describes the connection to a member."""
+    """Transfers leadership. It only reads from the core.
+
+    `connection_to` describes the connection to a member.
+    """
 
     def __init__(
         self,
@@ -171,7 +177,11 @@ class Handover:
         return self._with_delays(*await self.duties.survey(self._followers()))
 
     def _own_delay(self) -> float:
-        """A single write counts if it hangs, and a majority can do without it."""
+        """The usual write delay of this leader's disk, in seconds.
+
+        The wait of a single write counts instead if it hangs, and a majority has committed without
+        it.
+        """
         delay, tick = self._delays[self._driver.member_id], self._driver.settings.heartbeat_seconds
         hangs = delay.waiting * tick >= HANGING and self._raw.committed >= delay.index
         return (delay.waiting if hangs else delay.usual) * tick

@@ -61,7 +61,10 @@ class Intake:
         return True
 
     def take(self, last_index: Callable[[], int]) -> Iterator[Message]:
-        """Those that may be stored now. `last_index` is the core's, which gets each in turn."""
+        """Yield the appends that may be stored now.
+
+        `last_index` is that of the core, which gets each in turn.
+        """
         unwritten, written = self._unwritten, self._written()
         while unwritten and min(unwritten[0][0], last_index()) <= written:
             self._unwritten_bytes -= unwritten.popleft()[1]

@@ -22,10 +22,10 @@ load. It is the only limit for a learner, for which no commit waits."""
 EVIDENCE_SECONDS: Final = 10.0
 """After so long without an answer from a leader, anything may have been committed."""
 FAR_ENTRIES: Final = 2048
-"""A member that has yet to apply more is catching up. So many take a third of a second."""
+"""A member with more entries to apply is catching up. This many take a third of a second."""
 ASK_SECONDS: Final = 2.0
 ASK_AGAIN_SECONDS: Final = 0.1
-"""Between questions while it has not caught up."""
+"""The pause between questions to the leader while this member has not caught up."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,8 +29,10 @@ LACKING_BYTES_MAX = 32 << 20
 """A peer that lacks more has not caught up, however recently it was written. This is twice what is
 in flight to a healthy one at full load."""
 BACKLOG_ENTRIES_MAX = 128
-"""A follower that has yet to apply more says so when it answers a heartbeat: the answer's `index`
-is the next entry to apply. Earlier versions neither set nor read that field."""
+"""A follower with more entries than this to apply says so when it answers a heartbeat.
+
+The answer's `index` is the next entry to apply. Earlier versions neither set nor read it.
+"""
 _MARK_BYTES = 1 << 20
 
 

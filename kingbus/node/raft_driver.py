@@ -479,7 +479,10 @@ class RaftDriver:
             self.membership.promote_who_caught_up()
 
     def _note_reconnections(self) -> None:
-        """The acknowledgement of a snapshot is sent once, and may have ended with a connection."""
+        """Note which receivers of a snapshot have reconnected.
+
+        The acknowledgement of a snapshot is sent once, and may have ended with a connection.
+        """
         for member_id in self._sent_snapshots.receivers:
             connection = self._transport.facts(member_id)
             if connection is not None and connection.last_accepted is not None:

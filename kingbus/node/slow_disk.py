@@ -14,7 +14,7 @@ OUTLIERS: Final = 2
 
 
 class WriteDelay:
-    """For one voter, in one term of a leader. Times are in ticks."""
+    """Measures one voter's write delay in ticks, during one term of a leader."""
 
     def __init__(self) -> None:
         self.index = 0
@@ -40,5 +40,8 @@ class WriteDelay:
 
     @property
     def at_worst(self) -> float:
-        """Also counts a single late write, since a shared disk makes all voters late at once."""
+        """The usual delay, or that of the latest write if it is longer.
+
+        Also counts a single late write, since a shared disk makes all voters late at once.
+        """
         return max(self.usual, self._samples[-1], self.waiting)

@@ -62,11 +62,13 @@ _SAVEPOINTS: Final = [int.from_bytes(each, "little") for each in (b"SAVEPOINT"[:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
-    """None stands for "too many to list".
+    """A summary of the tables and statements in a part of the log.
 
-    `tables` has a TABLE_MAP for each table, and its row events. Empty names stand for a table
-    whose TABLE_MAP is in an earlier batch. `statements` is a Bloom filter with a bit for every two
-    and three neighbouring bytes of the statements that may change something, and of their current
+    None stands for "too many to list".
+
+    `tables` has a TABLE_MAP for each table, and its row events. Empty names stand for a table whose
+    TABLE_MAP is in an earlier batch. `statements` is a Bloom filter with a bit for every two and
+    three neighbouring bytes of the statements that may change something, and of their current
     schemas, in lower case. The texts are not kept: they may have rows and passwords.
     """
 
@@ -178,7 +180,7 @@ def _few(tables: frozenset[TableEvent]) -> frozenset[TableEvent] | None:
 
 
 def _filter_of(text: bytes) -> int:
-    """The bits are stored, so this hash must never change."""
+    """The Bloom filter of a text. Its bits are stored, so this hash must never change."""
     if len(text) < 2:
         return 0
     letters = np.frombuffer(text, np.uint8).astype(np.uint32)

@@ -32,7 +32,7 @@ POLL_SECONDS: Final = 1.0
 STEP_ROWS: Final = 256
 """Rows noted in one step, which takes a few milliseconds; fewer wait for more."""
 STEP_BYTES: Final = 512 << 10
-"""The same for large entries."""
+"""The bytes noted in one step, which limits steps with large entries."""
 LIVE_PARTS: Final = 4
 """While the log grows, a step is cut into this many, because it takes the interpreter from the
 event loop."""

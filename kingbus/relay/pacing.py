@@ -26,7 +26,7 @@ CREDIT_BYTES_MAX: Final = 16 << 20
 BACKGROUND_SPEED_MIN: Final = 4
 """Rests never make background work slower than this many times the growth of the log."""
 FOLLOWING_SPEED: Final = 1.25
-"""The same for work that has no backlog."""
+"""Work without a backlog keeps at least this many times the speed at which the log grows."""
 GROWTH_SECONDS: Final = 0.25
 """The growth is measured over at least this long."""
 
@@ -58,7 +58,7 @@ class Pacing:
         return self._growth
 
     async def rest(self, began: float, size: int) -> None:
-        """Call this after each step of background work, with its start time and its bytes."""
+        """Rest after a step of background work, given its start time and its bytes."""
         if growth := self.growth():
             await trio.sleep(rest_seconds(trio.current_time() - began, size=size, growth=growth))
 
@@ -95,7 +95,7 @@ class Pace:
         self._quiet_at = -math.inf
 
     async def give_way(self, size: int) -> None:
-        """Call this for each part of the log that is read."""
+        """Wait for this reader's turn if commits need the node. Call it for each part read."""
         self._earn(CREDIT_BYTES_MAX)
         if self._credit >= size:
             self._credit -= size

@@ -57,13 +57,13 @@ from kingbus.state.retention import (
 _log = log.get_logger("purger")
 
 POLL_SECONDS: Final = 1.0
-"""Between two checks of usage, and of whether something has to be purged."""
+"""The pause between checks of usage, and of whether something has to be purged."""
 IDLE_CHECK_SECONDS: Final = 5.0
-"""Between two measurements of the index while nothing new is visible."""
+"""The pause between measurements of the index while nothing new is visible."""
 REPLICAS_SECONDS: Final = 5.0
-"""Between two checks of all replicas while nothing is purged, to limit the cost of a thousand."""
+"""The pause between checks of all replicas while nothing is purged; there may be a thousand."""
 PAUSE_SECONDS: Final = 0.1
-"""Between two decisions about a purge: a fraction of the time in which a segment fills."""
+"""The pause between decisions about a purge: a fraction of the time in which a segment fills."""
 SLOW_SHARE: Final = 4
 """A channel that holds less than this part of a full log does not fill the reserve alone."""
 

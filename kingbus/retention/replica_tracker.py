@@ -24,13 +24,13 @@ _log = log.get_logger("purger")
 
 CALL_METHOD: Final = "retention"
 CALL_SECONDS_MAX: Final = 5.0
-"""For an answer on which it depends whether a channel is removed."""
+"""The timeout of a call that decides whether a channel may be removed."""
 ANSWER_SECONDS: Final = 1.0
-"""For any other answer."""
+"""The timeout of any other call."""
 ASK_SECONDS: Final = 0.5
-"""Between two calls to a member while the log grows; each opens a connection."""
+"""The pause between calls to a member while the log grows; each opens a connection."""
 IDLE_ASK_SECONDS: Final = 5.0
-"""Between two calls to a member while the log does not grow."""
+"""The pause between calls to a member while the log does not grow."""
 REFUSED_SOURCE_SECONDS: Final = 60.0
 """How long the refusal of the source as a replica is remembered. It shows if the source is replaced
 in this time: in a switchover the old one was attached too early, and has stopped for good."""
@@ -48,7 +48,10 @@ class AttachedError(KingbusError):
 
 
 class ReplicaTracker:
-    """`answered` gets each member's answer, which also tells of its disk. See `Purger`."""
+    """Knows the oldest file that each replica needs.
+
+    `answered` gets each member's answer, which also tells of its disk. See `Purger`.
+    """
 
     def __init__(
         self,
@@ -73,11 +76,11 @@ class ReplicaTracker:
         self._telling = trio.Lock()
 
     def needs(self) -> Sequence[Need]:
-        """Those of all known replicas, as of the last check."""
+        """What each known replica needs, as of the last check."""
         return self._needs.all()
 
     def exchange(self, theirs: object) -> object:
-        """Take the replicas of a member's call; returns those for the answer."""
+        """Merge the replicas that a calling member knows, and return ours for the answer."""
         self._merge_needs(theirs)
         self.note_attached()
         return encode_needs(self._needs.table())
@@ -110,7 +113,7 @@ class ReplicaTracker:
         )
 
     def _forget_promoted(self) -> None:
-        """A replica that has become the source is not away, and needs no files."""
+        """Forget replicas that have become the source: they are not missing, and need no files."""
         sources = {
             (source.source_uuid, each.number): each.state.files[-1].first_index
             for each in self._channels()
@@ -149,11 +152,11 @@ class ReplicaTracker:
             _log.debug("a member did not report what it needs", member=f"{member_id:x}", why=error)
 
     def table(self) -> list[Need]:
-        """What is worth knowing of replicas after a restart. The archive tells its need itself."""
+        """The replicas to save for a restart, without the archive, which reports its own need."""
         return [each for each in self._needs.table() if each.replica != ARCHIVE]
 
     def restore(self, table: Iterable[Need]) -> None:
-        """Take over the `table` of before a restart."""
+        """Load a `table` that was saved before a restart."""
         self._needs.merge(table)
 
     def _merge_needs(self, needs: Any) -> None:

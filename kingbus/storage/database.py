@@ -54,7 +54,7 @@ WAL_BYTES_MAX = 32 << 20
 OPEN_FILES_MAX = 64
 INFO_LOG_BYTES = 1 << 20
 VERIFY_KEYS = 4096
-"""Read without releasing the interpreter lock, in about a millisecond."""
+"""How many keys are read without releasing the interpreter lock; takes about a millisecond."""
 REGAIN_SECONDS = 5.0
 """How long a write waits for space if something else has taken the ballast's. Nothing can be read
 meanwhile, so the node ends after that."""

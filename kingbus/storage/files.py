@@ -37,7 +37,10 @@ Buffer = bytes | bytearray | memoryview
 WRITE_BYTES_MAX = 1 << 30
 """Bytes in one system call: Linux itself stops a little below 2 GiB."""
 CLOSE_LATER_BYTES_MIN = 4 << 20
-"""Freeing the pages and blocks of a removed file takes about 0.5 ms for each MiB."""
+"""Removed files of this size or more are closed in the background.
+
+Freeing the pages and blocks of a removed file takes about 0.5 ms for each MiB.
+"""
 CLOSE_LATER_FREE_TIMES = 4
 """With less free space than this many times its size, a removed file's space is needed at once."""
 CLOSE_LATER_FILES_MAX = 128

@@ -117,7 +117,10 @@ def repair_log(
 
 
 def _repair_headers(files: FileSystem, directory: Path) -> Iterator[Repaired]:
-    """No peer has a segment's header, but its checksum identifies one changed byte."""
+    """Repair segment headers in which one byte is damaged.
+
+    No peer has a segment's header, but its checksum identifies one changed byte.
+    """
     for path in (directory / name for name in files.names(directory) if sequence_of(name)):
         fd = files.open(path, write=True)
         try:
@@ -176,7 +179,7 @@ class SegmentRepair:
         self.done: Repaired | None = None
 
     def in_place(self, pause: Callable[[], None] = lambda: None) -> bool:
-        """Restore the header, the index and each record that can be proven; whether that is all."""
+        """Restore the header, the index and each provable record; True if no damage is left."""
         files, fd, segment, replay = self._files, self._fd, self._segment, self._replay
         header = segment.header.pack()[0]
         if files.pread(fd, len(header), 0) != header:
@@ -438,7 +441,10 @@ class _LostRecord:
         self._previous = replay.previous
 
     def in_last(self) -> tuple[str, bytes, int]:
-        """The record's kind and bytes, and how many entries came from the peer."""
+        """Rebuild a record of the last segment, or raise CannotRepairError.
+
+        Returns the record's kind and bytes, and how many entries came from the peer.
+        """
         if found := self._proven(
             self._marks(), self._hard_states(), self._starts(), self._entries()
         ):
@@ -449,7 +455,9 @@ class _LostRecord:
         )
 
     def in_closed(self, entries: Callable[[], list[Entry]]) -> tuple[str, bytes, int] | None:
-        """The same in a closed segment, where it may hold these entries; None without a proof."""
+        """Like `in_last`, for a closed segment's record that may hold `entries`; None if
+        unproven.
+        """
         own = () if self._segment.header.packed else (self._marks(), self._hard_states())
         return self._proven(*own) or self._proven(self._holding(entries()))
 

@@ -146,7 +146,10 @@ class ImportWriter:
         return more <= 0 and (held.row.closed or not scan.row.closed)
 
     def _check_open_to(self, scan: Scan, held: ArchivedFile | None) -> None:
-        """Only imports may have written here: a cluster numbers its files by its own log."""
+        """Refuse a file that cannot be added to this archive.
+
+        Only imports may have written here: a cluster numbers its files by its own log.
+        """
         sources = (file.origin.source for file in self._held)
         if list_keys(self._store) or any(it is None or it.source_address for it in sources):
             raise self._refused(f"belongs to a cluster, so {scan.file.shown} cannot be added")

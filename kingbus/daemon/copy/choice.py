@@ -5,9 +5,12 @@ from dataclasses import dataclass
 from typing import Final
 
 ENTRIES_MIN: Final = 20_000
-"""Replaying so many takes about 3 s, several times as long as reopening the node."""
+"""The smallest backlog that is worth a copy.
+
+Replaying so many takes about 3 s, several times as long as reopening the node.
+"""
 INDEX_TIMES: Final = 20
-"""Replaying an entry costs at least as much as copying the index rows of so many."""
+"""Replaying one entry costs at least as much as copying the index rows of this many."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

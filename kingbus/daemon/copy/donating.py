@@ -32,11 +32,14 @@ _log = log.get_logger("copy")
 
 POLL_SECONDS: Final = 1.0
 IDLE_SECONDS_MAX: Final = 120.0
-"""A recipient is silent while it verifies a file or the index."""
+"""An unused offer ends after this time.
+
+It is long because a recipient is silent while it verifies a file or the index.
+"""
 BUSY_SECONDS: Final = 0.25
-"""After a commit, another is expected for so long."""
+"""The node counts as busy for this long after a commit."""
 BUSY_CHUNK_BYTES: Final = 256 << 10
-"""Sending this much holds the event loop for less than a commit takes."""
+"""The size of a read on a busy node: it holds the event loop for less than a commit takes."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -48,7 +51,10 @@ class _Gift:
 
 
 class Donating:
-    """At most one offer for each member. `lowest_version` is the log version of all members."""
+    """Keeps at most one offer for each member.
+
+    `lowest_version` is the log version that all members support.
+    """
 
     def __init__(
         self,
@@ -179,7 +185,7 @@ class Donating:
 
 
 def _request(body: bytes, **types: type) -> dict[str, Any]:
-    """A request that has these fields, and no negative number in them."""
+    """Parse a request; refuse it if one of these fields is missing, mistyped or negative."""
     try:
         fields = dict(json.loads(body))
     except (ValueError, TypeError):

@@ -43,7 +43,10 @@ class Staged:
 
 
 class Download:
-    """`donor` is the name of the member `donor_id`. `token` differs from that of earlier ones."""
+    """One download from the member `donor_id`, whose name is `donor`.
+
+    `token` must differ from that of earlier downloads.
+    """
 
     def __init__(
         self,
@@ -66,7 +69,10 @@ class Download:
         self.progress: CopyData | None = None
 
     async def run(self, data_dir: Path, store: LogStore, keys: Keyring | None) -> Staged:
-        """Raises StorageErrors and TransportErrors; what is staged stays for the next attempt."""
+        """Ask the donor for an offer, and stage its files.
+
+        Raises StorageErrors and TransportErrors; what is staged stays for the next attempt.
+        """
         offer = Offer.decode(await self._call(calls.OFFER, OFFER_SECONDS_MAX))
         damaged = None
         try:

@@ -42,11 +42,14 @@ PATIENCE_SECONDS: Final = 5.0
 SETBACKS_MAX: Final = 5
 """A donor is given up after so many attempts that brought the end no nearer."""
 AGAIN_SECONDS_MIN, AGAIN_SECONDS_MAX = 10.0, 600.0
-"""A member that replays for lack of a donor asks again."""
+"""The pauses after which a member that found no donor, and replays instead, asks again."""
 
 
 class Recipient:
-    """With `needs_index`, it copies even if replaying would cost less."""
+    """Decides when to copy, and from which donor.
+
+    With `needs_index`, it copies even if replaying would cost less.
+    """
 
     def __init__(
         self,
@@ -76,7 +79,7 @@ class Recipient:
         self._may_have_staged = True
 
     def progress(self) -> CopyData | None:
-        """Of the copy that runs, if any."""
+        """The progress of the running copy, if any."""
         return self._download.progress if self._download is not None else None
 
     async def run(self) -> Staged:
@@ -147,7 +150,10 @@ class Recipient:
         return None
 
     async def _may_pause(self) -> bool:
-        """A leader tries to hand over first. If it cannot, it copies only if it pulls nothing."""
+        """Whether this member may pause Raft for a copy.
+
+        A leader tries to hand over first. If it cannot, it copies only if it pulls nothing.
+        """
         if self._node.role == "leader":
             with trio.move_on_after(PATIENCE_SECONDS), suppress(KingbusError):
                 await self._node.handover.transfer(None)

@@ -74,7 +74,10 @@ class FilteredOutput(Output):
         self._position = self.stream.out.start = position
 
     def add(self, events: Sequence[Made]) -> None:
-        """A replica stops at a heartbeat behind what it has counted, so it is corrected first."""
+        """Add artificial events.
+
+        A replica stops at a heartbeat behind what it has counted, so it is corrected first.
+        """
         out = self.stream.out
         for made in events:
             if out.has_grown and made.event[EVENT_TYPE_AT] in HEARTBEAT_TYPES:

@@ -28,7 +28,7 @@ TOGETHER_BYTES_MAX: Final = 512 << 10
 """More than this is sent by each dump for itself. It covers a pause of a busy node, and a stalled
 replica holds no more of it than it would alone."""
 NUMBERED_BYTES_MAX: Final = 4 << 20
-"""Kept of one set of packets with different sequence numbers, of which there are up to 256."""
+"""The size of the cache of renumbered copies of one set of packets, which has up to 256."""
 FEW_PACKETS: Final = 32
 """Up to this many are handled one by one, which costs less than calling numpy."""
 
@@ -179,7 +179,10 @@ def next_packets(
 
 
 def _joined(end: VisibleEnd, parts: Sequence[tuple[Row, ServedBatch, int]]) -> NextPackets:
-    """Each part is a row with its batch, and the first packet to be sent of it."""
+    """Join the packets of several batches.
+
+    Each part is a row with its batch, and the first packet to be sent of it.
+    """
     packets, gtids = bytearray(), GtidSet()
     offsets: list[int] = []
     last_event_time, last_transaction = 0, None

@@ -291,7 +291,7 @@ class Output:
         return self._put_at_once(packets.numbered(first), packets.size)
 
     def beat_at_once(self, heartbeat: Made) -> bool:
-        """The same with a heartbeat."""
+        """Like `send_at_once`, for a heartbeat."""
         self.add_heartbeat(heartbeat)
         gathered, self._gathered = self._gathered, bytearray()
         return self._put_at_once(gathered, len(gathered))

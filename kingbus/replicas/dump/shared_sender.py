@@ -28,7 +28,7 @@ from kingbus.state.steady_batches import SteadyBatch
 ROWS_MAX: Final = 256
 """A dump that is further behind continues on its own."""
 TURN_DUMPS: Final = 64
-"""Served before other tasks run: one or two milliseconds, and a few with TLS."""
+"""How many dumps are served before other tasks run: one or two milliseconds, a few with TLS."""
 TURN_BYTES: Final = 4 << 20
 """The same limit for large batches, in bytes to all dumps together."""
 BEAT_SECONDS: Final = 0.02
@@ -86,7 +86,7 @@ class _Waiting:
 
 
 class SharedSender:
-    """One for each channel of a node. `run` it before dumps are to `wait`."""
+    """Serves the waiting dumps of one channel on a node. `run` it before any dump calls `wait`."""
 
     def __init__(self, log: NewestLog) -> None:
         self._log = log
@@ -145,7 +145,10 @@ class SharedSender:
             self._beats_at = self._until_beat.deadline = due
 
     def _plan_requests(self) -> None:
-        """What was just sent may be the last for a while, and not have asked for an answer."""
+        """Schedule a heartbeat that asks for an acknowledgement.
+
+        What was just sent may be the last for a while, and not have asked for an answer.
+        """
         if self._asking:
             self._beat_by(trio.current_time() + ASK_SECONDS)
 

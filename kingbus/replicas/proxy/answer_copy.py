@@ -52,7 +52,10 @@ class AnswerCopy:
         self._is_awaited, self._copied = True, 0
 
     async def run(self) -> None:
-        """Raises SourceUnreachableError, and trio.BrokenResourceError for the client."""
+        """Copy the source's answers to the client.
+
+        Raises SourceUnreachableError, and trio.BrokenResourceError for the client.
+        """
         while self._marker is None or not self._marker.answer:
             block = await self._link.receive()
             if self._marker is not None:

@@ -25,7 +25,10 @@ LOGIN_SECONDS_MAX: Final = 15.0
 PROBE_SECONDS: Final = 10.0
 """How long the result of `is_frozen` stands, for all sessions."""
 _LOGINS_MAX: Final = 16
-"""At once. Each has a thread, and a silent source must not take those that the receiver needs."""
+"""The most logins at once.
+
+Each has a thread, and a silent source must not take those that the receiver needs.
+"""
 _NAMES_SECONDS_MAX: Final = 5.0
 _CHECK_SECONDS: Final = 0.1
 
@@ -39,7 +42,7 @@ class SourceServer:
 
 
 def source_of(state: RelayState) -> SourceServer | None:
-    """None without a source, and until a server has answered at its address."""
+    """The chosen source; None if there is none, or no server has answered at its address yet."""
     config, choice, session = state.source_config, state.choice, state.source
     if config is None or not config.addresses:
         return None

@@ -204,7 +204,10 @@ class SourceSession:
             raise SourceUnreachableError(f"{self._server.address} is no longer the source")
 
     async def _watch(self) -> None:
-        """Also looks at the client, which is not read while the relay waits for an answer."""
+        """Raise once the source changes, the login becomes invalid, or the client hangs up.
+
+        The client's socket is polled, since it is not read while the relay waits for an answer.
+        """
         poll = select.poll()
         poll.register(self._socket.fileno(), _HUNG_UP)
         while True:
@@ -217,7 +220,10 @@ class SourceSession:
                 raise trio.BrokenResourceError("the client has closed")
 
     async def _watch_silence(self) -> None:
-        """A statement may take hours, so silence counts only if logins get no answer either."""
+        """Watch for a source that has stopped answering.
+
+        A statement may take hours, so silence counts only if logins get no answer either.
+        """
         link, server = self.link, self._server
         assert link is not None
         assert server is not None

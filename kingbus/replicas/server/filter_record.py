@@ -29,7 +29,10 @@ async def record_filter(
 
 
 async def _renew(note: Callable[[], Awaitable[None]]) -> None:
-    """An operator may declare the server reseeded although it still reads with the filter."""
+    """Record again and again that the replica is filtered.
+
+    An operator may declare the server reseeded although it still reads with the filter.
+    """
     while True:
         await trio.sleep(RENEW_SECONDS)
         with suppress(MySQLError):

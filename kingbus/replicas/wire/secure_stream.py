@@ -38,7 +38,10 @@ class SecureStream:
         self.tls = context.wrap_bio(self._came, self._leaves, server_side=True)
 
     async def shake_hands(self) -> None:
-        """Raises trio.BrokenResourceError, after OpenSSL's alert has told a client why."""
+        """Perform the TLS handshake.
+
+        Raises trio.BrokenResourceError, after OpenSSL's alert has told a client why.
+        """
         while True:
             try:
                 self.tls.do_handshake()

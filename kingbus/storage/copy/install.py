@@ -139,7 +139,10 @@ def _path(log_path: Path, header: SegmentHeader) -> Path:
 
 
 def _hard_state(own: HardState, offer: Offer) -> HardState:
-    """The term rises as with a snapshot, so that no deposed leader counts the copied entries."""
+    """The hard state after the installation.
+
+    The term rises as with a snapshot, so that no deposed leader counts the copied entries.
+    """
     commit = max(own.commit, offer.applied)
     if offer.term > own.term:
         return HardState(term=offer.term, commit=commit)

@@ -84,7 +84,10 @@ class Offer:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Raises UnfitOfferError, also for an offer with fields of a later version."""
+        """Read the result of `encode`.
+
+        Raises UnfitOfferError, also for an offer with fields of a later version.
+        """
         try:
             fields = json.loads(zlib.decompressobj().decompress(data, DECODED_BYTES_MAX))
             fields |= {

@@ -32,12 +32,12 @@ from kingbus.storage.snapshot_files import start_in
 from kingbus.storage.state_store import StateStore
 
 SYNC_BYTES: Final = 4 << 20
-"""The disk gets this much at a time, so that the sync of a commit never waits behind more."""
+"""Sync after this many bytes, so that the sync of a commit never waits behind more."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The rest of one of the offer's files."""
+    """The part of an offered file that has yet to be fetched."""
 
     name: str
     offset: int
