@@ -105,7 +105,9 @@ def against(row: Row, own: Sequence[float], reference: Sequence[float]) -> list[
 
 
 def is_met(row: Row, figure: float) -> bool:
-    """Whether a figure meets the row's target."""
+    """Whether a figure meets the row's target; any figure does if the row has none."""
+    if row.target is None:
+        return True
     return figure >= row.target if row.how is How.SPEED else figure <= row.target
 
 
@@ -156,8 +158,8 @@ def _summary_of(part: str, row: Row, series: Series, load: Load) -> dict[str, An
         if others:
             common = min(len(own), len(others)) if row.may_end_early else None
             summary |= _judged_against(row, own[:common], others[:common])
-    elif row.how is How.LIMIT:
-        summary |= {"target": row.target, "met": is_met(row, figure)}
+    else:
+        summary |= _verdict(row, figure)
     if row.source in series.remarks:
         summary["remark"] = series.remarks[row.source]
     usages = [each.usage for each in recorded if each.usage is not None]
@@ -190,9 +192,12 @@ def _judged_against(row: Row, own: Sequence[float], others: Sequence[float]) -> 
         name: round(seen.median, 3),
         f"{name}_low": round(seen.low, 3),
         f"{name}_high": round(seen.high, 3),
-        "target": row.target,
-        "met": is_met(row, seen.median),
+        **_verdict(row, seen.median),
     }
+
+
+def _verdict(row: Row, figure: float) -> dict[str, Any]:
+    return {} if row.target is None else {"target": row.target, "met": is_met(row, figure)}
 
 
 def _usage(row: Row, usages: Sequence[Usage], load: Load) -> dict[str, Any]:

@@ -46,13 +46,17 @@ _RATES = {"mb_per_second": "MB/s", "events_per_second": "events/s"}
 
 
 def method_of(part: str) -> str:
-    """Describe how a part measures, and list its rows with their targets."""
+    """Describe how a part measures, and list its rows with references and targets."""
     rows = "".join(f"  {_line(part, row)}\n" for row in PARTS[part])
-    return f"{part}: {_MODULES[part].__doc__}\nrows and targets:\n{rows}"
+    return f"{part}: {_MODULES[part].__doc__}\nrows:\n{rows}"
 
 
 def _line(part: str, row: Row) -> str:
-    targets = [_TARGETS[row.how].format(row)] if row.how in _TARGETS else []
+    targets = []
+    if row.target is not None:
+        targets.append(_TARGETS[row.how].format(row))
+    elif row.reference:
+        targets.append(f'compared with "{row.reference}"')
     targets += (
         f"on two cores {floor.at_least:,.0f} {_RATES[floor.quantity]}"
         for floor in floors_of(part, row.name)

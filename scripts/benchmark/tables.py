@@ -11,9 +11,10 @@ HEAD = (
     *("anon MB", "cache MB", "CPU ms/MB"),
 )
 COMPARISON_HEAD = ("", "this", "other", "unit", "factor", "low", "high", "")
+_RELATIONS = {How.SPEED: "as fast", How.ADDED: "more", How.FACTOR: "as long"}
 LEGEND = """\
-median, low, high: of the turns, in the unit after the name. "against": how many times as fast as
-the reference (target ≥), or what is added to it (+ ≤), or how many times as long (times ≤).
+median, low, high: of the turns, in the unit after the name. "against": compared with the reference.
+A missed target points to a regression, or to a busy machine.
 `--only PART --help` names the reference of each row. "anon": highest anonymous memory of a node;
 "cache": its data in the page cache at the end; CPU: of all nodes, for each MB of binary log."""
 
@@ -76,7 +77,7 @@ def _cells(part: str, row: Mapping[str, Any]) -> tuple[str, ...]:
     seen = row.get("ratio", row.get("added"))
     # An older report has no unit and does not say whether the target was met.
     unit = row.get("unit", "s")
-    sign = known.how.value if known is not None else How.SPEED.value
+    how = known.how if known is not None else How.SPEED
     return (
         f"  {row['measurement']} ({unit})",
         number(middle_of(row)),
@@ -84,8 +85,8 @@ def _cells(part: str, row: Mapping[str, Any]) -> tuple[str, ...]:
         number(row.get("high")),
         number(row.get("mb_per_second")),
         str(row.get("events_per_second", "")),
-        number(seen),
-        f"{sign} {number(row['target'])}" if "target" in row else "",
+        "" if seen is None else f"{number(seen)} {_RELATIONS.get(how, '')}",
+        f"{how.value} {number(row['target'])}" if "target" in row else "",
         met_word(row["met"]) if "met" in row else "",
         number(row.get("peak_anonymous_mb")),
         number(row.get("page_cache_mb")),

@@ -157,7 +157,8 @@ def test_latency_is_what_is_added_to_the_source_itself():
         series.add("latency p50 at a follower", at_follower)
     row = rows(summarize("latency", series, Load(), turns=3))["latency p50 at a follower"]
     assert (row["added"], row["added_low"], row["added_high"]) == (2.5, 2.0, 4.0)
-    assert (row["unit"], row["target"], row["met"]) == ("ms", 2.2, False)
+    assert row["unit"] == "ms"
+    assert not {"target", "met"} & row.keys()
     assert "mb_per_second" not in row
 
 

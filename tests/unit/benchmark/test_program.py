@@ -93,6 +93,7 @@ def test_the_help_of_a_part_has_its_method_and_targets(capsys):
     assert ended.value.code == 0
     assert "A time starts when the statement is sent." in shown
     assert 'ingest 1 node (s): at least 0.6 times as fast as "mysqlbinlog --raw"; on two' in shown
+    assert 'latency p50 at a follower (ms): compared with "latency p50 at the source"' in shown
 
 
 def test_parts_are_run_once_in_the_order_given():

@@ -61,7 +61,7 @@ def test_the_table_says_what_was_met_and_what_was_missed():
     """With the figures of each row, and the bare rate that is asked for besides."""
     text = "\n".join(report_lines(results(2.0, 2.0, 2.5)))
     (line,) = [each for each in text.splitlines() if each.startswith("  ingest 1 node (s)")]
-    figures = "2.00 2.00 2.50 20.0 250 0.50 ≥ 0.60 MISSED 75.0 0.00 0.00"
+    figures = "2.00 2.00 2.50 20.0 250 0.50 as fast ≥ 0.60 MISSED 75.0 0.00 0.00"
     assert line.split()[4:] == figures.split()
     assert "ingest 1 node: 250 events/s, at least 928000 wanted on two cores: MISSED" in text
     assert "small: 100 transactions, 400000 bytes each" in text
