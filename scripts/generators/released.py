@@ -12,11 +12,16 @@ def git(*words: str) -> str:
     return subprocess.check_output(["git", *words], cwd=environment.ROOT, text=True).strip()
 
 
+def clean_commit(parser: argparse.ArgumentParser) -> str:
+    """The commit after which a release's files are named. Exits if the program differs from it."""
+    if git("status", "--porcelain", "kingbus"):
+        parser.error("commit the changes in kingbus/ first: the files are named after their commit")
+    return git("rev-parse", "HEAD")
+
+
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.parse_args(words)
-    if git("status", "--porcelain", "kingbus"):
-        parser.error("commit the changes in kingbus/ first: the list is named after its commit")
-    path = RELEASED / f"{git('rev-parse', '--short=8', 'HEAD')}.txt"
+    path = RELEASED / f"{clean_commit(parser)[:8]}.txt"
     path.write_text("".join(f"{name}\n" for name in sorted(public_names())), encoding="utf-8")
     print(path.relative_to(environment.ROOT))
     return 0

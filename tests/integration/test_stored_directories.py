@@ -4,32 +4,23 @@ tests/data/README.md describes the directories. Further ones are taken from `../
 from where `--stored` says.
 """
 
-import contextlib
-import hashlib
 import json
-import lzma
 import re
 import shutil
 import socket
-import subprocess
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 
-import pymysql
 import pytest
-import yaml
 
 from tests.support import servers, workload
 from tests.support.cluster import KingbusNode, run_kingbus
-from tests.support.installations import REPOSITORY
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
+from tests.support.stored import STORED, Stored, digests, instance_records
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
-
-STORED = REPOSITORY / "tests" / "data" / "stored"
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -45,64 +36,6 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         found,
         ids=lambda path: f"{path.parent.name}-{path.name.partition('.')[0]}",
     )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Stored:
-    """One of them, unpacked; `facts` are what it held."""
-
-    directory: Path
-    facts: dict[str, Any]
-    settings: dict[str, Any]
-
-    @classmethod
-    def unpack(cls, archive: Path, directory: Path) -> Self:
-        directory.mkdir(parents=True, exist_ok=True)
-        with lzma.open(archive) as opened:
-            subprocess.run(["tar", "-xo", "-C", str(directory)], input=opened.read(), check=True)
-        text = (directory / "kingbus.yaml").read_text().replace("DIR", str(directory))
-        facts = archive.with_name(archive.name.replace(".tar.xz", ".json")).read_text()
-        return cls(directory=directory, facts=json.loads(facts), settings=yaml.safe_load(text))
-
-    def node(self) -> KingbusNode:
-        """With free ports, except those for peers and replicas, which are in its log."""
-        chosen = {"admin-url", "metrics-addr", "log-dir"}
-        kept = {key: value for key, value in self.settings.items() if key not in chosen}
-        return KingbusNode(self.settings["name"], self.directory, settings=kept)
-
-    def exported(self, name: str) -> dict[str, str]:
-        """SHA-256 of what `binlog export` writes of the stopped node's files."""
-        target = self.directory / name
-        words = ["--data-dir", str(self.directory / "data"), "--to", str(target)]
-        if "cluster-key-file" in self.settings:
-            words += ["--cluster-key-file", self.settings["cluster-key-file"]]
-        done = run_kingbus("binlog", "export", *words)
-        assert done.returncode == 0, done.stderr
-        return digests(target)
-
-    def expect(self, node: KingbusNode, *, executed: str) -> None:
-        """Sets, files, channels and users are those that were stored; more may have come since."""
-        status, facts = node.status(), self.facts
-        assert status["executed_gtid_set"] == executed
-        assert status["purged_gtid_set"] == facts["purged"]
-        names = [file["name"] for file in node.get("/binlog/files")]
-        assert names[: len(facts["files"])] == facts["files"]
-        channels = [each["name"] for each in node.get("/channels")]
-        assert channels == ["", *facts["channels"]]
-        host, _, port = node.listener_status()["addr"].rpartition(":")
-        for user, password in facts["login"].items():
-            with contextlib.closing(
-                pymysql.connect(
-                    host=host, port=int(port), user=user, password=password, ssl_disabled=True
-                )
-            ) as connection:
-                connection.ping(reconnect=False)
-
-
-def digests(directory: Path) -> dict[str, str]:
-    return {
-        path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in directory.iterdir()
-    }
 
 
 def start(node: KingbusNode) -> None:
@@ -136,6 +69,12 @@ def wait_leading(node: KingbusNode) -> None:
     wait_for(lambda: node.request("GET", "/binlog/syncer/status").status == 200, what="leadership")
 
 
+def expect_instances(stored: Stored, node: KingbusNode) -> None:
+    if "instances" in stored.facts:  # since 0.4.0
+        wait_leading(node)
+        assert instance_records(node) == stored.facts["instances"]
+
+
 def successor(world: World, facts: dict[str, Any]) -> MySQLServer:
     """A new server that has, as if restored from a backup, all that the stored node has."""
     if facts["flavor"] == "mariadb":
@@ -160,6 +99,7 @@ def test_what_was_stored_opens_whole_and_goes_on(world: World, archive: Path) ->
     world.started.append(node)
     start(node)
     stored.expect(node, executed=stored.facts["executed"])
+    expect_instances(stored, node)
 
     source = successor(world, stored.facts)
     request = {
@@ -211,6 +151,7 @@ def test_a_database_that_is_lost_behind_a_purge_is_made_anew(world: World, archi
     wait_leading(node)
     wait_for(lambda: node.request("GET", "/ready").status == 200, what="the listener")
     stored.expect(node, executed=stored.facts["executed"])
+    expect_instances(stored, node)
     assert node.stop() == 0
     after = stored.exported("after")
     held = stored.facts["sha256"]

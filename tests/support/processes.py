@@ -23,9 +23,9 @@ Process = subprocess.Popen[bytes] | ForkedProcess
 
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None, use_errno=True)
-_STORED_PORTS = range(25_100, 25_200)
+STORED_PORTS = range(25_100, 25_200)
 """The stored directories of released versions have these in their logs, and cannot use others."""
-_PORTS = [port for port in range(10_000, 32_000) if port not in _STORED_PORTS]
+_PORTS = [port for port in range(10_000, 32_000) if port not in STORED_PORTS]
 _given_ports: set[int] = set()
 _lasting_thread = ThreadPoolExecutor(1)
 """Starts processes for other threads: PR_SET_PDEATHSIG kills when the starting thread ends."""

@@ -1,0 +1,287 @@
+"""Write this commit's data directories to tests/data/stored; later versions must open them.
+
+For each form, a real node pulls from a real server, purges its first file, and is stopped. Its
+closed binlog files must equal the server's. tests/data/README.md describes the forms.
+"""
+
+import argparse
+import json
+import sys
+import tarfile
+import tempfile
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from kingbus.security.secrets import ClusterSecret
+from kingbus.storage.files import LocalFileSystem, opened
+from kingbus.storage.segment import SegmentHeader, read_header
+from scripts.generators.released import clean_commit
+from scripts.runner import environment
+from tests.support import log_forms, processes, servers, workload
+from tests.support.cluster import KingbusNode, run_kingbus
+from tests.support.mariadb import MariaDBServer
+from tests.support.servers import MySQLServer
+from tests.support.stored import STORED, Stored, instance_records
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+LOGINS = {"kb": "kb", "app": "app-secret"}
+EAGER_COPY = """
+import runpy, sys
+from kingbus.daemon.copy.recipient import Recipient
+
+Recipient.__init__.__kwdefaults__["entries_min"] = 100
+del sys.argv[: sys.argv.index("kingbus")]
+runpy.run_module("kingbus", run_name="__main__")
+"""
+"""Runs a node that copies even a short log, which keeps the directory small."""
+
+
+class Site:
+    """The servers and the node of one form."""
+
+    def __init__(self, world: World, ports: range, *, flavor: str) -> None:
+        self.world = world
+        self.ports = iter(ports)
+        self.facts: dict[str, Any] = {"flavor": flavor, "login": LOGINS, "channels": []}
+        self.source = self.new_server(1)
+        self.node = self.new_node("kb0")
+        self.node.configure(initial_cluster=f"kb0={self.node.peer_url}")
+
+    def new_server(self, server_id: int) -> MySQLServer:
+        is_mariadb = self.facts["flavor"] == "mariadb"
+        server = (MariaDBServer if is_mariadb else MySQLServer)(
+            servers.mariadb() if is_mariadb else servers.modern(),
+            self.world.directory / f"db{server_id}",
+            server_id=server_id,
+            is_lean=True,
+        )
+        server.port = next(self.ports)
+        server.set_extra([f"log_bin={server.binlog_dir}/db{server_id}-bin"])
+        self.world.started.append(server)
+        return server.start()
+
+    def new_node(self, name: str) -> KingbusNode:
+        node = self.world.node(name, reserve_data_size="64MB", segment_size="1MB", batch_interval=0)
+        node.peer_url = f"http://{node.host}:{next(self.ports)}"
+        node.listen_port = next(self.ports)
+        return node
+
+    def new_key(self, name: str) -> str:
+        path = self.node.directory / name
+        ClusterSecret.generate().store(path)
+        return str(path)
+
+    def run(self, command: str) -> None:
+        variables = {
+            "KINGBUS_ADMIN": self.node.admin_url,
+            "KINGBUS_SOURCE_PASSWORD": servers.REPLICATION_PASSWORD,
+            "KINGBUS_QUERIES_PASSWORD": servers.ADMIN_PASSWORD,
+            "KINGBUS_TARGET_PASSWORD": servers.ADMIN_PASSWORD,
+        }
+        done = run_kingbus(*command.split(), environment=variables, seconds=200)
+        assert done.returncode == 0, f"kingbus {command}: {done.stdout}{done.stderr}"
+
+    def listen(self) -> None:
+        wait_for(self.node.is_leader, what="leadership")
+        self.node.start_listener(user="kb", password=LOGINS["kb"])
+
+    def fill(self) -> None:
+        """Start the node, and let it pull four files. The second is longer than a segment."""
+        self.node.start()
+        self.listen()
+        password = self.world.directory / "password"
+        password.touch(mode=0o600)
+        password.write_text(LOGINS["app"])
+        self.run(f"user create app --role replication --password-file {password}")
+        self.run(f"source set --addr {address(self.source)} --user {servers.REPLICATION_USER}")
+        self.run("source start")
+        workload.make_tables(self.source)
+        for row_bytes in (1_500_000, 1000, 1000):
+            self.source.execute("FLUSH BINARY LOGS")
+            workload.giant_row(self.source, size=row_bytes)
+            workload.small_transactions(self.source, 30)
+            log_forms.wait_stored(self.node, self.source)
+
+    def segments(self) -> list[SegmentHeader]:
+        files, headers = LocalFileSystem(), []
+        for path in sorted(self.node.data_dir.glob("log/*-*.segment")):
+            with opened(files, path) as fd:
+                headers.append(read_header(files, fd, path))
+        return headers
+
+    def file_names(self) -> list[str]:
+        return [file["name"] for file in self.node.get("/binlog/files")]
+
+    def stop(self) -> None:
+        """Purge the first file, note what the node holds, and stop it."""
+        log_forms.wait_stored(self.node, self.source)
+        self.run("source stop")
+        first_index = self.node.status()["first_index"]
+        self.run(f"binlog purge --to {self.file_names()[1]}")
+        wait_for(lambda: self.node.status()["first_index"] > first_index, what="the cut of the log")
+        status = self.node.status()
+        self.facts |= {
+            "executed": status["executed_gtid_set"],
+            "purged": status["purged_gtid_set"],
+            "files": self.file_names(),
+            "instances": instance_records(self.node),
+        }
+        assert self.node.stop() == 0
+
+    def save(self, archive: Path) -> None:
+        """Write the archive and its facts, and compare what it holds with the source's files."""
+        directory, config = self.node.directory, self.node.config_file
+        config.write_text(config.read_text().replace(str(directory), "DIR"))
+        with tarfile.open(archive, "w:xz") as tar:
+            tar.add(directory, ".", filter=without_owner_and_logs)
+        facts = archive.with_name(archive.name.replace(".tar.xz", ".json"))
+        facts.write_text("{}")
+        stored = Stored.unpack(archive, self.world.directory / "unpacked")
+        self.facts["sha256"] = dict(sorted(stored.exported("exported").items()))
+        # Not the open file, which may grow; nor a promoted server's, which is sent only in part.
+        for original in sorted(self.world.directory.glob("db1/binlog/*.0*"))[1:-1]:
+            servers.assert_same_binlog(original, stored.directory / "exported" / original.name)
+        facts.write_text(json.dumps(self.facts, indent=1) + "\n")
+
+
+def address(server: MySQLServer) -> str:
+    return f"{server.host}:{server.port}"
+
+
+def without_owner_and_logs(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    if Path(member.name).name.startswith(("kingbus.log", "LOG", "ballast")):
+        return None
+    member.uid = member.gid = 0
+    member.uname = member.gname = ""
+    return member
+
+
+def seal(site: Site) -> None:
+    site.node.configure(
+        at_rest={"compress": "zstd", "encrypt": "cluster-key"},
+        cluster_key_file=site.new_key("cluster-key"),
+    )
+
+
+def add_channel(site: Site) -> None:
+    site.run("channel add orders")
+    site.facts["channels"] = ["orders"]
+
+
+def fill_archive(site: Site, **settings: object) -> None:
+    directory = site.node.directory / "archive"
+    directory.mkdir()
+    place = {"to": str(directory), "compression": "zstd", "open-every": "1s"}
+    site.node.configure(archive=place | settings)
+    site.fill()
+    executed = site.source.gtid_executed()
+    site.run(f"backup note nightly --gtids {executed}")
+    site.facts["backups"] = ["nightly"]
+    wait_for(
+        lambda: site.node.get("/archive")["recoverable_gtid_set"] == executed,
+        what="the open file in the archive",
+    )
+
+
+def fill_encrypted_archive(site: Site) -> None:
+    fill_archive(site, encrypt={"key-file": site.new_key("archive-key")})
+
+
+def rotate_keys(site: Site) -> None:
+    site.run("key rotate")
+    site.run("ca rotate")
+
+
+def add_connector(site: Site) -> None:
+    options = f"--tables shop.orders --queries-as {servers.ADMIN_USER}"
+    site.run(f"user create cdc --role replication {options}")
+
+
+def pack(site: Site) -> None:
+    """Store small entries until the active segment is closed, and wait until that is packed."""
+    active = len(site.segments()) - 1
+    while len(site.segments()) == active + 1:
+        site.source.execute("INSERT INTO shop.documents (body) VALUES (REPEAT('packed', 300))")
+        wait_for(
+            lambda: site.node.status()["executed_gtid_set"] == site.source.gtid_executed(),
+            what="the transaction in an entry of its own",
+            every=0.002,
+        )
+    wait_for(lambda: site.segments()[active].packed, what="a packed segment")
+
+
+def record_instances(site: Site) -> None:
+    """Leave a promoted source, a former one, a replica not to be promoted, and maintenance."""
+    promoted, other = site.new_server(2), site.new_server(3)
+    for server, option in ((promoted, ""), (other, "--no-promote")):
+        server.change_source(host=site.source.host, port=site.source.port)
+        server.start_replica()
+        server.wait_for_gtids(site.source.gtid_executed())
+        site.run(f"instance add {address(server)} --as {servers.ADMIN_USER} {option}")
+    site.run(f"source failover --to {address(promoted)} --promote {servers.ADMIN_USER}")
+    site.source = promoted
+    workload.small_transactions(promoted, 10)
+    site.run("source maintenance on")
+
+
+def replace_by_copy(site: Site) -> None:
+    """Let a second member copy the node's files and take its place."""
+    donor, site.node = site.node, site.new_node("kb1")
+    site.node.use(processes.Program(prefix=(sys.executable, "-c", EAGER_COPY)))
+    site.node.start(via=donor.admin_url)
+    wait_for(
+        lambda: not any(member["isLearner"] for member in donor.get("/members")),
+        what="the new member's vote",
+    )
+    site.run(f"member remove {donor.name}")
+    site.listen()
+    workload.small_transactions(site.source, 10)
+    assert any(header.packed and header.chain_start is not None for header in site.segments())
+
+
+FORMS: dict[str, Sequence[Callable[[Site], None]]] = {
+    "plain": (Site.fill, add_channel),
+    "sealed": (seal, Site.fill),
+    "mariadb": (Site.fill,),
+    "operated": (fill_archive, rotate_keys),
+    "encrypted": (fill_encrypted_archive, add_connector),
+    "packed": (Site.fill, pack),
+    "packed-sealed": (seal, Site.fill, pack),
+    "instances": (Site.fill, record_instances),
+    "copied": (Site.fill, pack, replace_by_copy),
+}
+
+
+def write(form: str, commit: str) -> Path:
+    # Each form has its own ports, so that tests can open several at once.
+    ports = processes.STORED_PORTS[::-1][list(FORMS).index(form) :: len(FORMS)]
+    archive = STORED / commit[:8] / f"{form}.tar.xz"
+    archive.parent.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="kingbus-stored-") as directory:
+        world = World(directory=Path(directory), started=[])
+        try:
+            site = Site(world, ports, flavor="mariadb" if form == "mariadb" else "mysql")
+            site.facts["made_by"] = commit
+            for step in FORMS[form]:
+                step(site)
+            site.stop()
+            site.save(archive)
+        except AssertionError:
+            world.show_logs()
+            raise
+        finally:
+            world.end()
+    return archive
+
+
+def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
+    parser.add_argument("--only", action="append", choices=FORMS, help="this form; repeatable")
+    given = parser.parse_args(words)
+    commit = clean_commit(parser)
+    environment.fetch("modern", "mariadb")
+    processes.fork_kingbus()
+    for form in given.only or FORMS:
+        print(write(form, commit).relative_to(environment.ROOT), flush=True)
+    return 0

@@ -1,0 +1,82 @@
+"""The data directories of released versions, which tests/data/README.md describes."""
+
+import contextlib
+import hashlib
+import json
+import lzma
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+import pymysql
+import yaml
+
+from tests.support.cluster import KingbusNode, run_kingbus
+from tests.support.installations import REPOSITORY
+
+STORED = REPOSITORY / "tests" / "data" / "stored"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stored:
+    """One directory, unpacked; `facts` are what it held."""
+
+    directory: Path
+    facts: dict[str, Any]
+    settings: dict[str, Any]
+
+    @classmethod
+    def unpack(cls, archive: Path, directory: Path) -> Self:
+        directory.mkdir(parents=True, exist_ok=True)
+        with lzma.open(archive) as opened:
+            subprocess.run(["tar", "-xo", "-C", str(directory)], input=opened.read(), check=True)
+        text = (directory / "kingbus.yaml").read_text().replace("DIR", str(directory))
+        facts = archive.with_name(archive.name.replace(".tar.xz", ".json")).read_text()
+        return cls(directory=directory, facts=json.loads(facts), settings=yaml.safe_load(text))
+
+    def node(self) -> KingbusNode:
+        """With free ports, except those for peers and replicas, which are in its log."""
+        chosen = {"admin-url", "metrics-addr", "log-dir"}
+        kept = {key: value for key, value in self.settings.items() if key not in chosen}
+        return KingbusNode(self.settings["name"], self.directory, settings=kept)
+
+    def exported(self, name: str) -> dict[str, str]:
+        """SHA-256 of what `binlog export` writes of the stopped node's files."""
+        target = self.directory / name
+        words = ["--data-dir", str(self.directory / "data"), "--to", str(target)]
+        if "cluster-key-file" in self.settings:
+            words += ["--cluster-key-file", self.settings["cluster-key-file"]]
+        done = run_kingbus("binlog", "export", *words)
+        assert done.returncode == 0, done.stderr
+        return digests(target)
+
+    def expect(self, node: KingbusNode, *, executed: str) -> None:
+        """Sets, files, channels and users are those that were stored; more may have come since."""
+        status, facts = node.status(), self.facts
+        assert status["executed_gtid_set"] == executed
+        assert status["purged_gtid_set"] == facts["purged"]
+        names = [file["name"] for file in node.get("/binlog/files")]
+        assert names[: len(facts["files"])] == facts["files"]
+        channels = [each["name"] for each in node.get("/channels")]
+        assert channels == ["", *facts["channels"]]
+        host, _, port = node.listener_status()["addr"].rpartition(":")
+        for user, password in facts["login"].items():
+            with contextlib.closing(
+                pymysql.connect(
+                    host=host, port=int(port), user=user, password=password, ssl_disabled=True
+                )
+            ) as connection:
+                connection.ping(reconnect=False)
+
+
+def digests(directory: Path) -> dict[str, str]:
+    return {
+        path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in directory.iterdir()
+    }
+
+
+def instance_records(node: KingbusNode) -> list[dict[str, Any]]:
+    """The stored fields of each recorded database server."""
+    stored = ("address", "identity", "role", "may_promote")
+    return [{key: row[key] for key in stored} for row in node.get("/instances?compare=false")]
