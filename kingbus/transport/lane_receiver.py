@@ -6,7 +6,7 @@ import trio
 
 from kingbus.net import idle_reads
 from kingbus.pb import peer_pb2
-from kingbus.raft.types import Message
+from kingbus.raft.types import Message, MessageType
 from kingbus.transport.codec import (
     APPEND_LIMITS,
     URGENT_LIMITS,
@@ -24,6 +24,11 @@ from kingbus.transport.hello import Lane
 from kingbus.transport.peer import Link, Peer
 
 _SLACK = 1.02  # a connection may be silent a little longer, so that not every message costs a timer
+_FORWARDED = frozenset({MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
+"""A former leader passes these on under another member's id. They are dropped like lost messages.
+
+Closing the connection would cut the new leader off from a voter just as it begins.
+"""
 
 
 class LaneReceiver:
@@ -93,7 +98,9 @@ class LaneReceiver:
         probes: list[Frame] = []
         for frame in self._buffer.received(count):
             if frame.type is FrameType.MESSAGE:
-                messages.append(decode_message(frame.body))
+                message = decode_message(frame.body)
+                if message.from_ == self._sender or message.type not in _FORWARDED:
+                    messages.append(message)
             elif frame.type is FrameType.PROBE:
                 probes.append(frame)
         self._deliver(messages)

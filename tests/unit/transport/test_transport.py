@@ -455,6 +455,14 @@ async def test_a_member_that_forges_is_cut_off(forged):
         assert not a.events.messages
 
 
+async def test_a_read_that_a_former_leader_passes_on_does_not_end_the_connection():
+    async with members("a", "b") as (cluster, a, b):
+        ida, idb = cluster.named("a").id, cluster.named("b").id
+        b.transport.send([Message(MessageType.READ_INDEX, ida, from_=each) for each in (7, idb)])
+        await eventually(lambda: a.events.messages)
+        assert [each.from_ for each in a.events.messages] == [idb]
+
+
 async def echo(caller, body):
     if body == b"refuse":
         raise CallRefusedError(409, "not now")
