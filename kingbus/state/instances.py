@@ -109,6 +109,13 @@ def _identified(entry: Instance, identity: str) -> Instance:
     return replace(entry, identity=identity)
 
 
+def to_rejoin(choice: SourceChoice) -> list[str]:
+    """The addresses of the lost sources that a guard may rewind and rejoin."""
+    left_alone = {each.address for each in choice.instances if each.held or each.is_wiped}
+    lost = [old.address for old in choice.retired if old.awaits_rejoin]
+    return [address for address in lost if address not in left_alone]
+
+
 def in_maintenance(choice: SourceChoice, now: float) -> bool:
     """Whether guards must leave all servers alone at this Unix time."""
     return now < choice.maintenance_until

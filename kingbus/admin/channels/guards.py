@@ -26,7 +26,7 @@ from kingbus.servers.semi_sync import SWITCH_ON
 from kingbus.servers.server_info import POSITION
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.safety import guard_obstacle
-from kingbus.state.instances import in_maintenance
+from kingbus.state.instances import in_maintenance, to_rejoin
 from kingbus.state.promotion import cool_down_in, last_failover, open_promotion
 
 GUARDS_MAX: Final = 32
@@ -85,9 +85,8 @@ class Guards:
             seconds_since_failover=max(0, int(time.time()) - failed_over_at)
             if failed_over_at
             else None,
-            awaiting_rejoin=[  # all that a guard of 0.3.0 changes outside a promotion
-                old.address for old in choice.retired if old.awaits_rejoin and not is_paused
-            ],
+            # All that a guard of 0.3.0 changes outside a promotion.
+            awaiting_rejoin=[] if is_paused else to_rejoin(choice),
             is_guarded=choice.is_guarded,
             schedule=views.schedule(choice),
             guards=sorted(self._present()),

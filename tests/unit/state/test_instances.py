@@ -14,6 +14,7 @@ from kingbus.state.instances import (
     note_rejoined,
     note_roles,
     remove,
+    to_rejoin,
 )
 
 
@@ -54,6 +55,15 @@ def test_the_roles_change_with_the_source():
     note_rejoined(choice, "a")
     assert entries(choice)["a:1"] == Instance(address="a:1", identity="a", may_promote=True)
     assert version_of_choice(choice) == INSTANCES_VERSION
+
+
+@pytest.mark.parametrize("found", [{"held": "it may have confirmed them"}, {"is_wiped": True}])
+def test_older_guards_are_not_told_to_rewind_a_server_that_is_left_to_the_operator(found):
+    choice = old_choice()
+    edit(choice, entries(choice)["c:1"], {"started": 1})
+    assert to_rejoin(choice) == ["c:1"]
+    edit(choice, entries(choice)["c:1"], found)
+    assert to_rejoin(choice) == []
 
 
 def test_only_seeding_makes_a_filtered_server_complete():
