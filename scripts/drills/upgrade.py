@@ -2,18 +2,26 @@
 
     scripts/drill upgrade                     from every release
     scripts/drill upgrade a126137a 53524b8a   from these commits
+    scripts/drill upgrade --only features     without the part that needs root
+    scripts/drill upgrade a711cab7 --only guarded --flavor mariadb
 
-pip installs the release from this repository's history, so a shallow clone is not enough. Every
-newer feature is tried under an old leader, under an upgraded one, and after the upgrade. While
-versions are mixed, it must work on all members, or be refused with nothing changed.
+pip installs the release from this repository's history, so a shallow clone is not enough.
 
+features: Every newer feature is tried under an old leader, under an upgraded one, and afterwards.
+While versions are mixed, it must work on all members, or be refused with nothing changed.
 Then the keys of the routes' and the `--json` answers are compared with the release's, and HEAD is
 installed over the release. In the end no confirmed commit may be lost, the replicas must equal the
 source, and all members must have the same state and files.
+
+guarded (from 0.3.0 on): The site of `scripts/drill guard` runs the release's nodes, guards and
+`haproxy.cfg`, with the privileges that its manual grants. They are replaced in that order. No step
+may pause writes through HAProxy for more than 5 s, or cause a failover. After each step the source
+is killed, and the guards must replace and rejoin it with no confirmed commit lost.
 """
 
 import argparse
 import functools
+import shutil
 import tempfile
 import traceback
 from collections.abc import Sequence
@@ -21,17 +29,22 @@ from pathlib import Path
 
 from scripts.runner import environment
 from scripts.runner.summary import conclude
+from tests.guarded.relay_faults import FLAVORS
 from tests.support import processes
 from tests.support.world import World
-from tests.upgrade.releases import RELEASES
+from tests.upgrade.guarded import GuardedUpgrade
+from tests.upgrade.releases import RELEASES, has_guard
 from tests.upgrade.rolling import Upgrade
 
+_say = functools.partial(print, flush=True)
 
-def _violations(commit: str) -> int:
+
+def _features(commit: str) -> int:
+    """Return the number of violations."""
     with tempfile.TemporaryDirectory(prefix="kingbus-upgrade-") as directory:
         world = World(directory=Path(directory), started=[])
         try:
-            upgrade = Upgrade(world, commit, functools.partial(print, flush=True))
+            upgrade = Upgrade(world, commit, _say)
             upgrade.run()
         except Exception:  # noqa: BLE001 - the other releases are still tried
             world.show_logs()
@@ -42,12 +55,35 @@ def _violations(commit: str) -> int:
     return len(upgrade.violations)
 
 
+def _guarded(commit: str, flavor: str) -> int:
+    """Return the number of violations. If there are any, the logs are kept."""
+    environment.fetch("haproxy")
+    directory = Path(tempfile.mkdtemp(prefix="kingbus-upgrade-"))
+    try:
+        violations = GuardedUpgrade(commit, flavor, directory, _say).run()
+    except Exception:  # noqa: BLE001 - the other releases are still tried
+        traceback.print_exc()
+        violations = 1
+    if violations:
+        _say(f"logs are in {directory / 'site'}")
+    for each in [*directory.glob("site/*/data")] if violations else [directory]:
+        shutil.rmtree(each)
+    return violations
+
+
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     """Run the drill once from each commit."""
     parser.add_argument(
         "commits", nargs="*", metavar="COMMIT", default=RELEASES, help=", ".join(RELEASES)
     )
-    commits = parser.parse_args(words).commits
+    parser.add_argument("--only", choices=("features", "guarded"), help="one of the two parts")
+    parser.add_argument("--flavor", choices=FLAVORS, default="mysql", help="of the guarded servers")
+    given = parser.parse_args(words)
+    plain = given.commits if given.only != "guarded" else []
+    guarded = [*filter(has_guard, given.commits)] if given.only != "features" else []
+    if not (plain or guarded):
+        parser.error("--only guarded needs a release from 0.3.0 on")
     environment.fetch("modern", "mariadb")
     processes.fork_kingbus()
-    return conclude(len(commits), "upgrade", sum(map(_violations, commits)))
+    violations = [*map(_features, plain), *(_guarded(each, given.flavor) for each in guarded)]
+    return conclude(len(violations), "upgrade", sum(violations))

@@ -26,7 +26,6 @@ SCHEMA = (
     f"CREATE USER {USER} IDENTIFIED BY '{USER}'",
     f"GRANT INSERT ON shop.* TO {USER}",
 )
-_REQUESTS_PER_SECOND = 25
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,9 +69,9 @@ class Applications:
         arguments = host, port, next(self._accounts), is_routed
         threading.Thread(target=self._run, args=arguments, daemon=True).start()
 
-    def add_requests(self, host: str, port: int) -> None:
+    def add_requests(self, host: str, port: int, per_second: int) -> None:
         """Requests with a connection each. They keep coming while earlier ones wait."""
-        threading.Thread(target=self._dispatch, args=(host, port), daemon=True).start()
+        threading.Thread(target=self._dispatch, args=(host, port, per_second), daemon=True).start()
 
     def add_administrator(self, host: str, port: int) -> None:
         threading.Thread(target=self._administer, args=(host, port), daemon=True).start()
@@ -111,7 +110,7 @@ class Applications:
         while self._is_due():
             self._use_session(host, port, account, is_routed=is_routed, is_pooled=True)
 
-    def _dispatch(self, host: str, port: int) -> None:
+    def _dispatch(self, host: str, port: int, per_second: int) -> None:
         # An account each, since two writers of one account can deadlock.
         idle = list(itertools.islice(self._accounts, _WORKERS))
 
@@ -119,7 +118,7 @@ class Applications:
             self._use_session(host, port, account, is_routed=True, is_pooled=False)
             idle.append(account)
 
-        while self._is_due(1 / _REQUESTS_PER_SECOND):
+        while self._is_due(1 / per_second):
             if idle:
                 threading.Thread(target=serve, args=(idle.pop(),), daemon=True).start()
 

@@ -43,7 +43,7 @@ class Outcome:
 
 def perform(site: Site, fault: Fault) -> Outcome:
     """Raises ViolationError, and DeadlineError if the site does not recover by itself."""
-    _wait_ready(site)
+    wait_ready(site)
     applications, old = site.applications, site.source()
     applications.commits.clear()
     applications.resume()
@@ -56,8 +56,8 @@ def perform(site: Site, fault: Fault) -> Outcome:
         _mend(site, fault, old)
         first = _written(site, struck)
         _written(site, time.monotonic())
-        _wait_ready(site)
-    _wait_ready(site)
+        wait_ready(site)
+    wait_ready(site)
     _written(site, time.monotonic())
     applications.pause()
     new = site.source()
@@ -118,7 +118,7 @@ def _written(site: Site, after: float) -> Commit:
     )
 
 
-def _wait_ready(site: Site) -> None:
+def wait_ready(site: Site) -> None:
     """Until all are attached, and the relay says that it would survive the next fault."""
 
     said: list[str] = []

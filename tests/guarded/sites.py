@@ -27,7 +27,7 @@ from tests.support.installations import REPOSITORY
 from tests.support.mariadb import MariaDBServer
 from tests.support.networks import inside, ip, own_network
 from tests.support.privileges import create_user
-from tests.support.processes import Program
+from tests.support.processes import THIS_TREE, Program
 from tests.support.servers import ADMIN_PASSWORD, MySQLServer
 from tests.support.small_disk import SmallDisk, small_disk
 
@@ -69,6 +69,8 @@ class Site:
         self.applications = Applications(self._WRITE_EVERY)
         self.servers: dict[str, MySQLServer] = {}
         self.cluster: KingbusCluster
+        self._program = THIS_TREE
+        self._proxy: processes.Process
         self._guards: dict[str, processes.Process] = {}
         self._networks: dict[str, int] = {}
         self._cuts: list[tuple[str, str]] = []
@@ -93,6 +95,9 @@ class Site:
         for server in self.servers.values():
             self.applications.add(server.host, server.port, is_routed=False)
 
+    def _add_requests(self, *, per_second: int) -> None:
+        self.applications.add_requests(_address(PROXY), 3306, per_second)
+
     def end(self) -> None:
         self._started.close()
 
@@ -106,6 +111,9 @@ class Site:
 
     def _on(self, host: str) -> tuple[str, ...]:
         return "nsenter", f"--target={self._networks[host]}", "--net"
+
+    def _program_on(self, host: str) -> Program:
+        return replace(self._program, prefix=self._on(host))
 
     def cut(self, host: str, others: Iterable[str]) -> None:
         """Packets between them vanish, and no sender gets an error."""
@@ -155,13 +163,16 @@ class Site:
         source = self.servers[SERVERS[0]]
         for statement in applications.SCHEMA:
             source.execute(statement)
-        create_user(source, OPERATOR, self._RIGHTS, is_logged=True)
+        self._create_operator(source)
         for node in self.cluster:
             node.wait_ready()
         self.cluster.start_receiver(source, flavor=self.flavor)
         self.cluster.start_listeners()
         self.switch_semi_sync("on")
         self._make_replicas()
+
+    def _create_operator(self, source: MySQLServer) -> None:
+        create_user(source, OPERATOR, self._RIGHTS, is_logged=True)
 
     def _make_replicas(self) -> None:
         source, *replicas = self.servers.values()
@@ -178,7 +189,7 @@ class Site:
     def _start_nodes(self) -> None:
         self.cluster = self._started.push(KingbusCluster(self.directory, count=0))
         for name in NODES:
-            program, host = Program(prefix=self._on(name)), _address(name)
+            program, host = self._program_on(name), _address(name)
             node = KingbusNode(name, self.directory / name, program=program, host=host)
             self.cluster.nodes.append(node)
         peers = ",".join(f"{node.name}={node.peer_url}" for node in self.cluster)
@@ -231,7 +242,7 @@ class Site:
             ["source", "guard", *options, *candidates],
             log=self.guard_log(name),
             environment=self._environment(GUARDS.index(name)),
-            program=Program(prefix=self._on(name)),
+            program=self._program_on(name),
         )
         self._started.callback(processes.kill, self._guards[name])
 
@@ -244,7 +255,7 @@ class Site:
     def _proxy_file(self) -> str:
         return (REPOSITORY / "conf/haproxy.cfg").read_text()
 
-    def _start_proxy(self) -> None:
+    def _start_proxy(self, *options: str) -> None:
         text = self._proxy_file()
         for node in self.cluster:
             text = text.replace(f"{node.name}.example.com:2728", f"{node.host}:{node.metrics_port}")
@@ -252,9 +263,9 @@ class Site:
             text = text.replace(f"{name}.example.com", _address(name))
         file = self.directory / "haproxy.cfg"
         file.write_text(text)
-        command = [*self._on(PROXY), *installations.haproxy(), "-db", "-f", str(file)]
-        proxy = processes.start(command, log=self.directory / "haproxy.log")
-        self._started.callback(processes.kill, proxy)
+        command = [*self._on(PROXY), *installations.haproxy(), "-db", "-f", str(file), *options]
+        self._proxy = processes.start(command, log=self.directory / "haproxy.log")
+        self._started.callback(processes.kill, self._proxy)
 
 
 class CrowdedSite(Site):
@@ -278,7 +289,7 @@ class CrowdedSite(Site):
             for server in self.servers.values():
                 server.execute("INSTALL SONAME 'ha_blackhole'")
         self.servers[SERVERS[0]].execute("CREATE TABLE shop.bulk (body LONGBLOB) ENGINE=BLACKHOLE")
-        self.applications.add_requests(_address(PROXY), 3306)
+        self._add_requests(per_second=25)
         self.applications.add_administrator(_address(PROXY), 3306)
 
     def _launch(self, node: KingbusNode) -> None:

@@ -12,6 +12,7 @@ from tests.support.waiting import slowdown
 
 RELEASES = ("083203a", "a126137a", "53524b8a", "a711cab7")
 """Oldest first. Add the commit of each release here."""
+_FIRST_WITH_GUARD = "a711cab7"
 _LIST_COMMANDS = """
 import typer.main
 from kingbus.cli import main
@@ -24,6 +25,15 @@ def walk(command, *words):
 
 walk(main.command_tree() if hasattr(main, "command_tree") else typer.main.get_command(main.app))
 """
+
+
+def has_guard(commit: str) -> bool:
+    words = "merge-base", "--is-ancestor", _FIRST_WITH_GUARD, commit
+    return subprocess.call(["git", "-C", REPOSITORY, *words]) == 0
+
+
+def released_file(commit: str, path: str) -> str:
+    return subprocess.check_output(["git", "-C", REPOSITORY, "show", f"{commit}:{path}"], text=True)
 
 
 class Installed:

@@ -1,6 +1,7 @@
 """One upgrade from a released main to this tree; `scripts/drill upgrade --help` has the method."""
 
 import json
+import subprocess
 from collections.abc import Callable
 
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
@@ -15,7 +16,18 @@ from tests.upgrade.answers import Answers
 from tests.upgrade.features import FEATURES, RefusedError
 from tests.upgrade.keys import lost
 from tests.upgrade.releases import Installed
-from tests.upgrade.sites import Site
+from tests.upgrade.sites import Site, lead
+
+
+def wait_for_check(run: Callable[..., "subprocess.CompletedProcess[str]"]) -> None:
+    """Wait until `upgrade-check` says that any member can be stopped."""
+
+    def check() -> bool:
+        done = run("cluster", "upgrade-check")
+        assert done.returncode == 0, done.stdout + done.stderr
+        return True
+
+    wait_for(check, what="upgrade-check", seconds=60, every=0.5, tolerate=(AssertionError,))
 
 
 class Upgrade:
@@ -58,17 +70,9 @@ class Upgrade:
         self.violations.append(text)
         self._say(f"VIOLATION: {text}")
 
-    def _wait_for_check(self) -> None:
-        def check() -> bool:
-            done = self._site.run("cluster", "upgrade-check")
-            assert done.returncode == 0, done.stdout + done.stderr
-            return True
-
-        wait_for(check, what="upgrade-check", seconds=60, every=0.5, tolerate=(AssertionError,))
-
     def _upgrade(self, node: KingbusNode, program: Program) -> None:
         site = self._site
-        self._wait_for_check()
+        wait_for_check(site.run)
         restart(node, program)
         version = node.status()["version"]
         assert version != self._released, f"the upgraded member still shows {version}"
@@ -84,7 +88,7 @@ class Upgrade:
         site = self._site
         self._say(f"{when}:")
         for name, feature in FEATURES.items():
-            site.lead(leader)
+            lead(site.cluster, leader)
             site.settle()
             before = site.settings()
             try:

@@ -37,6 +37,18 @@ def address(server: MySQLServer) -> str:
     return f"{server.host}:{server.port}"
 
 
+def lead(cluster: KingbusCluster, node: KingbusNode) -> None:
+    """Make it the leader, and wait until it pulls."""
+
+    def leads() -> bool:
+        leader = cluster.leader()
+        if leader is not node:
+            leader.request("POST", "/leader/transfer", {"name": node.name})
+        return leader is node and node.receiver_status()["status"] == "running"
+
+    wait_for(leads, what=f"{node.name} to lead", seconds=60, explain=cluster.logs)
+
+
 class Application(workload.WritingThread):
     """Writes to `server` whenever that takes writes, and keeps the rows that were confirmed."""
 
@@ -148,17 +160,6 @@ class Site:
             gtid = str(self.source.value("SELECT GTID_SUBTRACT(@@gtid_executed, %s)", before))
         self.cluster.wait_for_gtids(gtid, self.source)
         return gtid
-
-    def lead(self, node: KingbusNode) -> None:
-        """Make it the leader, and wait until it pulls."""
-
-        def leads() -> bool:
-            leader = self.cluster.leader()
-            if leader is not node:
-                leader.request("POST", "/leader/transfer", {"name": node.name})
-            return leader is node and node.receiver_status()["status"] == "running"
-
-        wait_for(leads, what=f"{node.name} to lead", seconds=60, explain=self.cluster.logs)
 
     def settle(self) -> None:
         """Wait until the members and both replicas have what the source has now."""
