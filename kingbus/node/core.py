@@ -119,6 +119,7 @@ def core_config(
         conf_index=cluster.index,
         async_storage_writes=True,
         max_size_per_msg=settings.message_bytes_max,
+        max_entries_per_msg=settings.message_entries_max,
         max_committed_size_per_ready=settings.apply_bytes_max,
         max_uncommitted_entries_size=settings.uncommitted_bytes_max,
         max_inflight_msgs=settings.inflight_messages_max,

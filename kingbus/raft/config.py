@@ -68,6 +68,9 @@ class RaftConfig:
     max_size_per_msg: int = 1 << 20
     """Limit for the entries of one append message, so that a probe or a slow connection costs
     little."""
+    max_entries_per_msg: int = 0
+    """The same limit by number; 0: none. Small entries then also fill the window like large ones,
+    so that feeding one peer never keeps the leader from the others for long."""
     max_committed_size_per_ready: int = 0
     """Limit for the committed entries being applied; 0: max_size_per_msg."""
     max_uncommitted_entries_size: int = 0
@@ -105,6 +108,7 @@ class RaftConfig:
                 ),
                 ("applied", "must not be negative", self.applied < 0),
                 ("max_size_per_msg", "must not be negative", self.max_size_per_msg < 0),
+                ("max_entries_per_msg", "must not be negative", self.max_entries_per_msg < 0),
                 (
                     "max_committed_size_per_ready",
                     "must not be negative",
@@ -132,6 +136,8 @@ class RaftConfig:
         ]
         if problems:
             raise ConfigError(problems)
+        if self.max_entries_per_msg == 0:
+            self.max_entries_per_msg = NO_LIMIT
         if self.max_committed_size_per_ready == 0:
             self.max_committed_size_per_ready = self.max_size_per_msg or 1
         if self.max_uncommitted_entries_size == 0:

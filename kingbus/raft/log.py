@@ -253,9 +253,9 @@ class RaftLog:
         """The newest snapshot. Raises SnapshotTemporarilyUnavailableError."""
         return self.unstable.snapshot or self._storage.snapshot()
 
-    def entries(self, lo: int, max_size: int) -> list[Entry]:
-        """Entries from `lo` on, up to `max_size` bytes but at least one. Raises CompactedError."""
-        last = self.last_index()
+    def entries(self, lo: int, max_size: int, max_count: int = NO_LIMIT) -> list[Entry]:
+        """Entries from `lo` on, within both limits but at least one. Raises CompactedError."""
+        last = min(self.last_index(), lo + max_count - 1)
         return [] if lo > last else self.slice(lo, last + 1, max_size)
 
     def slice(self, lo: int, hi: int, max_size: int) -> list[Entry]:

@@ -188,12 +188,13 @@ class Raft:
         if progress.is_paused:
             return False
         previous = progress.next - 1
+        max_size, max_count = self.config.max_size_per_msg, self.config.max_entries_per_msg
         try:
             previous_term = self.log.term(previous)
             # With a full window an empty append is sent if requested: if all messages of the window
             # were lost, its rejection makes the leader probe again.
             if progress.state is not ProgressState.REPLICATE or not progress.inflights.is_full:
-                entries = self.log.entries(progress.next, self.config.max_size_per_msg)
+                entries = self.log.entries(progress.next, max_size, max_count)
             else:
                 entries = []
         except (CompactedError, UnavailableError):
@@ -212,7 +213,9 @@ class Raft:
                 commit=self.log.committed,
             )
         )
-        progress.note_sent_entries(len(entries), payloads_size(entries))
+        # A message that is full by number takes as much of the window as one that is full by size.
+        size = max_size if len(entries) == max_count else 0
+        progress.note_sent_entries(len(entries), max(size, payloads_size(entries)))
         progress.note_sent_commit(self.log.committed)
         return True
 

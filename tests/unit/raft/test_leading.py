@@ -115,6 +115,24 @@ def test_a_lost_window_is_found_by_a_heartbeat() -> None:
     assert cluster[2].last_index == cluster[1].last_index
 
 
+def test_a_peer_far_behind_gets_small_entries_in_limited_numbers() -> None:
+    """By size alone, all would fit into each probe."""
+    cluster = led(max_entries_per_msg=10, max_size_per_msg=10_000, max_inflight_bytes=30_000)
+    leader, had = cluster[1], cluster[1].last_index
+    for _ in range(100):
+        leader.propose(b"x")
+    assert sent(cluster, 2, MessageType.APP)
+    leader.report_unreachable(2)
+
+    def counts_after(kind: MessageType, index: int = 0) -> list[int]:
+        leader.step(Message(kind, 1, 2, term=leader.term, index=index))
+        return [len(message.entries) for message in sent(cluster, 2, MessageType.APP)]
+
+    assert counts_after(MessageType.HEARTBEAT_RESP) == [10]
+    assert counts_after(MessageType.APP_RESP, had + 10) == [10, 10, 10]
+    assert counts_after(MessageType.APP_RESP, had + 20) == [10]
+
+
 def test_uncommitted_payload_is_limited() -> None:
     """Proposals beyond it are refused; one of any size is taken when nothing is uncommitted; what
     is applied makes room.
