@@ -45,7 +45,8 @@ Listeners = Annotated[
     typer.Option(
         "--listener",
         metavar="HOST:PORT",
-        help="Where the servers reach the relay (default: every member's listener).",
+        help="Where the servers reach the relay, such as a load balancer. By default at any "
+        "member; MariaDB and MySQL 5.7 stay with one.",
     ),
 ]
 SaveTo = Annotated[

@@ -136,7 +136,9 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
         return _with_outage(found, source)
     if status == "connecting" and not error:
         headline = "the receiver is connecting to the source"
-        found = finding("source-unreachable", name, "it has not answered yet", headline=headline)
+        problem = "it has not answered yet"
+        action = "wait for the receiver to connect; only if that fails, bring the source back"
+        found = finding("source-unreachable", name, problem, headline=headline, action=action)
         return replace(found, is_broken=False)
     # The leader's hint is more specific than the table: it names the sets and addresses.
     hint = source.get("hint", "") if source.get("code") not in {None, "refused"} else ""

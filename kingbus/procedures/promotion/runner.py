@@ -538,7 +538,11 @@ class Promotion:
             if value != required[name]
         ]
         if not new.dialect.can_persist:
-            self.notes.append(f"put the semi-sync settings into the configuration of {self._to}")
+            lasting = settings | {"enabled": "ON"}
+            lines = ", ".join(f"{new.semi_sync.variable(key)} = {lasting[key]}" for key in lasting)
+            self.notes.append(
+                f"put the semi-sync settings into the configuration of {self._to}: {lines}"
+            )
 
     def _change(self) -> str:
         assert self._record is not None, "it begins before the first step"
