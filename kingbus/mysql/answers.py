@@ -8,8 +8,9 @@ from kingbus.mysql.errors import PacketTooLargeError
 from kingbus.mysql.messages import decode_err, text_of
 from kingbus.mysql.packet import HEADER_SIZE, PacketReader
 from kingbus.mysql.raw_result import RawResult
+from kingbus.mysql.result_charsets import CATALOG, UTF8, WIDE, Charset
 from kingbus.mysql.resultset import Column, ResultSet
-from kingbus.mysql.wire import Reader
+from kingbus.mysql.wire import Reader, Writer
 
 ANSWER_BYTES_MAX: Final = 8 << 20
 """SHOW VARIABLES with two GTID sets of 100,000 intervals has half of it."""
@@ -93,15 +94,16 @@ def looks_complete(block: bytes) -> bool:
 class Marker:
     """A query whose answer shows where all earlier answers end, without a look at their packets.
 
-    `name` is a word of up to 64 letters and digits that nobody can guess.
+    `name` is a word of up to 62 letters and digits that nobody can guess. The answer comes in the
+    session's `character_set_results`, and so also shows what that is.
     """
 
-    _BEFORE_NAME: Final = 17
-    """The packet with the number of columns; a header, "def", three empty names and a length."""
+    _BEFORE_NAMES: Final = 9
+    """The packet with the number of columns, and the header of the next."""
 
     def __init__(self, name: str) -> None:
-        self.command = query_command(f"SELECT 1 AS `{name}`")
-        self._name = name.encode()
+        self.command = query_command(f"SELECT _utf8mb4'' AS `{name}`")
+        self._forms = {_column_names(name, charset) for charset in (UTF8, *WIDE)}
         self._held = b""
         self.answer = b""
         """The beginning of its own answer, once that has come."""
@@ -109,9 +111,18 @@ class Marker:
     def earlier(self, data: bytes) -> bytes:
         """Takes the next bytes, and returns those that are known to belong to earlier answers."""
         data = self._held + data
-        found = data.find(self._name)
-        end = max(0, (len(data) - len(self._name) if found < 0 else found) - self._BEFORE_NAME)
+        found = max(map(data.find, self._forms))
+        begin = len(data) - max(map(len, self._forms)) if found < 0 else found
+        end = max(0, begin - self._BEFORE_NAMES)
         self._held = data[end:]
         if found >= 0:
             self.answer = self._held
         return data[:end]
+
+
+def _column_names(label: str, charset: Charset) -> bytes:
+    """Encode the beginning of the definition of a column that belongs to no table."""
+    writer = Writer()
+    for name in (CATALOG, "", "", "", label):
+        writer.lenenc_bytes(charset.encode(name))
+    return writer.finish()

@@ -290,6 +290,11 @@ def unknown_variable(name: str) -> MySQLError:
     return MySQLError(1193, "HY000", f"Unknown system variable '{name[:64]}'")
 
 
+def unknown_character_set(name: str) -> MySQLError:
+    """1115."""
+    return MySQLError(1115, "42000", f"Unknown character set: '{name[:64]}'")
+
+
 def wrong_value(name: str, value: str) -> MySQLError:
     """1231: an invalid value for a variable."""
     return MySQLError(

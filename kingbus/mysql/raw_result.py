@@ -1,7 +1,7 @@
 """A server's result set, taken apart so that some of its texts can be replaced.
 
 Everything else is put together again byte for byte, so types, character sets and warnings stay the
-server's. For connections without DEPRECATE_EOF.
+server's. Texts in UTF-16 or UTF-32 are UTF-8 in between. For connections without DEPRECATE_EOF.
 """
 
 from collections.abc import Sequence
@@ -10,12 +10,14 @@ from typing import Final, Self
 
 from kingbus.mysql.constants import BINARY_WIDTHS, NULLS_FROM
 from kingbus.mysql.messages import text_of
+from kingbus.mysql.result_charsets import BY_CATALOG, BY_COLLATION, UTF8, Charset
 from kingbus.mysql.wire import Reader, lenenc_int
 
 Row = list[bytes | None]
 
 _NULL: Final = b"\xfb"
 _LABEL, _ORIGINAL_NAME = 4, 5
+_COLLATION: Final = slice(1, 3)
 _TYPE_AT: Final = 7
 
 
@@ -25,26 +27,45 @@ class RawColumn:
 
     names: list[bytes]
     fields: bytes
+    wide: Charset | None
+    """The character set of its names, if that is a wide one."""
+    has_wide_values: bool = False
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
         reader = Reader(payload)
         names = [reader.lenenc_bytes("name of a column") for _ in range(6)]
-        return cls(names, reader.take(_TYPE_AT + 1, "type of a column") + reader.rest())
+        fields = reader.take(_TYPE_AT + 1, "type of a column") + reader.rest()
+        return cls(names, fields, BY_CATALOG.get(names[0]))
 
     def encode(self) -> bytes:
         return b"".join(map(_with_length, self.names)) + self.fields
 
     @property
+    def charset(self) -> Charset:
+        """The character set that a column of text declares."""
+        collation = int.from_bytes(self.fields[_COLLATION], "little")
+        return BY_COLLATION.get(collation, self.wide or UTF8)
+
+    def _name(self, at: int) -> str:
+        return self.names[at].decode((self.wide or UTF8).codec, "replace")
+
+    def sent(self, cell: bytes | None) -> bytes | None:
+        """Convert a value back to the character set in which it came."""
+        if cell and self.wide and self.has_wide_values:
+            return self.wide.encode(text_of(cell))
+        return cell
+
+    @property
     def label(self) -> str:
-        return text_of(self.names[_LABEL])
+        return self._name(_LABEL)
 
     def rename(self, label: str) -> None:
-        self.names[_LABEL] = label.encode()
+        self.names[_LABEL] = (self.wide or UTF8).encode(label)
 
     def is_named(self, *names: str) -> bool:
         """Whether its label or its name in the table is one of these, given in lower case."""
-        return any(text_of(self.names[at]).lower() in names for at in (_LABEL, _ORIGINAL_NAME))
+        return any(self._name(at).lower() in names for at in (_LABEL, _ORIGINAL_NAME))
 
     @property
     def width(self) -> int:
@@ -70,6 +91,9 @@ class RawResult:
         columns = list(map(RawColumn.decode, payloads[1 : count + 1]))
         read = _binary_row if binary else _text_row
         rows = [read(Reader(payload), payload, columns) for payload in payloads[count + 2 : -1]]
+        for at, column in enumerate(columns):
+            if column.wide and not (binary and column.width):
+                column.has_wide_values = _narrow(rows, at, column.wide)
         return cls(columns, rows, (payloads[len(columns) + 1], payloads[-1]), binary)
 
     @property
@@ -92,6 +116,7 @@ class RawResult:
         ]
 
     def _encode_row(self, row: Row) -> bytes:
+        row = list(map(RawColumn.sent, self.columns, row))
         if not self.binary:
             return b"".join(_NULL if cell is None else _with_length(cell) for cell in row)
         nulls = sum(1 << at for at, cell in enumerate(row, NULLS_FROM) if cell is None)
@@ -101,6 +126,23 @@ class RawResult:
             if cell is not None
         )
         return b"\0" + nulls.to_bytes(_null_bytes(self.columns), "little") + b"".join(cells)
+
+
+def _narrow(rows: Sequence[Row], at: int, wide: Charset) -> bool:
+    """Convert one column to UTF-8 if its values are in this character set; returns whether.
+
+    The definition does not tell: servers declare file names as UTF-16, and send them unconverted.
+    """
+    filled = [(row, cell) for row in rows if (cell := row[at])]
+    if filled and not any(b"\0" in cell for _, cell in filled):
+        return False
+    try:
+        texts = [(row, cell.decode(wide.codec)) for row, cell in filled]
+    except UnicodeDecodeError:
+        return False
+    for row, text in texts:
+        row[at] = text.encode()
+    return True
 
 
 def _with_length(value: bytes) -> bytes:

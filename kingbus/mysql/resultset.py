@@ -10,13 +10,13 @@ from decimal import Decimal
 
 from kingbus.mysql.constants import (
     CHARSET_BINARY,
-    CHARSET_UTF8MB4,
     NULLS_FROM,
     ColumnFlag,
     ColumnType,
     ServerStatus,
 )
 from kingbus.mysql.messages import encode_eof, encode_result_end
+from kingbus.mysql.result_charsets import CATALOG, UTF8, Charset
 from kingbus.mysql.wire import Writer, lenenc_int
 
 _NO_FLAGS = ColumnFlag(0)
@@ -53,7 +53,8 @@ class Column:
     """A column.
 
     `length` is in bytes and only used for text. `flags` are those besides BINARY, which all numbers
-    and times have.
+    and times have. Servers send the values of an `is_verbatim` column, such as the names of
+    binlog files, without converting them to the character set of results.
     """
 
     name: str
@@ -61,22 +62,28 @@ class Column:
     length: int = 1024
     table: str = ""
     flags: ColumnFlag = _NO_FLAGS
+    is_verbatim: bool = False
 
-    def encode(self) -> bytes:
+    def is_converted(self, *, is_mariadb: bool) -> bool:
+        """Whether values are in the results' character set. MySQL's integers and times are not."""
+        is_text = self.type in _TEXTS or self.type is ColumnType.NEWDECIMAL
+        return (is_text or is_mariadb) and not self.is_verbatim
+
+    def encode(self, charset: Charset = UTF8) -> bytes:
         """The payload (ColumnDefinition41)."""
         text = self.type in _TEXTS
         flags = self.flags if text else self.flags | ColumnFlag.BINARY
         return (
             Writer()
-            .lenenc_bytes(b"def")
+            .lenenc_bytes(charset.encode(CATALOG))
             .lenenc_bytes(b"")
-            .lenenc_bytes(self.table.encode())
-            .lenenc_bytes(self.table.encode())
-            .lenenc_bytes(self.name.encode())
+            .lenenc_bytes(charset.encode(self.table))
+            .lenenc_bytes(charset.encode(self.table))
+            .lenenc_bytes(charset.encode(self.name))
             .lenenc_bytes(b"")
             .lenenc_int(0x0C)
-            .uint(2, CHARSET_UTF8MB4 if text else CHARSET_BINARY)
-            .uint(4, self.length if text else _DIGITS[self.type])
+            .uint(2, charset.collation if text else CHARSET_BINARY)
+            .uint(4, self.length * charset.width // UTF8.width if text else _DIGITS[self.type])
             .uint(1, self.type)
             .uint(2, flags)
             .uint(1, 31 if text else 0)
@@ -102,35 +109,44 @@ class ResultSet:
         deprecate_eof: bool,
         status: ServerStatus = ServerStatus.AUTOCOMMIT,
         binary: bool = False,
+        charset: Charset = UTF8,
+        is_mariadb: bool = False,
     ) -> list[bytes]:
         """The payloads of the packets, in order. `binary` is for prepared statements."""
         payloads = [Writer().lenenc_int(len(self.columns)).finish()]
-        payloads += (column.encode() for column in self.columns)
+        payloads += (column.encode(charset) for column in self.columns)
         if not deprecate_eof:
             payloads.append(encode_eof(status))
+        charsets = [
+            charset if column.is_converted(is_mariadb=is_mariadb) else UTF8
+            for column in self.columns
+        ]
         if binary:
-            payloads += (_binary_row(self.columns, row) for row in self.rows)
+            payloads += (_binary_row(self.columns, row, charsets) for row in self.rows)
         else:
-            payloads += map(_row, self.rows)
+            payloads += (_row(row, charsets) for row in self.rows)
         payloads.append(encode_result_end(status) if deprecate_eof else encode_eof(status))
         return payloads
 
 
-def _row(values: Sequence[Value]) -> bytes:
+def _row(values: Sequence[Value], charsets: Sequence[Charset]) -> bytes:
     parts: list[bytes] = []
-    for value in values:
+    for value, charset in zip(values, charsets, strict=True):
         if value is None:
             parts.append(b"\xfb")
             continue
-        text = str(value).encode()
+        text = charset.encode(str(value))
         parts += (lenenc_int(len(text)), text)
     return b"".join(parts)
 
 
-def _binary_row(columns: Sequence[Column], values: Sequence[Value]) -> bytes:
+def _binary_row(
+    columns: Sequence[Column], values: Sequence[Value], charsets: Sequence[Charset]
+) -> bytes:
     nulls = bytearray((len(columns) + NULLS_FROM + 7) // 8)
     writer = Writer()
-    for number, (column, value) in enumerate(zip(columns, values, strict=True), NULLS_FROM):
+    cells = zip(columns, values, charsets, strict=True)
+    for number, (column, value, charset) in enumerate(cells, NULLS_FROM):
         if value is None:
             nulls[number // 8] |= 1 << number % 8
         elif column.type in _WIDTHS:
@@ -141,7 +157,7 @@ def _binary_row(columns: Sequence[Column], values: Sequence[Value]) -> bytes:
         elif column.type is ColumnType.TIME:
             writer.raw(_binary_time(str(value)))
         else:
-            writer.lenenc_bytes(str(value).encode())
+            writer.lenenc_bytes(charset.encode(str(value)))
     return b"\0" + bytes(nulls) + writer.finish()
 
 

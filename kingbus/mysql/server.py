@@ -54,7 +54,9 @@ from kingbus.mysql.messages import (
     encode_prepared,
 )
 from kingbus.mysql.packet import PacketReader, encode_payload
+from kingbus.mysql.result_charsets import UTF8, Charset
 from kingbus.mysql.resultset import ResultSet
+from kingbus.mysql.versions import version_of
 
 _FAST_AUTH_SUCCESS = b"\x03"
 _PERFORM_FULL_AUTHENTICATION = b"\x04"
@@ -482,10 +484,18 @@ class ServerConnection:
         """A packet of bare text (COM_STATISTICS)."""
         return self._answer([text.encode()])
 
-    def send_result_set(self, result: ResultSet, *, binary: bool = False) -> bytes:
+    def send_result_set(
+        self, result: ResultSet, *, binary: bool = False, charset: Charset = UTF8
+    ) -> bytes:
         """A result set, in the form that this client expects; `binary` for prepared statements."""
         deprecate_eof = bool(self.capabilities & Capability.DEPRECATE_EOF)
-        payloads = result.encode(deprecate_eof=deprecate_eof, status=self.status, binary=binary)
+        payloads = result.encode(
+            deprecate_eof=deprecate_eof,
+            status=self.status,
+            binary=binary,
+            charset=charset,
+            is_mariadb=version_of(self._greeting.server_version).is_mariadb,
+        )
         return self._answer(payloads)
 
     def send_payloads(self, payloads: Iterable[bytes]) -> bytes:

@@ -131,6 +131,10 @@ def _texts(*names: str) -> list[Column]:
     return [Column(name=name) for name in names]
 
 
+def _verbatim(*names: str) -> list[Column]:
+    return [Column(name=name, is_verbatim=True) for name in names]
+
+
 def _number(name: str) -> Column:
     return Column(name=name, type=ColumnType.LONGLONG, flags=_COUNT)
 
@@ -180,9 +184,9 @@ def _processlist(session: Session, connections: Connections, *, full: bool) -> R
 
 def _binary_log_status(properties: ServerProperties) -> ResultSet:
     columns = [
-        *_texts("File"),
+        *_verbatim("File"),
         _number("Position"),
-        *_texts("Binlog_Do_DB", "Binlog_Ignore_DB", "Executed_Gtid_Set"),
+        *_verbatim("Binlog_Do_DB", "Binlog_Ignore_DB", "Executed_Gtid_Set"),
     ]
     end = properties.visible_position()
     rows: list[list[Value]] = [] if end is None else [[*end, "", "", properties.gtid_executed()]]
@@ -190,7 +194,7 @@ def _binary_log_status(properties: ServerProperties) -> ResultSet:
 
 
 def _binary_logs(properties: ServerProperties) -> ResultSet:
-    columns = [*_texts("Log_name"), _number("File_size"), *_texts("Encrypted")]
+    columns = [*_verbatim("Log_name"), _number("File_size"), *_verbatim("Encrypted")]
     return ResultSet(
         columns=columns, rows=[[name, size, "No"] for name, size in properties.binlog_files()]
     )
@@ -202,12 +206,12 @@ async def _binlog_events(show: Show, properties: ServerProperties) -> ResultSet:
     if events is None:
         raise show_binlog_events_failed("Could not find target log")
     columns = [
-        *_texts("Log_name"),
+        *_verbatim("Log_name"),
         _number("Pos"),
-        *_texts("Event_type"),
+        *_verbatim("Event_type"),
         _small_number("Server_id"),
         _number("End_log_pos"),
-        *_texts("Info"),
+        *_verbatim("Info"),
     ]
     rows: list[list[Value]] = [
         [row.file, row.position, row.event_type, row.server_id, row.end_position, row.info]

@@ -274,7 +274,7 @@ class _Parser(SelectReader):
 
     def _assignment(self) -> list[Assignment]:
         if self.word("NAMES") or self.words("CHARACTER", "SET") or self.word("CHARSET"):
-            value = Literal(self.text())
+            value = Literal("utf8mb4" if self.word("DEFAULT") else self.text())
             if self.word("COLLATE"):
                 self.text()
             return [Assignment(scope="names", name="", value=value)]
@@ -299,6 +299,8 @@ class _Parser(SelectReader):
         if not self.operator("=", ":="):
             raise self.error()
         name = token.text if kind == "user" else token.text.lower()
+        if kind != "user" and name.startswith("character_set_") and self.word("BINARY"):
+            return [Assignment(scope=kind, name=name, value=Literal("binary"))]
         return [Assignment(scope=kind, name=name, value=self.expression())]
 
     def _show(self) -> Show:

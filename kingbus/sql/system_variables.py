@@ -11,11 +11,13 @@ from enum import Enum
 from typing import Final, Protocol
 
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
+from kingbus.mysql import result_charsets
 from kingbus.mysql.errors import (
     MySQLError,
     not_supported,
     privilege_required,
     read_only_variable,
+    unknown_character_set,
     unknown_variable,
     wrong_value,
 )
@@ -359,6 +361,12 @@ class SystemVariables:
             return int(value == "ON")
         return value
 
+    @property
+    def result_charset(self) -> result_charsets.Charset:
+        """The character set in which this session gets results."""
+        name = str(self._session.get("character_set_results"))
+        return result_charsets.BY_NAME.get(name, result_charsets.UTF8)
+
     def set(self, name: str, value: Value, *, scope: str, is_admin: bool = False) -> None:
         """Set a variable of this session.
 
@@ -380,6 +388,8 @@ class SystemVariables:
             raise wrong_value(name, value)
         if variable.is_switch:
             value = _switch(name, value)
+        elif name.startswith("character_set_"):
+            value = _character_set(name, value)
         self._share.hold(self._share.held - value_size(self._session.get(name)) + value_size(value))
         self._session[name] = value
 
@@ -394,6 +404,22 @@ class SystemVariables:
         """Forget the session's settings."""
         self._session.clear()
         self._share.hold(0)
+
+
+def _character_set(name: str, value: Value) -> Value:
+    """Check a character set, given by its name or a collation's id. Raises 1115 and 1231."""
+    if value is None:
+        if name != "character_set_results":
+            raise wrong_value(name, "NULL")
+        return None
+    if isinstance(value, int):
+        value = result_charsets.BY_COLLATION.get(value, result_charsets.UTF8).name
+    text = str(value).lower()
+    if text not in result_charsets.NAMES:
+        raise unknown_character_set(str(value))
+    if name == "character_set_client" and result_charsets.BY_NAME.get(text) in result_charsets.WIDE:
+        raise wrong_value(name, text)
+    return text
 
 
 def _switch(name: str, value: Value) -> Value:

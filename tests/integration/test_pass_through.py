@@ -7,6 +7,7 @@ import struct
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from typing import Any
 
 import pymysql
 import pytest
@@ -16,6 +17,8 @@ from pymysqlreplication.row_event import WriteRowsEvent
 
 from kingbus.mysql.constants import Command
 from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.raw_result import RawColumn
+from kingbus.servers.dialect import Dialect
 from tests.support.installations import tool
 from tests.support.scenes.pass_through import (
     PASSWORD,
@@ -60,6 +63,45 @@ def test_the_session_has_the_clients_settings(scene: Scene) -> None:
         assert refusal(client, "SELECT * FROM missing").startswith("1146")
         assert rows(client, "SHOW ERRORS")[0][1] == 1146
         assert refusal(client, "SELECT 1 FROM t; KILL 1").startswith("1064")
+
+
+def encoded(client: Any, sql: str) -> tuple[list[bytes], list[bytes]]:
+    """The labels and rows of an answer, as they were sent."""
+    client._execute_command(Command.QUERY, sql)
+    return [RawColumn.decode(each).names[4] for each in until_eof(client)[1:]], until_eof(client)
+
+
+@pytest.mark.parametrize("name", ["utf16", "utf16le", "utf32", "ucs2", "latin1", "binary", "NULL"])
+def test_results_come_in_the_character_set_that_was_set(scene: Scene, name: str) -> None:
+    scene.wait_relayed()
+    at_source = {"port": scene.source.port, "user": "reader", "password": SOURCE_PASSWORD}
+    with (
+        pymysql.connect(**scene.login() | at_source) as direct,
+        scene.connect(ssl_disabled=True) as passing,
+        scene.connect_plainly() as plain,
+    ):
+        for client in (direct, passing, plain):
+            assert refusal(client, "SET NAMES utf16").startswith("1231")
+            assert refusal(client, "SET character_set_results = nothing").startswith("1115")
+            rows(client, "SET NAMES DEFAULT")
+            rows(client, "SET NAMES utf8mb4")
+            rows(client, f"SET character_set_results = {name}")
+        everywhere = (
+            "SELECT 1 AS a, 'é' AS b, NULL AS c, @@character_set_results",
+            Dialect.of_server(direct.get_server_info()).log_status,
+            "SHOW VARIABLES LIKE 'binlog_checksum'",
+        )
+        for sql in everywhere:
+            (labels, (row,)), (expected, (start,)) = encoded(plain, sql), encoded(direct, sql)
+            # The relay's status has MySQL's last column also for MariaDB.
+            assert (labels[: len(expected)], row[: len(start)]) == (expected, start), sql
+        for sql in (*everywhere, "SELECT * FROM shop.t", "SHOW BINARY LOGS"):
+            assert encoded(passing, sql) == encoded(direct, sql), sql
+        assert encoded(passing, "SHOW STATUS LIKE 'Ssl_version'")[1][0].endswith(b"\0")
+        grants = b"".join(encoded(passing, "SHOW GRANTS")[1]).replace(b"\0", b"")
+        assert b"IDENTIFIED" not in grants
+        rows(passing, "SET NAMES utf8mb4")
+        assert rows(passing, "SHOW BINARY LOGS")[-1][:2] == scene.source.binlog_position()
 
 
 def test_without_a_session_a_reader_begins_and_its_settings_wait(scene: Scene) -> None:

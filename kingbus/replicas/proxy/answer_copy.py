@@ -12,6 +12,8 @@ import trio
 
 from kingbus.mysql.answers import Marker, looks_complete
 from kingbus.mysql.errors import MySQLError
+from kingbus.mysql.raw_result import RawColumn
+from kingbus.mysql.result_charsets import Charset
 from kingbus.replicas.wire.streams import Stream
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.statement_link import BLOCK_BYTES, StatementLink
@@ -77,8 +79,11 @@ class AnswerCopy:
         elif self._copied > BLOCK_BYTES and len(block) < BLOCK_BYTES:
             await trio.sleep(_GATHER_SECONDS)
 
-    async def settle(self) -> None:
-        """Wait until the client has been sent every answer; `run` then returns."""
+    async def settle(self) -> Charset:
+        """Wait until the client has been sent every answer; `run` then returns.
+
+        Returns the character set of results, which any statement may have changed.
+        """
         link, was_idle = self._link, self.is_idle
         if self._marker is None:
             self.expect_answer()
@@ -89,6 +94,7 @@ class AnswerCopy:
         if not self._ended.is_set():
             raise link.too_slow()
         try:
-            await link.answer(self._marker.answer)
+            payloads = await link.answer(self._marker.answer)
         except MySQLError as error:
             raise SourceUnreachableError(f"{link.address}: {error}") from error
+        return RawColumn.decode(payloads[1]).charset

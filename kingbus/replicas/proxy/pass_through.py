@@ -255,4 +255,5 @@ class PassThrough:
         self._note_status()
         if result is None:
             return self._protocol.send_ok(warnings=len(self._session.notes))
-        return self._protocol.send_result_set(result, binary=binary)
+        charset = self.source.charset or variables.result_charset
+        return self._protocol.send_result_set(result, binary=binary, charset=charset)

@@ -15,6 +15,7 @@ from kingbus.accounts.users import SourceAccount
 from kingbus.errors import KingbusError
 from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import MySQLError, source_session_ended
+from kingbus.mysql.result_charsets import Charset
 from kingbus.replicas.connections import SLEEP, Connection
 from kingbus.replicas.proxy.answer_copy import AnswerCopy
 from kingbus.replicas.proxy.source_access import PROBE_SECONDS, SourceAccess, SourceServer
@@ -63,6 +64,8 @@ class SourceSession:
         self._failure: Exception | None = None
         self._next_try_at = float("-inf")
         self.link: StatementLink | None = None
+        self.charset: Charset | None = None
+        """That of results at the last `settle`; None until a command has been passed on."""
 
     @property
     def is_copying(self) -> bool:
@@ -270,7 +273,7 @@ class SourceSession:
     async def settle(self) -> None:
         """Wait until the relay may send to the client, and ask the source, by itself."""
         if self._copy is not None:
-            await self._copy.settle()
+            self.charset = await self._copy.settle()
             self._copy = None
 
     async def served_names(self) -> Callable[[str], str]:

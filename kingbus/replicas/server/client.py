@@ -271,7 +271,8 @@ class Client:
         result = await self._ask_relay(sql)
         self._protocol.status = self._session.status
         if result is not None:
-            return self._protocol.send_result_set(result, binary=binary)
+            charset = self._session.system_variables.result_charset
+            return self._protocol.send_result_set(result, binary=binary, charset=charset)
         return self._protocol.send_ok(warnings=len(self._session.notes))
 
     async def _note_kill(self) -> None:

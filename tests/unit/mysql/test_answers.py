@@ -1,20 +1,24 @@
 """A server's answers are read alike however they are cut into blocks."""
 
+import pytest
+
 from kingbus.mysql.answers import AnswerReader, Marker, result_of
 from kingbus.mysql.packet import encode_payload
+from kingbus.mysql.result_charsets import UTF8, WIDE, Charset
 from kingbus.mysql.resultset import Column, ResultSet
 
 
-def sent(result: ResultSet) -> bytes:
-    payloads = enumerate(result.encode(deprecate_eof=False), 1)
+def sent(result: ResultSet, charset: Charset = UTF8) -> bytes:
+    payloads = enumerate(result.encode(deprecate_eof=False, charset=charset), 1)
     return b"".join(encode_payload(payload, number)[0] for number, payload in payloads)
 
 
-def test_a_marker_ends_the_earlier_answers_exactly() -> None:
+@pytest.mark.parametrize("charset", [UTF8, *WIDE], ids=lambda each: each.name)
+def test_a_marker_ends_the_earlier_answers_exactly(charset: Charset) -> None:
     name = "0123456789abcdef"
     own = ResultSet(columns=[Column(name=name)], rows=[["1"], [None], [""]])
     for before in (b"", sent(ResultSet(columns=[Column(name="a")], rows=[[name[:-1]]]))):
-        stream = before + sent(own)
+        stream = before + sent(own, charset)
         for size in range(1, len(stream) + 1):
             blocks = (stream[at : at + size] for at in range(0, len(stream), size))
             marker, reader, copied = Marker(name), AnswerReader(), b""

@@ -1,0 +1,46 @@
+"""The character sets in which a client can get results (`character_set_results`)."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus.mysql.constants import CHARSET_BINARY, CHARSET_UTF8MB4, LATIN1_CHARSETS
+
+
+@dataclass(frozen=True, slots=True)
+class Charset:
+    """`collation` is the default one's id, and `width` the most bytes that a character takes."""
+
+    name: str
+    collation: int
+    width: int
+    codec: str
+
+    def encode(self, text: str) -> bytes:
+        """Encode text, with a question mark for each character that the set lacks."""
+        return text.encode(self.codec, "replace")
+
+
+UTF8: Final = Charset("utf8mb4", CHARSET_UTF8MB4, 4, "utf-8")
+_LATIN1: Final = Charset("latin1", 8, 1, "cp1252")
+WIDE: Final = (
+    Charset("utf32", 60, 4, "utf-32-be"),
+    Charset("utf16", 54, 4, "utf-16-be"),
+    Charset("utf16le", 56, 4, "utf-16-le"),
+    Charset("ucs2", 35, 2, "utf-16-be"),
+)
+"""Even ASCII takes several bytes in these, so servers accept no statements in them."""
+_CONVERTED: Final = (UTF8, _LATIN1, Charset("binary", CHARSET_BINARY, 1, "utf-8"), *WIDE)
+BY_NAME: Final = {each.name: each for each in _CONVERTED}
+BY_COLLATION: Final = {each.collation: each for each in _CONVERTED} | dict.fromkeys(
+    LATIN1_CHARSETS, _LATIN1
+)
+_OTHERS: Final = (
+    "armscii8 ascii big5 cp1250 cp1251 cp1256 cp1257 cp850 cp852 cp866 cp932 dec8 eucjpms euckr "
+    "gb18030 gb2312 gbk geostd8 greek hebrew hp8 keybcs2 koi8r koi8u latin2 latin5 latin7 macce "
+    "macroman sjis swe7 tis620 ujis utf8 utf8mb3"
+)
+"""A client that asks for one of these gets UTF-8, in columns that say so."""
+NAMES: Final = frozenset((*BY_NAME, *_OTHERS.split()))
+CATALOG: Final = "def"
+"""The first name in every column definition. Servers convert it like any other text."""
+BY_CATALOG: Final = {each.encode(CATALOG): each for each in reversed(WIDE)}
