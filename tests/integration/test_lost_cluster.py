@@ -1,14 +1,23 @@
 """All data directories are gone, and the cluster goes on from its archive."""
 
+import contextlib
+import re
+
 import pytest
+from pymysqlreplication import BinLogStreamReader
+from pymysqlreplication.row_event import WriteRowsEvent
 
 from tests.support import workload
+from tests.support.certificates import certificate
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, run_kingbus
-from tests.support.installations import Installation
+from tests.support.installations import MARIADB, MYSQL_9, Installation
 from tests.support.lost_cluster import configure, go_on, is_archived, lose, restore
+from tests.support.manual import statements
+from tests.support.rejoins import Pair, address
 from tests.support.relayed_files import assert_same_files, wait_for_end
 from tests.support.s3_server import BUCKET, S3Server
 from tests.support.scenes.archives import keys
+from tests.support.servers import ADMIN_USER, REPLICATION_PASSWORD, REPLICATION_USER
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -95,3 +104,100 @@ def test_a_cluster_is_restored_from_its_archive(world: World, modern: Installati
     assert first.stop() == 0
     done = run_kingbus("storage", "verify", "--data-dir", str(first.data_dir))
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.thorough
+@pytest.mark.filterwarnings("ignore:'db' is deprecated")
+@pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
+def test_the_printed_steps_bring_back_commits_and_every_replica(world: World, name: str) -> None:
+    """Nothing is in the configuration, commits wait, and readers are ahead of the archive."""
+    pair = Pair(world, name)
+    source, (node,), (verifying,) = pair.source, pair.cluster.nodes, pair.replicas
+    place, (authority, key) = str(world.directory / "archive"), certificate(world.directory)
+    (world.directory / "archive").mkdir()
+    node.stop()
+    node.configure(archive={"to": place}, tls={"server": {"cert": str(authority), "key": str(key)}})
+    node.start()
+    password = world.directory / "password"
+    password.write_text(LISTENER_PASSWORD)
+    environment = pair.environment() | {
+        "KINGBUS_SOURCE_PASSWORD": REPLICATION_PASSWORD,
+        "KINGBUS_SERVER_PASSWORD": LISTENER_PASSWORD,
+    }
+
+    def typed(line: str) -> str:
+        done = run_kingbus(*line.split(), environment=environment, seconds=200)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    added, listed, by_position = (
+        world.server(source.installation, f"replica{n}", server_id=n) for n in (11, 12, 13)
+    )
+    pair.attach(added)
+    pair.check()
+    added.stop_replica()
+    added.change_source(host=source.host, port=source.port)
+    pair.replicas += listed, by_position
+    listener = f"--listener localhost:{node.listen_port}"
+    adding = (
+        f"instance add {address(added)} --as {ADMIN_USER}",
+        f"instance add {address(verifying)} --as {ADMIN_USER} {listener}",
+    )
+    connector = f"user create cdc --role replication --password-file {password}"
+    for line in (connector, adding[0], f"{adding[1]} --relay-ca {authority}"):
+        typed(line)
+    for sql in statements(typed(f"replica sql --user {LISTENER_USER}").partition("kingbus: ")[0]):
+        listed.execute(sql)
+    first = source.binlog_files()[0]
+    by_position.change_source(
+        host="127.0.0.1", port=node.listen_port, auto_position=False, file=first, **LOGIN
+    )
+    by_position.start_replica()
+    source.execute("FLUSH BINARY LOGS")
+    wait_for(lambda: node.get("/archive")["files"], what="a file to be archived")
+    source.execute("FLUSH BINARY LOGS")
+    assert pair.write(source)
+    pair.check()
+    (file, position), read = source.binlog_position(), set(pair.confirmed)
+
+    lose(pair.cluster)
+    with contextlib.ExitStack() as stack:
+        pair.stuck_writers(stack)
+        told = typed(
+            f"storage restore --from {place} --config {node.config_file} --last-file {first}"
+        )
+        steps = {" ".join(each.split()[:2]): each for each in re.findall("`kingbus (.*?)`", told)}
+        node.start()
+        # The listener comes first, as with one in the configuration file.
+        typed(f"server start --addr {node.listen_address} --user {LISTENER_USER}")
+        wait_for(
+            lambda: len(node.get("/binlog/server/status")["slaves"]) >= 2, what="replicas to wait"
+        )
+        typed(steps["source set"].replace("USER", REPLICATION_USER))
+        typed(steps["source start"])
+        typed(steps["source semi-sync"].replace("USER", ADMIN_USER))
+        wait_for(lambda: pair.confirmed - read, what="commits to go on")
+        assert "instance add" in steps
+        for line in (connector, *adding):
+            typed(line)
+    pair.check()
+    assert verifying.replica_status()["Source_SSL_Verify_Server_Cert"] == "Yes"
+    promotable = {row["address"] for row in node.get("/instances") if row["may_promote"]}
+    assert promotable >= {address(added), address(verifying)}
+    login = {
+        "host": "127.0.0.1",
+        "port": node.listen_port,
+        "user": "cdc",
+        "password": LISTENER_PASSWORD,
+    }
+    stream = BinLogStreamReader(
+        login, 99, resume_stream=True, log_file=file, log_pos=position, only_events=[WriteRowsEvent]
+    )
+    with contextlib.closing(stream):
+        ids = [next(iter(row["values"].values())) for event in stream for row in event.rows]
+    assert sorted([*read, *ids]) == [
+        row[0] for row in source.execute("SELECT id FROM shop.orders ORDER BY id")
+    ]
+    promoted = pair.promote(verifying)
+    assert promoted.returncode == 0, promoted
+    assert pair.write(verifying)

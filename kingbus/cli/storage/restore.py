@@ -80,7 +80,9 @@ def restored(
     if not takes_over and place_of(configured.archive) != place_of(config.archive):
         notes.append(f"unless archive.to names that archive at the first start, {TRIAL_TEXT}")
     changes = _before_start(configured, config, left=len(plan.left), is_growing=is_growing)
-    return summary, notes, [*changes, *_from_start(config, file)]
+    last_source = plan.sources[newest.row.epoch].source_address
+    steps = [*changes, *_check_source(config, last_source), *_from_start(config, file, last_source)]
+    return summary, notes, steps
 
 
 def with_archive(config: Config, source: str, *, option: str = "--from") -> Config:
@@ -112,32 +114,47 @@ def _before_start(
         )
 
 
-def _from_start(config: Config, file: Path) -> Iterator[str]:
-    """The start, and how to set again what was only in the lost log."""
+def _check_source(config: Config, last_source: str) -> Iterator[str]:
+    """Point out a configuration file that a failover has outdated."""
+    if config.source and last_source and last_source not in map(str, config.source.addresses):
+        yield (
+            f"the archive ends with the source {last_source}, which the configuration does not "
+            "name: put the present source there before the start"
+        )
+
+
+def _from_start(config: Config, file: Path, last_source: str) -> Iterator[str]:
+    """The start, and how to set again what was only in the lost log. Waiting commits come first."""
     own = f"--config {shell_word(file)}"
     yield f"start {config.name}: `kingbus run {own}`, or its service"
     yield f"log in again, also on other machines: `kingbus login {own}`"
     if config.source is None:
+        address = shell_word(last_source or "HOST:PORT")
         yield (
-            "the configuration has no source: `kingbus source set --addr HOST:PORT --user USER`, "
-            "with all candidates in --addr, then `kingbus source start`"
+            f"the configuration has no source: `kingbus source set --addr {address} --user USER`, "
+            "or the server that has replaced it, then `kingbus source start`"
         )
-    if config.server is None or config.server.addr is None:
-        yield (
-            "the configuration has no listener, so no replica can attach: "
-            "`kingbus server start --addr HOST:PORT --user USER`"
-        )
-    yield (
-        "create the users of replicas, connectors and people again, with their passwords and "
-        "--tables: `kingbus user create NAME --role ROLE`"
-    )
-    yield JOIN_OTHERS
-    yield LISTEN_ON_OTHERS
     if config.source is None or not config.source.semi_sync:
         yield (
             "semi-sync is off here. If the source waited for the lost cluster, its commits hang or "
             "are unprotected until `kingbus source semi-sync on --as USER`. Skip this in a trial"
         )
+    if config.server is None or config.server.addr is None:
+        yield (
+            "the configuration has no listener, so no replica can attach: "
+            "`kingbus server start --addr HOST:PORT --user USER`, with the old address and password"
+        )
+    yield (
+        "create the users of replicas, connectors, guards and people again, with their --tables "
+        "and --queries-as: `kingbus user create NAME --role ROLE --password-file FILE`"
+    )
+    yield JOIN_OTHERS
+    yield LISTEN_ON_OTHERS
+    yield (
+        "replicas that were seeded, added or rejoined cannot log in, and none is recorded for "
+        "guards. For each: `kingbus instance add HOST:PORT --as USER`, with its former options. "
+        "Skip this in a trial"
+    )
     yield "add named channels that the configuration lacks: `kingbus channel add NAME`"
     yield (
         "give guards, and all clients that verify the cluster's certificates, the new login and "
