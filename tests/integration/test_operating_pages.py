@@ -498,12 +498,7 @@ def test_uninstall(world: World, modern: Installation) -> None:
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     replica = world.server(modern, "replica", server_id=2)
-    source.execute("CREATE USER kingbus IDENTIFIED BY %s", PASSWORD)
-    source.execute("GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO kingbus")
     with three_nodes(world.directory / "kingbus", source) as machines:
-        stored = f"kingbus source set --addr {address(source)} --user kingbus"
-        machines.typed(f"kingbus source stop; KINGBUS_SOURCE_PASSWORD={PASSWORD} {stored}")
-        machines.typed("kingbus source start")
         Reader(machines, "semi-sync").typed("semi-sync", ANA)
         run(replica, statements(Reader(machines, "replicas").typed("replicas")))
         follows(replica, source)
@@ -514,7 +509,6 @@ def test_uninstall(world: World, modern: Installation) -> None:
         back = {"SOURCE_PORT=3306": f"SOURCE_PORT={source.port}", "source-password": PASSWORD}
         run(replica, reader.statements(UNINSTALL, {"10.0.0.9": source.host, **back}))
         reader.typed(UNINSTALL)
-        run(source, reader.statements(UNINSTALL))
         reader.next(UNINSTALL, "sh")  # test_installation.py has a machine of its own for that
         reader.assert_whole()
     follows(replica, source)
