@@ -12,7 +12,9 @@ from kingbus.cli.common.output import say, show_json, show_table
 from kingbus.cli.instance_setup import add, seed
 
 instance_group = typer.Typer(
-    name="instance", help="The database servers and their roles.", no_args_is_help=True
+    name="instance",
+    help="The database servers: list them, seed or add a replica.",
+    no_args_is_help=True,
 )
 
 _COLUMNS = {

@@ -247,8 +247,9 @@ def note_of(members: Sequence[Member]) -> str:
     versions = {each.log_version for each in members if each.log_version}
     if len(versions) < 2:
         return ""
-    oldest = ", ".join(each.name for each in members if each.log_version == min(versions))
+    oldest = [each.name for each in members if each.log_version == min(versions)]
+    who = f"{', '.join(oldest)} {'is' if len(oldest) == 1 else 'are'}"
     return (
-        f"Until {oldest} is upgraded, the cluster writes only what log version {min(versions)} "
+        f"Until {who} upgraded, the cluster writes only what log version {min(versions)} "
         "has, and the others can go back to their former version."
     )

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 _RECOVERY_END: Final = "--before --after --until --without --only"
 EVERYDAY: Final = {
-    "": "status doctor run login source server replica member binlog recover",
+    "": "status doctor run login source instance server replica member binlog recover",
     "member": "list replace remove transfer-leader",
-    "source": "status check set start stop semi-sync failover rejoin guard",
+    "source": "status check set start stop semi-sync failover rejoin guard maintenance",
     "binlog": "list find events",
     "archive": "status list verify",
     "recover": "undo plan run",

@@ -45,7 +45,9 @@ if TYPE_CHECKING:
     from kingbus.procedures.restore.target import Target
 
 recover_group = typer.Typer(
-    name="recover", help="Point-in-time recovery of a restored server.", no_args_is_help=True
+    name="recover",
+    help="Fix a mistake: undo it, or recover to a point in time.",
+    no_args_is_help=True,
 )
 
 BackupGtids = Annotated[

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
 source_group = typer.Typer(
-    name="source", help="The source that the cluster pulls from.", no_args_is_help=True
+    name="source", help="The source: semi-sync, failover, promote a replica.", no_args_is_help=True
 )
 
 CONNECT_SECONDS = 60

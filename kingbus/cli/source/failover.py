@@ -163,8 +163,9 @@ def failover(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Pull from another source once it has everything in the relay.
+    """Change the source; --promote also promotes a replica.
 
+    The new source must first have everything in the relay.
     Exit code 3: it was not ready within --wait; the source is the same. 4: only --hook failed.
     """
     seconds = seconds_of("--wait", wait) if wait else 0.0

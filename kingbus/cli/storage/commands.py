@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kingbus.storage.verify import VerifyProgress
 
 storage_group = typer.Typer(
-    name="storage", help="The data directory of a stopped node.", no_args_is_help=True
+    name="storage", help="Verify, repair or restore a stopped node's data.", no_args_is_help=True
 )
 
 

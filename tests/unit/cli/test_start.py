@@ -53,6 +53,12 @@ def test_a_mistyped_name_gets_a_suggestion(capsys: pytest.CaptureFixture[str]) -
     assert "'status'" in capsys.readouterr().err
 
 
+def test_the_first_help_names_what_an_emergency_needs(capsys: pytest.CaptureFixture[str]) -> None:
+    assert invoke(["--help"]) == 0
+    words = re.findall(r"\w+", capsys.readouterr().out)
+    assert {"undo", "promote", "failover", "seed", "restore"} <= set(words)
+
+
 def test_help_begins_with_what_is_used_every_day(capsys: pytest.CaptureFixture[str]) -> None:
     """Each name of the table is in the first section, and the others are still listed."""
     for path, names in EVERYDAY.items():
