@@ -11,7 +11,15 @@ from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import check_key_file, moment_of
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, KeyFile, TokenFile
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    Admin,
+    Channel,
+    Json,
+    KeyFile,
+    TokenFile,
+    is_chosen,
+)
 from kingbus.cli.common.output import complain, confirm, say, show_json, show_table
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.common.selection import Connection, Since, Table, Until, utc_text
@@ -119,7 +127,7 @@ def find(
         complain(f"kingbus: {warning}")
     if is_cut:
         complain(f"kingbus: stopped after {limit}; there may be more, see --limit")
-    other = "" if admin == DEFAULT_ADMIN_URL else admin
+    other = admin if is_chosen(admin) else ""
     options = {
         "--channel": channel,
         "--admin": other,

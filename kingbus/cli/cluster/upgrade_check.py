@@ -107,7 +107,8 @@ def _members(admin: str, token_file: "Path | None") -> tuple[list[Member], list[
             Member(
                 name=member["name"],
                 role="leader" if member["isLeader"] else role,
-                version=member["version"],
+                # The log has a restarted member's version only a moment later.
+                version=(status.get("version") if status else None) or member["version"],
                 log_version=status.get("log_version") if status else None,
                 applied=applied,
                 behind_bytes=status.get("behind_bytes") if status else None,

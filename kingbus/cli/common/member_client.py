@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kingbus.admin.api.client import AdminApiError, AdminClient, NoReplyError
+from kingbus.admin.api.client import AdminApiError, AdminClient, NoReplyError, UntrustedError
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, identity_at
@@ -102,12 +102,17 @@ class MemberClient(AdminClient):
     def _choose(self) -> None:
         """Go to the first member that answers, beginning with the present one."""
         before, failures = self.url, []
+        untrusted = None
         for url in sorted(self._urls, key=lambda each: each != before):
             self.move_to(url)
             try:
                 self._greet(GREET_SECONDS_MAX)
             except AdminApiError as error:
-                if url == self._first and not error.status and not isinstance(error, NoReplyError):
+                if url == self._first and isinstance(error, UntrustedError):
+                    untrusted = error  # a replaced member lacks the cluster's certificate at first
+                elif (
+                    url == self._first and not error.status and not isinstance(error, NoReplyError)
+                ):
                     raise  # the options or the login are wrong, for every member
                 failures.append(str(error))
                 continue
@@ -116,6 +121,8 @@ class MemberClient(AdminClient):
             self._is_greeted = True
             return
         self.move_to(before)
+        if untrusted is not None:
+            raise untrusted
         raise AdminApiError(f"no member answers: {'; '.join(failures)}", hint=_NONE_HINT)
 
     def _greet(self, seconds: float) -> None:

@@ -20,6 +20,11 @@ class AnyUrl(str):
     __slots__ = ()
 
 
+def is_chosen(admin: str) -> bool:
+    """Whether a command that is printed for the user must repeat this URL as --admin."""
+    return admin != DEFAULT_ADMIN_URL and not isinstance(admin, AnyUrl)
+
+
 def _of_login(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str:
     """The URL of the latest `kingbus login`, unless one is given."""
     source = context.get_parameter_source(parameter.name or "")

@@ -11,7 +11,7 @@ import typer
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile, is_chosen
 from kingbus.cli.common.output import complain, say, show_json, show_table
 from kingbus.cli.common.progress_bar import progress_bar
 from kingbus.cli.common.selection import (
@@ -162,7 +162,7 @@ def undo(
             words += ["--backup", "BACKUP"]
         if channel:
             words += ["--channel", channel]
-        if admin != DEFAULT_ADMIN_URL:
+        if is_chosen(admin):
             words += ["--admin", admin]
         for option, path in {"--token-file": token_file, **given_options()}.items():
             if path:

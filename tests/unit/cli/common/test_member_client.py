@@ -10,12 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.admin.api.client import AdminApiError
+from kingbus.admin.api.client import AdminApiError, UntrustedError
 from kingbus.cli.common import logins, member_client
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.logins import Login, Logins
 from kingbus.cli.common.options import AnyUrl
+from tests.support.admin.running_api import RunningApi
 
 
 @pytest.fixture(autouse=True)
@@ -133,6 +134,24 @@ def test_members_of_earlier_versions_are_known_by_their_authority() -> None:
     assert stored.matches(ClusterIdentity(fingerprint="a"))
     assert stored.matches(ClusterIdentity(fingerprint="b")) is None
     assert stored.matches(ClusterIdentity(drawn="production", fingerprint="a")) is False
+
+
+def test_a_member_without_the_clusters_certificate_is_passed_over(tmp_path: Path) -> None:
+    """As one that was just replaced. If no other answers, the certificate is the error."""
+    with RunningApi("t" * 32, tmp_path / "node") as new:
+        login = Login(urls=(new.url,), identity=ClusterIdentity(drawn="staging"))
+        with (
+            member() as (up, received),
+            member_client.MemberClient(new.url, login=login, others=[up]) as api,
+        ):
+            api.post_channels({"name": "east"})
+        assert received == ["POST"]
+        with (
+            silent(hangs=False) as down,
+            member_client.MemberClient(new.url, login=login, others=[down]) as api,
+            pytest.raises(UntrustedError),
+        ):
+            api.get_status()
 
 
 def test_a_delivered_change_is_not_sent_again() -> None:
