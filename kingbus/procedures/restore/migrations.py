@@ -15,7 +15,7 @@ from kingbus.procedures.restore.planning import given_up_in
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.selection import Selection
 from kingbus.procedures.summary import Summary
-from kingbus.procedures.undo.history import History, is_after, is_among
+from kingbus.procedures.undo.history import History, is_after
 from kingbus.procedures.undo.log.later_ddl import LoggedDdl
 from kingbus.recovery.plan import lacking
 from kingbus.rows.definitions import Definition
@@ -59,8 +59,7 @@ def read_migrations(
     if not names:
         return Migrations()
     ahead = lacking(GtidSet.parse(plan["from"]), up_to_end(history, plan))
-    # Asked for without the holes of a job, which would not fit into the request.
-    hits = [hit for hit in history.ddl_among(ahead.union(left_out)) if not is_among(hit, left_out)]
+    hits = history.ddl_among(ahead.subtract(left_out))
     logged = history.logged_ddl(hits, {name.partition(".")[0] for name in names})
     named = {table for ddl in logged for table in ddl.statement.tables}
     tables = {table for table in named if str(table).casefold() in names and wanted(table)}

@@ -226,7 +226,13 @@ class History:
         return []
 
     def ddl_among(self, gtids: GtidSet) -> list[Found]:
-        return self._search(kind=DDL, gtid=text_for_search(gtids))[0] if gtids else []
+        """Find the DDL among these transactions."""
+        # Asked for without the holes of a job, which would not fit into the request.
+        asked, firsts = GtidSet(), dict[tuple[bytes, str], int]()
+        for uuid, tag, first, last in gtids.runs():
+            asked.add(uuid, tag, firsts.setdefault((uuid, tag), first), last)
+        found = self._search(kind=DDL, gtid=text_for_search(asked))[0] if asked else []
+        return [hit for hit in found if is_among(hit, gtids)]
 
     def logged_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> list[LoggedDdl]:
         """Read the whole statements of those transactions that may concern these schemas.
