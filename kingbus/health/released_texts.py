@@ -43,6 +43,7 @@ _WHILE_RUNNING: Final = {r"of the replication group can be pulled from": "source
 _REFUSALS: Final = {
     r"^the cluster already pulls from ": "already-source",
     r"^no such operation": "no-such-operation",
+    r"^this node (has not caught up|is installing a snap|does not know the cluster)": "catching-up",
 }
 _SEARCH: Final = {r"is in an accepted gap": "accepted-gap"}
 _DIFFERENCES: Final = {

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 ALREADY_SOURCE: Final = "already-source"
+CATCHING_UP: Final = "catching-up"
 NO_SUCH_OPERATION: Final = "no-such-operation"
 NOT_PRIMARY: Final = "not-primary"
 OTHER_PROMOTION: Final = "other-promotion"

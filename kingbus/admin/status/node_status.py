@@ -7,6 +7,7 @@ import trio
 
 from kingbus.accounts.roles import Role
 from kingbus.admin.api import replies, schema
+from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.admin.api.errors import BadRequestError, UnavailableError, no_leader
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.source_status import SourceStatus
@@ -136,20 +137,26 @@ class NodeOperations:
         of = self._channel(channel)
         status = self._node.status()
         if copying := self._health.copying():
-            return UnavailableError(f"this node is {copy_text(**copying.model_dump())}")
+            return UnavailableError(
+                f"this node is {copy_text(**copying.model_dump())}", code=CATCHING_UP
+            )
         if not status.leader_id:
             return no_leader()
         if self._node.cluster.get(status.member_id) is None:
-            return UnavailableError("this node does not know the cluster's members yet")
+            return UnavailableError(
+                "this node does not know the cluster's members yet", code=CATCHING_UP
+            )
         if status.is_installing:
-            return UnavailableError("this node is installing a snapshot")
+            return UnavailableError("this node is installing a snapshot", code=CATCHING_UP)
         if self._health.damage():
             return UnavailableError("this node's log is damaged", hint="kingbus status")
         if reason := self._health.disk_fault():
             return UnavailableError(f"{reason}; what is here is served")
         if not self._node.lag.now().has_caught_up:
             return UnavailableError(
-                "this node has not caught up with the leader", hint="kingbus cluster upgrade-check"
+                "this node has not caught up with the leader",
+                hint="kingbus cluster upgrade-check",
+                code=CATCHING_UP,
             )
         # A node without a listener in the log may serve other purposes. Whoever names a channel
         # asks for its listener.

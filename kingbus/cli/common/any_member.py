@@ -30,13 +30,13 @@ class AnyMember:
         self._announcer = announcer_at(self.api, self._members)
 
     def change(self) -> bool:
-        """Switch to a member that answers, preferably one with a leader; False if none does."""
+        """Switch to a member that answers, preferably an up-to-date one; False if none does."""
         found = [each for each in map(self._reached, self._members) if each is not None]
         if not found:
             return False
         before = self.api.url
-        with_leader = [url for url, has_leader in found if has_leader]
-        url = with_leader[0] if with_leader else found[0][0]
+        current = [url for url, is_current in found if is_current]
+        url = current[0] if current else found[0][0]
         if url != before:
             self.api = self._stack.enter_context(self._client(url))
             complain(f"kingbus: going on with {url} instead of {before}")
@@ -52,15 +52,18 @@ class AnyMember:
         return client(url, self._token_file, via=self._admin, announcer=self._announcer)
 
     def _reached(self, member: ClusterMemberData) -> tuple[str, bool] | None:
-        """Its URL, and whether it knows a leader; None if it does not answer there.
+        """Its URL, and whether it has caught up with a leader; None if it does not answer there.
 
         From here, a URL such as the default one may lead to a node of another cluster.
         """
+        from kingbus.cli.common.member_client import is_catching_up
+
         for url in member["adminURLs"][:1]:
             with suppress(KingbusError), self._client(url) as api:
                 status = api.get_status(seconds=ASK_SECONDS_MAX)
                 if status["id"] == member["Id"]:
-                    return api.url, bool(status["leader"])
+                    is_behind = is_catching_up(api, seconds=ASK_SECONDS_MAX)
+                    return api.url, bool(status["leader"]) and not is_behind
         return None
 
 

@@ -1,4 +1,4 @@
-"""The client of a login: it asks the next member if one is down, and keeps the login's list fresh.
+"""The client of a login: it chooses a member that can answer, and keeps the login's list fresh.
 
 A node is first asked for its cluster's identity, without the token. So one that hangs costs a short
 wait and never receives a change whose outcome would then be unknown, and one of another cluster
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from kingbus.admin.api.client import AdminApiError, AdminClient, NoReplyError, UntrustedError
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
+from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, identity_at
 from kingbus.cli.common.output import complain
@@ -26,8 +27,19 @@ _NONE_HINT = "start them, or name a member that is up with --admin URL or `kingb
 _Reply = TypeVar("_Reply")
 
 
+def is_catching_up(api: AdminClient, *, seconds: float) -> bool:
+    """Whether the node says that it is behind. Raises AdminApiError if it does not answer."""
+    try:
+        api.ask_without_token("/ready", seconds=seconds)
+    except AdminApiError as error:
+        if not error.status:
+            raise
+        return error.code == CATCHING_UP
+    return False
+
+
 class MemberClient(AdminClient):
-    """Talks to the member at `url` or, while that is down, to one of `others`.
+    """Talks to the member at `url` or, while that is down or catches up, to one of `others`.
 
     A node must prove that it is of the login's cluster. If the user has chosen `url`, it is enough
     that it is not known to be of another; not so if it `is_announced` by a member. With
@@ -91,22 +103,32 @@ class MemberClient(AdminClient):
                 self._choose()
             try:
                 return request()
-            except NoReplyError as error:
+            except (NoReplyError, UntrustedError) as error:
                 self._is_greeted = False
                 tries_left -= 1
-                # A request that is too slow for one member would be so for each.
-                may_repeat = not error.was_sent or (is_repeatable and not error.is_slow)
+                may_repeat = (
+                    isinstance(error, UntrustedError)  # it was replaced since the greeting
+                    or not error.was_sent
+                    # A request that is too slow for one member would be so for each.
+                    or (is_repeatable and not error.is_slow)
+                )
                 if not (may_repeat and tries_left):
                     raise
 
     def _choose(self) -> None:
-        """Go to the first member that answers, beginning with the present one."""
-        before, failures = self.url, []
+        """Go to the first member that answers, beginning with the present one.
+
+        One that is catching up is the last resort.
+        """
+        before, failures, behind = self.url, [], []
         untrusted = None
         for url in sorted(self._urls, key=lambda each: each != before):
             self.move_to(url)
             try:
-                self._greet(GREET_SECONDS_MAX)
+                if self._greet(GREET_SECONDS_MAX):
+                    break
+                behind.append(url)
+                failures.append(f"{url} is catching up")
             except AdminApiError as error:
                 if url == self._first and isinstance(error, UntrustedError):
                     untrusted = error  # a replaced member lacks the cluster's certificate at first
@@ -115,18 +137,22 @@ class MemberClient(AdminClient):
                 ):
                     raise  # the options or the login are wrong, for every member
                 failures.append(str(error))
-                continue
-            if failures:
-                complain(f"kingbus: {failures[0]}; going on with {url}")
-            self._is_greeted = True
-            return
-        self.move_to(before)
-        if untrusted is not None:
-            raise untrusted
-        raise AdminApiError(f"no member answers: {'; '.join(failures)}", hint=_NONE_HINT)
+        else:
+            self._identity = None
+            self.move_to(behind[0] if behind else before)
+            if not behind:
+                raise untrusted or NoReplyError(
+                    f"no member answers: {'; '.join(failures)}", hint=_NONE_HINT, was_sent=False
+                )
+        if self.url != before:
+            complain(f"kingbus: {failures[0]}; going on with {self.url}")
+        self._is_greeted = True
 
-    def _greet(self, seconds: float) -> None:
-        """Raises AdminApiError unless a member of the login's cluster answers."""
+    def _greet(self, seconds: float) -> bool:
+        """Check the node and learn the members from it; False if it is catching up.
+
+        Raises AdminApiError unless a member of the login's cluster answers.
+        """
         found = identity_at(self, seconds=seconds)
         is_member = self._login.identity.matches(found)
         if is_member is None and self._is_proved_by_tls:
@@ -138,15 +164,19 @@ class MemberClient(AdminClient):
             )
         if not is_member and (self._is_announced or self.url != self._first):
             raise AdminApiError(f"{self.url} cannot be told from a node of another cluster")
+        if len(self._login.urls) > 1 and is_catching_up(self, seconds=seconds):
+            self._identity = None  # its list of members may be an old one
+            return False
         self._identity = found if is_member or self.url == self._login.urls[0] else None
         if not self._learns or self._identity is None:
-            return
+            return True
         try:
             self._learn(super().ask("GET", _MEMBERS, seconds=seconds))
         except AdminApiError as error:
             # Else it is up, and the command's own request shows what the account may do.
             if not error.status or (len(self._urls) > 1 and error.status not in {401, 403, 429}):
                 raise
+        return True
 
     def _learn(self, members: "Sequence[ClusterMemberData]") -> None:
         if not self._learns or self._identity is None:

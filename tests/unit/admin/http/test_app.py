@@ -629,6 +629,9 @@ async def test_a_member_that_has_not_caught_up_is_not_ready(pair: Pair) -> None:
     pair.n2.node.lag.value = Lag(has_caught_up=False)
     refused = await browser.refused("GET", "/ready")
     assert refused == (503, "this node has not caught up with the leader")
+    with pytest.raises(UnavailableError) as raised:
+        await pair.n2.operations.node.ready()
+    assert raised.value.code == "catching-up"
     assert not pair.n2.operations.node.is_ready
     await browser.data("GET", "/health")
     pair.n1.receiver.now.seconds_behind_source = 3

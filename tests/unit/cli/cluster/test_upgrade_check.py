@@ -73,6 +73,8 @@ def test_what_a_mix_of_versions_means() -> None:
     assert note_of([LEADER, member("n2", log_version=None)]) == ""
     told = note_of([LEADER, member("n2", log_version=5), member("n3")])
     assert told.startswith("Until n2 is upgraded, the cluster writes only what log version 5 has")
+    told = note_of([LEADER, member("n2", log_version=5), member("n3", log_version=5)])
+    assert told.startswith("Until n2, n3 are upgraded")
 
 
 def test_a_pair_says_why_not(api: RunningApi, capsys: pytest.CaptureFixture[str]) -> None:

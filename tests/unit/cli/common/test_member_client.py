@@ -4,14 +4,16 @@ import json
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 
-from kingbus.admin.api.client import AdminApiError, UntrustedError
+from kingbus.admin.api.client import AdminApiError, NoReplyError, UntrustedError
+from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.cli.common import logins, member_client
+from kingbus.cli.common.any_member import AnyMember
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.connection import client
 from kingbus.cli.common.logins import Login, Logins
@@ -26,11 +28,12 @@ def _own_logins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @contextmanager
 def member(
-    *named: str, identity: str = "staging", dies: bool = False
+    *named: str, identity: str = "staging", dies: bool = False, unready: str | None = None
 ) -> Iterator[tuple[str, list[str]]]:
     """Its URL and the requests after the greeting. If it `dies`, it answers none of these.
 
     All clusters have the same member ids. Only in staging may the greeting have the token.
+    `unready` is the code with which it refuses `/ready`.
     """
     received: list[str] = []
 
@@ -39,15 +42,18 @@ def member(
             self.rfile.read(int(self.headers.get("content-length", 0)))
             if identity != "staging" and "authorization" in self.headers:
                 received.append("the token")
-            if self.path not in {"/authority", "/cluster"}:
+            if self.path not in {"/authority", "/cluster", "/ready"}:
                 received.append(self.command)
                 if dies:
                     return
-            members = [{"Id": "a1", "adminURLs": [url, *named]}]
-            data = {"identity": identity} if self.path == "/authority" else members
-            self.send_response(200)
+            members = [{"Id": "a1", "adminURLs": [each]} for each in (url, *named)]
+            data = {"/authority": {"identity": identity}, "/status": {"id": "a1", "leader": "a1"}}
+            body = {"message": "success", "data": data.get(self.path, members)}
+            if self.path == "/ready" and unready is not None:
+                body = {"message": "not ready", "code": unready}
+            self.send_response(503 if "code" in body else 200)
             self.end_headers()
-            self.wfile.write(json.dumps({"message": "success", "data": data}).encode())
+            self.wfile.write(json.dumps(body).encode())
 
         do_GET = do_POST = answer  # noqa: N815
 
@@ -154,6 +160,29 @@ def test_a_member_without_the_clusters_certificate_is_passed_over(tmp_path: Path
             api.get_status()
 
 
+def test_a_member_that_catches_up_is_passed_over() -> None:
+    """Unlike one that is not ready for another reason, such as a stopped listener."""
+    with member(unready=CATCHING_UP) as (new, at_new), member(unready="") as (up, received):
+        change(log_in(new, up))
+    assert (at_new, received) == ([], ["POST"])
+
+
+def test_a_member_that_catches_up_is_asked_if_it_is_named_or_alone() -> None:
+    """The login does not take over its old list of members."""
+    with member(unready=CATCHING_UP) as (new, received), silent(hangs=False) as down:
+        for admin in log_in(new, down), new:
+            change(admin)
+            assert logins.load().all[0].urls == (new, down)
+    assert received == ["POST", "POST"]
+
+
+def test_a_guard_leaves_a_member_that_catches_up() -> None:
+    with member() as (up, _), member(up, unready=CATCHING_UP) as (new, _), ExitStack() as stack:
+        asked = AnyMember(stack, new, None)
+        assert asked.change()
+        assert asked.api.url == up
+
+
 def test_a_delivered_change_is_not_sent_again() -> None:
     with member() as (up, at_other), member(up, dies=True) as (dying, received):
         with pytest.raises(AdminApiError, match="interrupted") as raised:
@@ -182,7 +211,7 @@ def test_all_are_named_if_none_answers() -> None:
     with (
         silent(hangs=False) as one,
         silent(hangs=False) as two,
-        pytest.raises(AdminApiError, match=f"no member answers: .*{one}.*{two}"),
+        pytest.raises(NoReplyError, match=f"no member answers: .*{one}.*{two}"),
     ):
         change(log_in(one, two))
 
