@@ -202,7 +202,7 @@ class Catalogue:
         last = file = self._files.get(at) or self._in_pieces.get(at)
         if last is None:
             return None
-        while file is not None and not file.row.last_time:  # it has just begun
+        while file is not None and not file.row.last_time:  # a new file has no transaction yet
             at -= 1
             file = self.file(at)
         return LogEnd(

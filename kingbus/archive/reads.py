@@ -23,8 +23,7 @@ CALL_SECONDS_MAX: Final = 5.0
 READ_SECONDS: Final = 30.0
 """After its last bytes were requested, a file counts as being read for this time."""
 SILENT_SECONDS: Final = 3600.0
-"""A member that has not answered for this long reads nothing, and neither does one that is not
-running."""
+"""A member that has not answered for this long, or is not running, is assumed to read nothing."""
 
 _log = get_logger("archive")
 
@@ -95,7 +94,7 @@ class ArchiveReads:
         self._answered_at: dict[int, float] = {}
 
     def here(self) -> set[str]:
-        """Keys of files that are read on this node, and names of files in which a dump is."""
+        """The keys of files recently read on this node, and the names of files being dumped."""
         return {*self._store.read(), *self._dumped()}
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
@@ -103,7 +102,7 @@ class ArchiveReads:
         return json.dumps({"read": sorted(self.here())}).encode()
 
     async def everywhere(self) -> set[str] | None:
-        """The same for all members; None if one of them does not report it."""
+        """The union of `here` over all members; None if one of them does not report it."""
         found: list[set[str] | None] = [self.here()]
 
         async def ask(member: int) -> None:

@@ -45,7 +45,10 @@ QUERY_SCHEMA_LENGTH: Final = HEADER_BYTES + 8
 QUERY_STATUS_LENGTH: Final = HEADER_BYTES + 11
 QUERY_POST_HEADER: Final = HEADER_BYTES + 13
 LOAD_BYTES: Final = 13
-"""EXECUTE_LOAD_QUERY has these at that place: a file, and where its name is in the statement."""
+"""The extra bytes of an EXECUTE_LOAD_QUERY event at `QUERY_POST_HEADER`.
+
+They include the file's id, and where its name is in the statement.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,7 +117,7 @@ class Rotate:
 
     @classmethod
     def decode(cls, event: BytesLike, *, crc_bytes: int) -> "Rotate":
-        """Raises MalformedEventError."""
+        """Decode a ROTATE event. Raises MalformedEventError."""
         end = len(event) - crc_bytes
         if end <= HEADER_BYTES + 8:
             raise MalformedEventError("a ROTATE event without a file name")
@@ -138,7 +141,7 @@ class Gtid:
 
     @classmethod
     def decode(cls, event: BytesLike, *, crc_bytes: int) -> "Gtid":
-        """Raises MalformedEventError."""
+        """Decode a plain, anonymous or tagged GTID event. Raises MalformedEventError."""
         type_, end = event[4], len(event) - crc_bytes
         if type_ == EventType.GTID_TAGGED:
             return _decode_tagged(event, end)
@@ -216,7 +219,10 @@ class _VariableLengthReader:
 
 
 def _decode_tagged(event: BytesLike, end: int) -> Gtid:
-    """Fields are in the order of their ids. Those after the last known one are ignored."""
+    """Decode a tagged GTID event.
+
+    Fields are in the order of their ids. Those after the last known one are ignored.
+    """
     reader = _VariableLengthReader(event, HEADER_BYTES, end)
     version = reader.unsigned()
     if version != 1:
@@ -301,7 +307,7 @@ _COUNTED_NAMES = 12
 _NAMES_OMITTED = 254
 _GTID_FLAGS, _COLLATIONS = 130, 131
 _ENDS_ALTER = 4 | 8
-"""With these flags, the sequence number of the ALTER's start follows."""
+"""MariaDB's flags for the end of a two-phase ALTER. The sequence number of its start follows."""
 _STATUS_BYTES = {
     0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3, 16: 1, 17: 8, 18: 2, 19: 1, 20: 1,
     128: 3, 129: 8,
@@ -324,7 +330,7 @@ class QueryHead:
 
     @classmethod
     def decode(cls, event: BytesLike, *, crc_bytes: int) -> "QueryHead":
-        """Raises MalformedEventError."""
+        """Decode a QUERY event up to its statement. Raises MalformedEventError."""
         statement = len(query_text(event, crc_bytes=crc_bytes))
         end = len(event) - crc_bytes - statement - 1
         begin = end - event[QUERY_SCHEMA_LENGTH]

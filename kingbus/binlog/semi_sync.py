@@ -135,7 +135,7 @@ class SemiSyncStream:
         return self.is_active is not None and buffer.base == buffer.end and self._large is None
 
     def pass_steady(self, next_number: int, packets: int, asked: int) -> None:
-        """The steady path has converted these packets, and sees to their acknowledgement."""
+        """Advance the counters past packets that the steady path converts and acknowledges."""
         self.next_number = next_number
         self._sent = (self._sent + packets) & 0xFF
         self.asked += asked
@@ -288,7 +288,7 @@ class SemiSyncStream:
         return _Large(size=size, needs_ack=needs_ack, length_max=self._length_max)
 
     def _pass_on(self, part: memoryview) -> None:
-        """The next bytes of the packet."""
+        """Pass on the next bytes of a large event, split into packets without semi-sync headers."""
         large = self._large
         assert large is not None
         self._left -= len(part)

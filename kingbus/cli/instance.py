@@ -61,6 +61,6 @@ def remove(
         api.delete_instances({"address": server}, channel=channel)
         for row in rows:
             if row["address"] == server and row["identity"]:
-                with suppress(AdminApiError):  # it is still attached, or never was
+                with suppress(AdminApiError):  # refused if it is still attached, or never was
                     api.delete_replicas({"uuid": row["identity"]}, channel=channel)
     say(f"removed {server} from the instances")

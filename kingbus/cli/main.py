@@ -49,7 +49,10 @@ _MODULES = (
     "backup",
     "storage.commands",
 )
-"""Of `kingbus.cli`, in the order of the reference. That of `kingbus X` has `X` or `X_group`."""
+"""The command modules in `kingbus.cli`, in the order of the reference.
+
+The module of `kingbus X` defines `X` or `X_group`.
+"""
 SUBCOMMANDS = {module.partition(".")[0]: f"kingbus.cli.{module}" for module in _MODULES}
 _COMPLETION = "_KINGBUS_COMPLETE"
 """Set by a shell that asks for completions."""
@@ -94,7 +97,10 @@ def command_tree(only: str | None = None) -> Any:
 
 
 def _tree_for(words: list[str]) -> Any:
-    """Help, completion and the suggestions for a mistyped name need the whole tree."""
+    """Build the command tree, with only the subcommand that `words` names if that is enough.
+
+    Help, completion and the suggestions for a mistyped name need the whole tree.
+    """
     is_named = bool(words) and words[0] in SUBCOMMANDS and _COMPLETION not in os.environ
     return command_tree(words[0]) if is_named else command_tree()
 
@@ -149,8 +155,8 @@ def _unexpected(error: Exception) -> int:
 def main() -> None:
     """The entry point of the installed command."""
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # Otherwise a program that reads `kingbus events --follow` gets an event with later ones.
+        # Otherwise the output of `kingbus events --follow` would be held back when it is piped.
         sys.stdout.reconfigure(line_buffering=True)
     code = invoke()
-    gc.freeze()  # or the interpreter searches all modules for garbage before it ends
+    gc.freeze()  # skip the slow garbage collection of all modules at exit
     sys.exit(code)

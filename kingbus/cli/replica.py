@@ -91,10 +91,10 @@ def _source(api: "AdminClient", channel: str) -> SyncerStatusData | None:
 
 
 def _cautions(source: SyncerStatusData) -> Iterator[str]:
-    """About the servers for which the statements are not enough."""
+    """Yield warnings about the servers that need more than the printed statements."""
     from kingbus.servers.semi_sync import BEFORE_MOVING
 
-    # They were lost with semi-sync on, with which their applier would wait.
+    # A lost source still has semi-sync on, so its applier would wait for acknowledgements.
     lost = [old["mysql_addr"] for old in source.get("retired", ()) if old.get("awaits_rejoin")]
     if names := ", ".join(filter(None, lost)):
         rejoin = "`kingbus source rejoin HOST:PORT --as USER`"

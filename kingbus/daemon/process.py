@@ -115,7 +115,7 @@ async def _run_once(
                     if reopening.was_ready:
                         nursery.start_soon(keep_informed, stop.requested)
                     if reopening.wanted.is_set():
-                        gc.unfreeze()  # the objects of the closed node
+                        gc.unfreeze()  # so that the closed node's objects can be collected
                         gc.collect()
                         await runner(reopening.switch_files)
                     opened = await open_node(options, runner, stack)

@@ -13,7 +13,7 @@ from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.wire import Reader, Writer
 
 ANSWER_BYTES_MAX: Final = 8 << 20
-"""SHOW VARIABLES with two GTID sets of 100,000 intervals has half of it."""
+"""The size limit of an answer: twice a SHOW VARIABLES with two GTID sets of 100,000 intervals."""
 
 _EOF_BYTES: Final = 5
 _OF_SESSION: Final = 0x2203
@@ -26,7 +26,10 @@ def query_command(sql: str) -> bytes:
 
 
 class AnswerReader:
-    """One answer, on a connection without DEPRECATE_EOF. `prepares`: that to COM_STMT_PREPARE."""
+    """Reads one answer of a server, on a connection without DEPRECATE_EOF.
+
+    Set `prepares` for the answer to COM_STMT_PREPARE.
+    """
 
     def __init__(self, *, prepares: bool = False) -> None:
         self._packets = PacketReader(payload_bytes_max=ANSWER_BYTES_MAX, expected_sequence=1)
@@ -73,7 +76,7 @@ class AnswerReader:
 
 
 def result_of(payloads: Sequence[bytes]) -> ResultSet | None:
-    """An answer in text, with text for all values; None for OK."""
+    """Decode a text-protocol answer into a result set of strings and NULLs; None for OK."""
     raw = RawResult.decode(payloads, binary=False)
     if raw is None:
         return None
@@ -84,7 +87,10 @@ def result_of(payloads: Sequence[bytes]) -> ResultSet | None:
 
 
 def looks_complete(block: bytes) -> bool:
-    """Whether it ends with EOF, or is one short packet. No proof: rows may contain any bytes."""
+    """Guess whether `block` ends an answer: it ends with EOF, or is one short packet.
+
+    This is no proof, because rows may contain any bytes.
+    """
     tail = block[-HEADER_SIZE - _EOF_BYTES :]
     if tail.startswith(b"\x05\0\0") and tail.startswith(b"\xfe", HEADER_SIZE):
         return True

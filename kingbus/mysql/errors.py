@@ -181,7 +181,7 @@ def installing_snapshot() -> MySQLError:
 
 
 def catching_up() -> MySQLError:
-    """1105, not 1045, which clients take for a wrong password."""
+    """1105 from a node that is catching up. Clients would take 1045 for a wrong password."""
     return MySQLError(1105, "HY000", "This relay node is catching up, try again later")
 
 

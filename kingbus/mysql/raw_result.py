@@ -75,7 +75,10 @@ class RawColumn:
 
 @dataclass(slots=True)
 class RawResult:
-    """`binary` is for prepared statements; `ends` are the EOF packets after columns and rows."""
+    """A result set whose values are kept as bytes.
+
+    `binary` is for prepared statements; `ends` are the EOF packets after columns and rows.
+    """
 
     columns: list[RawColumn]
     rows: list[Row]
@@ -84,7 +87,7 @@ class RawResult:
 
     @classmethod
     def decode(cls, payloads: Sequence[bytes], *, binary: bool) -> Self | None:
-        """None for OK. Raises MalformedPacketError."""
+        """Decode the packets of an answer; None if it is OK. Raises MalformedPacketError."""
         count = Reader(payloads[0]).lenenc_int("number of columns")
         if not count:
             return None
@@ -129,7 +132,7 @@ class RawResult:
 
 
 def _narrow(rows: Sequence[Row], at: int, wide: Charset) -> bool:
-    """Convert one column to UTF-8 if its values are in this character set; returns whether.
+    """Convert column `at` to UTF-8; returns False if its values are not encoded in `wide`.
 
     The definition does not tell: servers declare file names as UTF-16, and send them unconverted.
     """

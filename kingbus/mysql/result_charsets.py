@@ -8,7 +8,10 @@ from kingbus.mysql.constants import CHARSET_BINARY, CHARSET_UTF8MB4, LATIN1_CHAR
 
 @dataclass(frozen=True, slots=True)
 class Charset:
-    """`collation` is the default one's id, and `width` the most bytes that a character takes."""
+    """A MySQL character set and its Python codec.
+
+    `collation` is the id of its default collation, and `width` the most bytes per character.
+    """
 
     name: str
     collation: int

@@ -188,7 +188,7 @@ class AppendTask:
         self._idle_at = trio.current_time() + IDLE_SECONDS
 
     def recheck_room(self) -> None:
-        """There may be free disk space again: the log checks after the current write."""
+        """Have the log check for free disk space again, after the current write."""
         self._rechecks_room = True
         self._wake()
 

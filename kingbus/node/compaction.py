@@ -82,7 +82,7 @@ class LogCompaction:
         try:
             self._log.term(first - 1)
         except CorruptRecordError:
-            return False  # the new start needs it, so the cut waits for the repair
+            return False  # the cut needs this entry's term, so it waits for the repair
         self._cut_to = first
         return True
 
@@ -93,7 +93,7 @@ class LogCompaction:
 
     @property
     def holds_purged(self) -> bool:
-        """Like `is_to_be_cut`, and before `note_purge` too."""
+        """Whether the log still holds purged entries, even if `note_purge` has not run yet."""
         snapshots = self._snapshots
         is_due = snapshots is not None and self._log.first_index() < snapshots.first_index
         return is_due or self.is_to_be_cut

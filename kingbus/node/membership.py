@@ -163,7 +163,7 @@ class Membership:
         if not is_added and member_id == driver.member_id:
             await self._hand_over_to_be_changed(replaced, change)
         if urls and self._is_log_long:
-            if not is_added:  # by an attempt that was interrupted
+            if not is_added:  # an interrupted attempt may have added it already
                 await self._retry.until_possible(lambda: self._check(change()))
                 await self.add(name, urls, admin_urls)
             await self.remove(member_id)

@@ -14,7 +14,10 @@ class NodeSettings:
     election_seconds: float = 1.0
     message_bytes_max: int = 1 << 20
     message_entries_max: int = 128
-    """Entries are read on the event loop, and a probe is read again after every heartbeat."""
+    """The most entries in one append message.
+
+    It is small because they are read on the event loop, for a probe after every heartbeat.
+    """
     inflight_messages_max: int = 512
     inflight_bytes_max: int = 16 << 20
     uncommitted_bytes_max: int = 48 << 20

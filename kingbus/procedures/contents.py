@@ -46,7 +46,7 @@ def still_lacking(copy: Server, source: Server, found: Mapping[Table, object]) -
 
 
 def _first_row(server: Server, table: Table) -> object:
-    """A list of at most one row; None if the table cannot be read."""
+    """Read a table's first row, as a list of at most one; None if the table cannot be read."""
     server.ask("SET time_zone = '+00:00'")
     with suppress(ServerRefusedError):
         name = f"{sql_name(table.schema)}.{sql_name(table.name)}"

@@ -10,14 +10,14 @@ from kingbus.procedures.member import Member, outlasts
 
 POLL_SECONDS: Final = 0.02
 POLL_SECONDS_MAX: Final = 0.5
-"""The pause grows with the time that a wait has taken."""
+"""The longest pause between polls. The pause grows as a wait goes on."""
 QUIET_SECONDS: Final = 0.5
-"""A shorter wait is not mentioned."""
+"""A wait is reported to the operator only once it has lasted this long."""
 REPORT_SECONDS: Final = 5.0
 
 
 class TimeIsOverError(KingbusError):
-    """The message is what was last waited for."""
+    """The deadline has passed. The message says what the loop was waiting for."""
 
 
 class NotReadyError(KingbusError):
@@ -48,7 +48,7 @@ class Loop:
         return self._give_up_at - time.monotonic()
 
     def grant(self, seconds: float) -> None:
-        """Leave at least this much time."""
+        """Extend the deadline, if necessary, so that at least `seconds` remain."""
         self._give_up_at = max(self._give_up_at, time.monotonic() + seconds)
 
     def note_step(self) -> None:
@@ -57,8 +57,9 @@ class Loop:
         self._report_at = self._stepped_at + self._quiet
 
     def run(self, turn: Callable[[], str | None]) -> None:
-        """Call `turn` until it returns None. A text is what it waits for; "" goes on at once.
+        """Call `turn` until it returns None.
 
+        It returns "" to be called again at once, or else a text that says what it is waiting for.
         The loss of a member or of the leader is waited out. Raises TimeIsOverError.
         """
         while True:

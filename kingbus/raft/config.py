@@ -69,8 +69,11 @@ class RaftConfig:
     """Limit for the entries of one append message, so that a probe or a slow connection costs
     little."""
     max_entries_per_msg: int = 0
-    """The same limit by number; 0: none. Small entries then also fill the window like large ones,
-    so that feeding one peer never keeps the leader from the others for long."""
+    """Limit for the number of entries in one append message; 0: none.
+
+    A message at this limit counts as full-sized in the in-flight window, so that sending many small
+    entries to one peer never keeps the leader from the others for long.
+    """
     max_committed_size_per_ready: int = 0
     """Limit for the committed entries being applied; 0: max_size_per_msg."""
     max_uncommitted_entries_size: int = 0

@@ -21,7 +21,7 @@ from kingbus.raft.types import (
 
 SEARCHED_BYTES_MAX = 64 << 20
 SEARCHED_ENTRIES_MAX = 1 << 15
-"""How much one search for a configuration change covers: the host waits for it."""
+"""The limits of one search for a configuration change, which blocks the host."""
 
 
 class RaftLog:
@@ -228,7 +228,7 @@ class RaftLog:
         return entries
 
     def accept_applying(self, index: int, size: int, *, allow_unstable: bool) -> None:
-        """Entries up to `index`, of `size` bytes, are handed out to be applied."""
+        """Record that the entries up to `index`, of `size` bytes, were handed out to be applied."""
         assert self.applying <= index <= self.committed, (self.applying, index, self.committed)
         self.applying = index
         self._applying_size += size
@@ -240,7 +240,7 @@ class RaftLog:
         )
 
     def applied_to(self, index: int, size: int) -> None:
-        """Entries up to `index` are applied, of `size` bytes."""
+        """Record that the entries up to `index`, of `size` bytes, have been applied."""
         assert self.applied <= index <= self.committed, (self.applied, index, self.committed)
         self.applied = index
         self.applying = max(self.applying, index)

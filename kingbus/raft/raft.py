@@ -200,7 +200,7 @@ class Raft:
         except (CompactedError, UnavailableError):
             return self._maybe_send_snapshot(to, progress)
         except UnreadableError:
-            return False  # until the answer to the next heartbeat
+            return False  # retried when the peer answers the next heartbeat
         if not entries and not send_if_empty:
             return False
         self._send(
@@ -213,7 +213,7 @@ class Raft:
                 commit=self.log.committed,
             )
         )
-        # A message that is full by number takes as much of the window as one that is full by size.
+        # A message with `max_count` entries counts as `max_size` bytes in the in-flight window.
         size = max_size if len(entries) == max_count else 0
         progress.note_sent_entries(len(entries), max(size, payloads_size(entries)))
         progress.note_sent_commit(self.log.committed)

@@ -23,7 +23,7 @@ from kingbus.raft.ready import Role
 from kingbus.raft.types import APPEND_THREAD, Entry, EntryType, HardState, Message, MessageType
 
 UNAPPLIED_MAX: Final = 8
-"""With more committed entries waiting, a Ready hands them out together."""
+"""If more committed entries than this wait to be applied, a Ready hands them out together."""
 
 _LEADER: Final = Role.LEADER
 _FOLLOWER: Final = Role.FOLLOWER
@@ -45,8 +45,8 @@ class SteadyCore:
         # never replaced, so they hold as long as the term.
         self._newest = self._before = _NO_ENTRY
         self._committed_in = 0  # the last term in which this node, as leader, has committed
-        self._leader_id = 0  # when the newest entry was appended
-        self._acknowledger = 0  # of the last acknowledgement, unless it has committed something
+        self._leader_id = 0  # the leader at the time when the newest entry was appended
+        self._acknowledger = 0  # who sent the last acknowledgement; 0 if it advanced the commit
         self.has_messages = False
         """Whether the last call has left messages for a Ready."""
 
@@ -146,7 +146,7 @@ class SteadyCore:
         return Message(_APP_RESP, raft.leader_id, raft.id, raft.term, 0, unstable.offset - 1)
 
     def hard_state(self) -> HardState:
-        """What to write with the entry."""
+        """The hard state to write together with the newest entry."""
         raft = self._raft
         return HardState(raft.term, raft.vote, self.log.committed)
 
@@ -327,7 +327,7 @@ class SteadyCore:
         return entry if entry.type is _NORMAL and entry.term == term else True
 
     def applied(self, index: int, size: int) -> None:
-        """The entry of `next_to_apply`, with `size` bytes of data, is applied."""
+        """Record that the entry from `next_to_apply`, with `size` bytes of data, was applied."""
         raft, log = self._raft, self.log
         log.applied = log.applying = index
         raft.uncommitted_size = raft.uncommitted_size - size if raft.uncommitted_size > size else 0

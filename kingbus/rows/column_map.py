@@ -22,14 +22,17 @@ class Assumption:
 
 @dataclass(slots=True, kw_only=True)
 class ColumnMap:
-    """`then` and `places` have an entry for each logged column."""
+    """Maps a table's logged columns to today's columns.
+
+    `then` and `places` have an entry for each logged column.
+    """
 
     then: tuple[Definition, ...] = ()
     """The types as they were logged, with today's names. Dropped columns are hidden."""
     places: tuple[int | None, ...] = ()
     """The numbers in today's definition; None for a dropped or hidden column."""
     wideners: dict[int, Callable[[str], str]] = field(default_factory=dict)
-    """For logged columns, what spells a literal as today's type does."""
+    """By logged column, a function that rewrites a literal for the column's present type."""
     added: dict[str, str] = field(default_factory=dict)
     """The constant that existing rows got in each added column that is not generated."""
     unknown: dict[str, str] = field(default_factory=dict)

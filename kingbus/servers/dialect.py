@@ -53,7 +53,7 @@ class Dialect:
 
     @property
     def can_clone(self) -> bool:
-        """Whether it comes with the clone plugin."""
+        """Whether this server version ships the clone plugin."""
         return not self.is_mariadb and self.version >= _CLONES
 
     @property

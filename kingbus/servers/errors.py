@@ -45,7 +45,7 @@ class SourceUnreachableError(ServerLostError):
 
 
 class SourceDownError(SourceUnreachableError):
-    """Its host says that nothing listens there."""
+    """The source's host refused the connection: nothing listens at that address."""
 
 
 class SourceBusyError(SourceUnreachableError):

@@ -15,7 +15,7 @@ _CLOCK_TRIES: Final = 5
 
 
 class Reader(ABC):
-    """All methods raise ServerLostError and ServerRefusedError."""
+    """Common queries to a server. All methods raise ServerLostError and ServerRefusedError."""
 
     @abstractmethod
     def rows(self, query: str) -> list[tuple[Any, ...]]: ...
@@ -53,6 +53,6 @@ class Reader(ABC):
         for _ in range(_CLOCK_TRIES):
             now = self.rows("SELECT UNIX_TIMESTAMP()")
             uptime = self.named("STATUS LIKE 'Uptime'").get("uptime")
-            if self.rows("SELECT UNIX_TIMESTAMP()") == now:  # both are of the same second
+            if self.rows("SELECT UNIX_TIMESTAMP()") == now:  # `uptime` was read in the second `now`
                 break
         return int(now[0][0]) - int(uptime) if uptime else 0

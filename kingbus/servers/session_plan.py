@@ -180,7 +180,7 @@ def reported_address(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionPlan:
-    """Part of a new ReceiverSession."""
+    """The epoch and the start set of a new ReceiverSession."""
 
     epoch: int
     start_set: GtidSet

@@ -47,7 +47,7 @@ class Damages:
             wake()
 
     def forget(self, segment: Segment) -> None:
-        """The segment is sound, or no longer in the log."""
+        """Drop the record of a segment that is sound again, or no longer in the log."""
         self._found.pop(segment, None)
         self.allow_reads()
 
@@ -57,7 +57,7 @@ class Damages:
 
     @contextmanager
     def failing_fast(self, read: int | Segment) -> Iterator[None]:
-        """Repeat the error of a costly read until the next repair, instead of the read.
+        """Remember if a costly read meets damage, and raise that at once until the next repair.
 
         `read` is its first entry, or the segment that it scans.
         """

@@ -18,7 +18,10 @@ USUAL_LEVELS = (0, 1, 3, 9)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RepairSource:
-    """`level` is that of zstd, if it is known. No peer has the entries up to `start`."""
+    """Fetches a peer's entries and encodes them again, to rebuild damaged records.
+
+    `level` is the zstd level, if it is known. No peer has the entries up to `start`.
+    """
 
     fetch: Fetch
     keys: Keyring

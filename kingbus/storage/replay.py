@@ -96,7 +96,7 @@ class Replay:
 
     @property
     def hard_state(self) -> HardState:
-        """The newest one so far."""
+        """The newest hard state that the scan has found so far."""
         return HardState(*self._state)
 
     def run(self) -> "Replay":

@@ -152,7 +152,7 @@ class StoredEntries:
             with self._lock:
                 header, former = segment.header.pack()[0], segment.former
             with suppress(StorageError, CompactedError), self._descriptor(segment, former) as fd:
-                self._files.file_bytes(segment.path)  # an open file may have lost its name
+                self._files.file_bytes(segment.path)  # fails if the open file was deleted
                 has_end = segment is segments[-1] or read_footer(self._files, fd)
                 if not has_end or self._files.pread(fd, len(header), 0) != header:
                     self.damages.note(segment)

@@ -25,14 +25,15 @@ from kingbus.transport.peer import Link, Peer
 
 _SLACK = 1.02  # a connection may be silent a little longer, so that not every message costs a timer
 _FORWARDED = frozenset({MessageType.READ_INDEX, MessageType.TRANSFER_LEADER})
-"""A former leader passes these on under another member's id. They are dropped like lost messages.
+"""The message types that a former leader may forward with another member's id as the sender.
 
-Closing the connection would cut the new leader off from a voter just as it begins.
+Such forwarded messages are dropped as if they were lost. Closing the connection would cut the new
+leader off from a voter just as it begins.
 """
 
 
 class LaneReceiver:
-    """For one connection from `sender` to `receiver`, this member. `run` it once."""
+    """Reads one connection from the peer `sender` to this member, `receiver`. `run` it once."""
 
     def __init__(
         self,
@@ -58,7 +59,10 @@ class LaneReceiver:
         self._scope = trio.CancelScope(deadline=self._deadline)
 
     async def run(self) -> None:
-        """Until the connection ends. Raises FrameError, and TooSlowError if the peer is silent."""
+        """Deliver messages until the connection ends.
+
+        Raises FrameError, and TooSlowError if the peer is silent.
+        """
         tls, buffer = self._connection.tls, self._buffer
         with self._scope:
             while True:
@@ -80,7 +84,10 @@ class LaneReceiver:
         raise trio.TooSlowError
 
     def _read_record(self) -> bool:
-        """Usually one TLS record comes, with one small message; whether that was all."""
+        """Read one TLS record, and deliver it at once if it is a single steady-path message.
+
+        Any other record is left in the buffer. Returns True if nothing remains to be handled.
+        """
         tls = self._connection.tls
         assert tls is not None
         record = tls.receive_record()
@@ -93,7 +100,7 @@ class LaneReceiver:
         return tls.is_empty
 
     async def _take_frames(self, count: int) -> bool:
-        """Handle the frames that so many new bytes complete; whether there was a message."""
+        """Handle the frames that `count` new bytes complete; True if a message was delivered."""
         messages: list[Message] = []
         probes: list[Frame] = []
         for frame in self._buffer.received(count):

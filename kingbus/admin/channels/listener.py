@@ -305,7 +305,7 @@ class ListenerControl:
         self._apply(self.own_users)
 
     def follow_users(self) -> None:
-        """Like `apply_users`, if they have changed: a login must not wait for `reconcile`."""
+        """Apply the users if they have changed, so that a login need not wait for `reconcile`."""
         users, own = self._applied
         # Whoever holds the lock may have set users that are not stored yet.
         present = own if self._lock.locked() else list(self.own_users)

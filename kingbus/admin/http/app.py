@@ -148,7 +148,7 @@ def _map_errors(app: FastAPI) -> None:
         if status == 500:
             _log.error("request failed", error=error.explain())
         body = body_of(error)
-        # For balancers, which may not read a body.
+        # Repeat the code in a header for load balancers, which may not read the body.
         headers = {"kingbus-code": body["code"]} if "code" in body else None
         return JSONResponse(portable(body), status_code=status, headers=headers)
 

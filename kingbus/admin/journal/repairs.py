@@ -1,4 +1,7 @@
-"""Brings a member's repairs into the journal. They are over before the leader would see them."""
+"""Reports a member's repairs to the leader, for the journal.
+
+A repair is over before the leader would notice it by itself.
+"""
 
 from collections import deque
 from contextlib import suppress
@@ -18,7 +21,10 @@ RETRY_SECONDS: Final = 2.0
 
 
 class Repairs:
-    """Run `run` in the member's nursery. The leader's journal calls `take`."""
+    """Sends this member's reports of repairs, and collects all of them on the leader.
+
+    Run `run` in the member's nursery. The leader's journal calls `take`.
+    """
 
     def __init__(self, node: RaftDriver, transport: Transport) -> None:
         self._node = node
@@ -28,7 +34,7 @@ class Repairs:
         transport.register(CALL_METHOD, self._handle_call)
 
     def record(self, text: str) -> None:
-        """Report what this member has done; the text follows its name."""
+        """Queue a report, unless the queue is full. `text` is shown after the member's name."""
         with suppress(trio.WouldBlock):
             self._sender.send_nowait(text)
 

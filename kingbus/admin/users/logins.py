@@ -45,7 +45,7 @@ class Logins:
         self._hashing = trio.Lock()  # strangers must not keep more than one core busy
 
     async def require_recent(self) -> None:
-        """Raise LaggingError while this node has the accounts of the past."""
+        """Raise LaggingError while this node is too far behind to know the current accounts."""
         if self._knows_accounts is not None and not await self._knows_accounts():
             raise LaggingError(
                 "this node is catching up, and does not know the present accounts yet",

@@ -58,7 +58,7 @@ class Head:
     listed: GtidSet
     """What the server had logged before the file."""
     position: Position | None
-    """The same for MariaDB, whose sets do not show which transaction came last."""
+    """`listed` as a MariaDB position, since a set does not show which transaction came last."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -110,7 +110,10 @@ class Found:
 
 
 def _unlike_a_servers(number: re.Match[str]) -> tuple[bool, bool, bool]:
-    """Scripts put dates and times before and after the server's name for a file."""
+    """A sort key that is lowest for the number most likely to be the server's file number.
+
+    Scripts put dates and times before and after the server's name for a file.
+    """
     before, digits = number.groups()
     return len(digits) >= len("YYYYMMDD"), not before.isalpha(), not digits.startswith("0")
 
@@ -166,7 +169,10 @@ def _paths(directory: Path, without: Path | None, notes: list[str]) -> Iterator[
 
 
 def _sort_out(others: Iterable[FoundFile], found: Found) -> None:
-    """A file that is named like one of the sequence counts as one, whatever it contains."""
+    """Classify the files that were not recognized as binlog files.
+
+    One that has the name of a missing binlog file counts as that file, with a fault.
+    """
     names = {file.name for file in found.files}
     bases = set(map(base_of, names))
     unread, packed = [], []
@@ -204,7 +210,10 @@ def _text(file: FoundFile) -> str:
 
 
 def _decompressed(file: FoundFile, size: int) -> Iterator[bytes]:
-    """A truncated stream yields what it has, as a plain file does."""
+    """Yield the content of a plain, gzip or zstd file, in chunks of up to `size` bytes.
+
+    A truncated stream yields what it has, as a plain file does.
+    """
     with file.path.open("rb") as opened:
         magic = opened.read(4)
         opened.seek(0)
@@ -234,7 +243,10 @@ def _evenly(parts: Iterable[bytes], size: int) -> Iterator[bytearray]:
 
 
 def longer_by(one: Iterable[bytes], other: Iterable[bytes]) -> int | None:
-    """Above 0 if the first goes on after the other, below 0 if the reverse; None if they differ."""
+    """Compare the lengths of two byte streams; None unless one is a prefix of the other.
+
+    The result is positive if `one` is longer, negative if `other` is, and 0 if they are equal.
+    """
     ones, others = _evenly(one, CHUNK_BYTES), _evenly(other, CHUNK_BYTES)
     while True:
         left, right = next(ones, bytearray()), next(others, bytearray())
@@ -260,7 +272,7 @@ def _head(file: FoundFile) -> Head:
         raise ImportRefusedError(f"{file.shown} is cut off in its first events", hint=ANOTHER_COPY)
 
     def type_at(at: int) -> int | None:
-        """None unless a header is there, in clear text."""
+        """The type of the event at this offset; None if no unencrypted header is there."""
         if len(begin := part(at, HEADER_BYTES)) < HEADER_BYTES:
             return None
         header = EventHeader.decode(begin)

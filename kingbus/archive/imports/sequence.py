@@ -32,9 +32,12 @@ from kingbus.mysql.versions import flavor_of
 from kingbus.texts import and_more, shell_word
 
 ROTATION_SECONDS_MAX: Final = 3600
-"""A ROTATE may have the time at which the statement before it began."""
+"""The longest accepted time between the end of a file and the start of the next.
+
+It is generous because a ROTATE may carry the start time of the statement before it.
+"""
 _NAME: Final = re.compile(r"[^/\\]{1,180}\.\d{1,18}")
-"""A name becomes part of an object's key."""
+"""The accepted file names. They are restricted because they become part of object keys."""
 _APART: Final = "put each server's files into a directory of their own"
 
 
@@ -80,7 +83,10 @@ def chosen_files(found: Found, selection: Selection) -> list[FoundFile]:
 
 
 def _has_just_begun(file: FoundFile, before: FoundFile) -> bool:
-    """Without GTIDs, a new file of MySQL 5.6 has one event, and a relay waits for the second."""
+    """Whether `file` follows `before` and contains only its first event.
+
+    Without GTIDs, a new file of MySQL 5.6 has one event, and a relay waits for the second.
+    """
     if file.head is None or file.name != numbered(before.name, 1):
         return False
     size = FIRST_POSITION + file.head.header.size
@@ -99,7 +105,7 @@ def _places(files: Sequence[FoundFile], name: str) -> list[int]:
 
 
 def _without_copies(files: Sequence[FoundFile], notes: list[str]) -> list[FoundFile]:
-    """Of several copies of a file, the longest."""
+    """Drop duplicate files, keeping the longest copy of each, and say so in `notes`."""
     alike: dict[object, list[FoundFile]] = defaultdict(list)
     copies = set()
     for file in (each for each in files if each.head):
@@ -168,7 +174,10 @@ def _ways(mend: str, before: Sequence[FoundFile], after: Sequence[FoundFile]) ->
 
 
 def _name(scans: Sequence[Scan]) -> None:
-    """Tools rename files, so the ROTATE events count for more than the stored names."""
+    """Work out the name that each file had on the server.
+
+    Tools rename files, so the ROTATE events count for more than the stored names.
+    """
     names = [numbered(scan.following, -1) for scan in scans]
     bases = sorted({base_of(name) for name in names if name}, key=len, reverse=True)
     for at, scan in enumerate(scans):
@@ -194,7 +203,7 @@ def _name(scans: Sequence[Scan]) -> None:
 
 
 def differences(executed: GtidSet, head: Head) -> tuple[GtidSet, GtidSet]:
-    """What a file's head lists beyond these transactions, and which of them it does not know."""
+    """Return the GTIDs that only the file's head lists, and those that only `executed` has."""
     if head.position is not None:
         # MariaDB lists only the last number of each server, and forgets deleted domains.
         ends, executed = server_ends(executed), GtidSet()
@@ -242,7 +251,10 @@ def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRef
 
 
 def _time_jump(before: Scan, after: Scan) -> ImportRefusedError | None:
-    """Without GTIDs, only the clock tells two histories with the same names apart."""
+    """An error if the timestamps of two consecutive files do not fit together; else None.
+
+    Without GTIDs, only the clock tells two histories with the same names apart.
+    """
     began = after.head.header.timestamp
     if (early := before.head.header.timestamp - began) > 0:
         when = f"{early} s before {before.file.shown}"

@@ -92,7 +92,10 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
 
 
 def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
-    """Write these files, or all. Damage or a lost key spares the others, and is then raised."""
+    """Decrypt the named files, or all of them, into `directory`.
+
+    If a file is damaged or its key is lost, the others are written before the error is raised.
+    """
     catalogue = Catalogue(store)
     catalogue.take(catalogue.load())
     files, objects = by_name(catalogue.files()), store.names(FILES)
@@ -151,7 +154,7 @@ def _object(store: Store, key: str) -> Iterator[bytes]:
 
 
 def _write(directory: Path, name: str, content: Iterator[bytes]) -> Path:
-    """A file gets its name only when all of it has passed the checks."""
+    """Write a temporary file, and rename it to `name` once all content has passed the checks."""
     path = directory / name
     if path.name != name:
         raise DamagedError(f"{name!r} is not the name of a file")

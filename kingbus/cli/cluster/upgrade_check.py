@@ -62,7 +62,7 @@ def upgrade_check(
 
     members, warnings = _members(admin, token_file)
     if len({each.applied for each in members} - {None}) > 1:
-        # Entries say nothing about time, and members of earlier versions report nothing else.
+        # Sample twice to see who lags in time: older members report only their applied index.
         time.sleep(CAUGHT_UP_SECONDS)
         members = compared(members, _members(admin, token_file)[0])
     has_leader = any(each.role == "leader" for each in members)
@@ -165,7 +165,7 @@ def _applied_of(member: ClusterMemberData, token_file: "Path | None", *, via: st
 
 
 def compared(before: Sequence[Member], now: Sequence[Member]) -> list[Member]:
-    """The members as they are now. Those are late that still lack what another had before."""
+    """Return `now`, marking as late the members still below the highest index in `before`."""
     newest = max((each.applied or 0 for each in before), default=0)
     return [
         replace(each, is_late=each.applied is not None and each.applied < newest) for each in now

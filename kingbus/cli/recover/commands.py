@@ -126,7 +126,7 @@ def plan(
 
     Changes nothing, and takes the options of `run`. Exit code 1 if transactions are missing.
     """
-    del accept_dependent, discard_gtids, last_received  # they only let `run` go on
+    del accept_dependent, discard_gtids, last_received  # these only affect `run`
     omitted = Omitted(without, without_from, without_to, without_table, without_connection)
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
@@ -356,7 +356,7 @@ def _show_result(
     *,
     copying: Sequence[str] = (),
 ) -> None:
-    """The result. Somebody may read only its last lines, so the warnings are there."""
+    """Print the result, with the warnings at the end, where they are most likely to be read."""
     from kingbus.binlog.gtid import each_gtid
     from kingbus.recovery.left_out import is_many, named
     from kingbus.texts import plain

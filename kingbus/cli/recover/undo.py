@@ -158,7 +158,7 @@ def undo(
             )
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
-        if session.is_mariadb:  # its dumps set no position
+        if session.is_mariadb:  # loading a MariaDB dump sets no GTID position
             words += ["--backup", "BACKUP"]
         if channel:
             words += ["--channel", channel]

@@ -107,7 +107,10 @@ def interruptible() -> Iterator[None]:
 
 
 def run_hook(command: str, address: str) -> int:
-    """Its exit code. Its output goes to standard error, so that `--json` stays readable."""
+    """Run the hook in a shell, with the new source in its environment; returns its exit code.
+
+    Its output goes to standard error, so that `--json` stays readable.
+    """
     import subprocess
 
     from kingbus.inputs.addresses import Address

@@ -19,7 +19,7 @@ from kingbus.errors import ConfigError
 from kingbus.texts import shell_word
 
 REPORT_SECONDS: Final = 10.0
-"""Between lines of progress if there is no terminal."""
+"""The time between progress lines if there is no terminal."""
 
 
 def restored(
@@ -124,7 +124,10 @@ def _check_source(config: Config, last_source: str) -> Iterator[str]:
 
 
 def _from_start(config: Config, file: Path, last_source: str) -> Iterator[str]:
-    """The start, and how to set again what was only in the lost log. Waiting commits come first."""
+    """Yield the operator's steps: start the node, then redo the settings lost with the log.
+
+    The steps that release waiting commits come first.
+    """
     own = f"--config {shell_word(file)}"
     yield f"start {config.name}: `kingbus run {own}`, or its service"
     yield f"log in again, also on other machines: `kingbus login {own}`"
@@ -165,7 +168,7 @@ def _from_start(config: Config, file: Path, last_source: str) -> Iterator[str]:
 
 @contextmanager
 def _progress(total: int) -> Iterator[Callable[[int], None]]:
-    """A bar on a terminal, otherwise regular lines."""
+    """Yield a function that reports progress: as a bar on a terminal, else as periodic lines."""
     if sys.stderr.isatty():
         with progress_bar(total=total) as update:
             yield lambda count: update(advance=count)

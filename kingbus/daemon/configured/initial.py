@@ -51,7 +51,7 @@ class ChannelSettings:
     server_password: Secret | None = None
     server_password_in: str = ""
     arguments_win: bool = False
-    """Whether they override the log, because they are arguments of this start."""
+    """Whether these settings override the log, because they are command-line arguments."""
 
 
 def settings_of(options: Options, name: str) -> ChannelSettings:
@@ -119,7 +119,7 @@ class SourcePassword:
         return self._source.stored.password_of(self._user)
 
     async def matches(self, password: Secret) -> bool:
-        """Whether it is this password."""
+        """Whether `password` is the stored password."""
         return self.password() == password
 
     async def replace(self, password: Secret) -> None:
@@ -128,7 +128,10 @@ class SourcePassword:
         await self._operations().forward("PUT", CHANGE_PASSWORD, body)
 
     async def may_retry(self) -> bool:
-        """False while the receiver runs, because failed logins could lock the user."""
+        """Whether a refused password may be tried again.
+
+        Not while the receiver runs, because failed logins could lock the user.
+        """
         try:
             reply = await self._operations().sources.receiver(self._channel)
         except KingbusError:
@@ -150,7 +153,7 @@ class ListenerPassword:
         return user.sha2_verifier if user is not None else None
 
     async def matches(self, password: Secret) -> bool:
-        """Whether it is this password. Takes 50 ms."""
+        """Whether `password` matches the stored verifier. Takes 50 ms."""
         user = self._listener.own_user(self._user)
         if user is None or not await self._runner(has_password, user, password.reveal()):
             return False
@@ -190,7 +193,7 @@ class ConfiguredSource:
         self._difference_logged = ""
 
     async def store(self) -> None:
-        """Store it once, on the leader of a log without a source.
+        """Store the configured source once, if this node leads and the log has no source.
 
         A standalone node's arguments override the log.
         """
@@ -322,7 +325,7 @@ class ConfiguredListener:
         self._is_done = False
 
     async def open(self) -> None:
-        """Listen there once, if the log has no listener yet; `listener.settle` stores it.
+        """Open the configured listener once, if the log has none; `listener.settle` stores it.
 
         Raises KingbusErrors if binding fails, which may be retried.
         """

@@ -35,7 +35,7 @@ class Reloading:
         self._take = take
         self._runner = runner
         self.latest: Credentials | None = None
-        """What was last read again, if anything."""
+        """The credentials from the last reload; None before the first."""
 
     async def reload(self) -> Sequence[str]:
         """Read everything again; returns what is not used. ConfigError has every problem."""

@@ -19,10 +19,10 @@ QUIET, BUSY = b"\0", b"\1"
 """Whether semi-sync commits are arriving, so that the recipient has to rest between reads."""
 
 UNKNOWN_STATUS: Final = 404
-"""The answer of an older version."""
+"""The status from a member that is too old to know these methods."""
 UNFIT_STATUS: Final = 409
 STALE_STATUS: Final = 410
 """The offer has ended, but the donor may make another."""
 
 CHUNK_BYTES: Final = (1 << 20) - 4096
-"""The whole pages that fit a reply."""
+"""The size of one read: as many whole pages as fit into a reply."""

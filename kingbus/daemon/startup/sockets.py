@@ -25,7 +25,7 @@ class Sockets:
 
     @contextmanager
     def lent(self) -> Iterator["Sockets"]:
-        """Duplicates for one run of the node, which may close them; the addresses stay bound.
+        """Yield duplicate sockets for one run of the node. Closing them frees no address.
 
         Afterwards HTTP clients wait for the next run. Peers are refused, so that they need no
         timeout to replace a leader.

@@ -113,9 +113,10 @@ def check_discarded(status: TargetStatus, discarded: GtidSet | None) -> str:
 def cascading(
     changes: Mapping[str, Sequence[str]], keys: Collection[tuple[str, Table, Table]]
 ) -> list[str]:
-    """The tables whose rows what is left out may have changed without a row event.
+    """List the tables that the left-out transactions may have changed through foreign keys.
 
-    `keys` has the kind of change, the parent and the child of each foreign key that sets values.
+    Such changes have no row events. `keys` has the kind of change, the parent and the child of each
+    foreign key that sets values.
     """
     return sorted(
         {str(child) for kind, parent, child in keys if str(parent) in changes.get(kind, ())}

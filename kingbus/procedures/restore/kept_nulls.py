@@ -21,7 +21,7 @@ _BLANK: Final = Definition(name="", type="", charset="binary")
 
 
 class KeptNulls:
-    """Takes the mistake's transactions. Raises MalformedEventError."""
+    """Scans the mistake's transactions for removed NULLs. Raises MalformedEventError."""
 
     def __init__(self, course_of: Callable[[str, Table], Course], *, is_mariadb: bool) -> None:
         """`course_of` follows a table from the transaction with this GTID."""
@@ -65,7 +65,7 @@ class KeptNulls:
 
 
 def _decoded(mapped: MappedTable, event: bytes, only: int | None) -> Rows:
-    """Images of one column, which need no definition of the table."""
+    """Decode only the column `only` of a row event, without the table's definition."""
     then = tuple(replace(as_logged(each, _BLANK), charset="binary") for each in mapped.columns)
     mapping = ColumnMap(
         places=tuple(0 if at == only else None for at in range(len(then))), then=then

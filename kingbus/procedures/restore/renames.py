@@ -20,7 +20,10 @@ from kingbus.texts import sql_name
 def needed(
     patterns: TablePatterns, survey: OnlyData, tables: Collection[Table] | None
 ) -> list[str]:
-    """The names to add, as far as the server's `tables` allow it; these are None if unknown."""
+    """List the table names to add to the filter so that it follows the renames.
+
+    `tables` are those that the server has, or None if they are unknown.
+    """
     found = [
         other["table"]
         for other in survey.get("other_names", ())
@@ -76,7 +79,7 @@ def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again
 
 
 def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> list[Table]:
-    """Those of the `tables` at the end that were asked for, by this name or by another.
+    """Select the `tables` that the operator asked for, under any name that they have had.
 
     A name means its table at the end, or else that of today, or else the last one that had it.
     """

@@ -291,7 +291,7 @@ class _Dump:
                     break
                 moved |= await self._pass(row)
             await self._out.flush()
-            # Under load the log grows during every pass, so there is none that finds nothing.
+            # Do not wait for a pass that finds nothing: under load the log grows during each.
             if moved and not self._is_like_others(visible):
                 await self._keep_alive()
                 continue

@@ -435,7 +435,7 @@ class DumpSession:
         return is_there and not self._owes_heartbeat and not inspects
 
     def take(self, packets: NextPackets) -> SharedPackets | None:
-        """Go on behind these packets, and return them in this client's form.
+        """Advance the position past these packets, and return them in this client's form.
 
         None if they have to be passed row by row. Call it only after `takes_all_after`.
         """

@@ -44,11 +44,14 @@ class CompressedStream:
 
     @property
     def sends_at_once(self) -> bool:
-        """Whether there is a socket below."""
+        """Whether the underlying stream can send without waiting."""
         return self._direct.sends_at_once
 
     def send_at_once(self, data: BytesLike) -> bool:
-        """See `streams.SendsAtOnce`. What needs a thread is left to `send_rest`."""
+        """Compress and send without waiting; False if `send_rest` has to finish.
+
+        Large data is left to `send_rest` entirely, which compresses it in a thread.
+        """
         if len(data) > AT_ONCE_BYTES:
             self._for_thread = data
             return False

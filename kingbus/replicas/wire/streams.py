@@ -30,7 +30,7 @@ TURN_BYTES = 1 << 20
 """Sent before other tasks run. Takes about 0.3 ms, from a file or from memory."""
 
 AT_ONCE_BYTES_MAX = 64 << 10
-"""`SendingSink.send` lets other tasks run with each larger buffer."""
+"""The largest buffer that `SendingSink.send` sends without letting other tasks run."""
 
 PIECE_BYTES = 384 << 10
 """Read from a file and encrypted at once: a third of a batch, which stays in the processor's cache.
@@ -110,7 +110,7 @@ class _PlainStream:
 
 
 def direct(stream: Stream) -> SendsAtOnce:
-    """What sends to this stream without waiting."""
+    """Return the stream as a `SendsAtOnce`, wrapping it if it is not one."""
     return stream if isinstance(stream, SendsAtOnce) else _PlainStream(stream)
 
 

@@ -24,7 +24,10 @@ from kingbus.storage.snapshot_files import read_start_file
 from kingbus.storage.state_store import StateStore
 
 TABLE_END_BYTES: Final = 4096
-"""The end of a table has its properties, with the ids of the database and session that wrote it."""
+"""How many bytes at the end of a RocksDB table file are read to identify it.
+
+They hold its properties, with the ids of the database and session that wrote it.
+"""
 
 _checkpointing = Lock()
 
@@ -93,7 +96,7 @@ class Donor:
 
     @contextmanager
     def _checkpoint(self) -> Iterator[StateStore]:
-        """A new checkpoint, whose files lose their names after the block."""
+        """Yield a new checkpoint of the database, and unlink its files after the block."""
         path = self._data_dir / CHECKPOINT_DIRECTORY / self._files.random_bytes(8).hex()
         with _checkpointing:
             try:
@@ -133,7 +136,7 @@ class Donor:
         return data.ljust(length, b"\0")
 
     def check(self, index: int) -> None:
-        """Look at what a recipient found damaged: the segment with an entry, or for 0 the database.
+        """Check for damage that a recipient has reported at the entry `index`; 0: the database.
 
         Raises what any reader of that place would.
         """

@@ -1,4 +1,4 @@
-"""The undo of an UPDATE needs only the keys and the columns that the mistake changed."""
+"""Limits decoding to what the undo of an UPDATE needs: the keys and the changed columns."""
 
 from kingbus.procedures.undo.log.decoders import Decoders
 from kingbus.procedures.undo.log.mistakes import Mistake
