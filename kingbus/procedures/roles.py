@@ -4,6 +4,7 @@ from contextlib import closing, suppress
 from http import HTTPStatus
 
 from kingbus.admin.api.client import AdminApiError
+from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import SyncerStatusData
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import Member
@@ -19,11 +20,11 @@ from kingbus.texts import shell_word
 
 
 def entries(member: Member, channel: str) -> list[Instance]:
-    """List the recorded instances; none if the member is too old to have a record."""
+    """List the recorded instances; none if the member or its leader is too old to have a record."""
     try:
         return [Instance.of(e) for e in member.api.get_instances(channel=channel, compare=False)]
     except AdminApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
+        if error.status != HTTPStatus.NOT_FOUND and error.code != NO_SUCH_OPERATION:
             raise
         return []
 
@@ -85,6 +86,12 @@ def check_newcomer(
             hint="restart it with one of its own",
         )
     _check_not_awaited(status, server, account)
+    if not status.get("keeps_instances"):  # the leader would refuse only after the work is done
+        raise KingbusError(
+            f"{address} cannot be recorded: the relay has not pulled from a source yet, "
+            "or a member is too old for this",
+            hint="kingbus cluster upgrade-check",
+        )
 
 
 def _check_not_awaited(status: SyncerStatusData, server: Server, account: Account) -> None:

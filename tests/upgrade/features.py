@@ -213,16 +213,23 @@ def _quiet_end(site: Site) -> str:
 
 
 def _rejoin(site: Site) -> str:
-    before = site.settings()
-    try:
-        _do(site, "source", "rejoin", address(site.standby), f"--as={ADMIN_USER}")
-    except RefusedError as error:
-        assert site.settings() == before, "a refused rejoin has changed something"
-        assert _is_mixed(site), "it is refused after the upgrade"
-        site.standby.execute("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
-        site.attach(site.standby, site.asked)
-        return f"rejoin refused: {error}"
+    """It must work under any leader, since guards depend on it."""
+    done = site.run("source", "rejoin", address(site.standby), f"--as={ADMIN_USER}")
+    assert done.returncode == 0, done
     return "rejoined"
+
+
+def instance_add(site: Site) -> str:
+    server = site.replica
+    server.stop_replica()
+    try:
+        _do(site, "instance", "add", address(server), f"--as={ADMIN_USER}", "--no-promote")
+    except RefusedError:
+        assert server.replica_status()["Replica_IO_Running"] == "No", "refused, but attached"
+        server.start_replica()
+        raise
+    _do(site, "instance", "remove", address(server))
+    return "attached and recorded"
 
 
 FEATURES: dict[str, Callable[[Site], str]] = {
@@ -237,5 +244,6 @@ FEATURES: dict[str, Callable[[Site], str]] = {
     "source semi-sync": semi_sync,
     "source guard": guard,
     "source maintenance": maintenance,
+    "instance add": instance_add,
     "source failover --promote": switchover,
 }

@@ -200,6 +200,7 @@ class Forwarding:
                 raise UnavailableError(
                     "this needs a later version of kingbus than the leader runs",
                     hint="upgrade every member first",
+                    code=code,
                 )
             raise ForwardedError(
                 answer["status"],
