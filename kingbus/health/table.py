@@ -69,6 +69,7 @@ WAY_OUT: Final = (
     "If commits wait for the relay, and must go on without it: "
     "`kingbus source semi-sync off HOST:PORT --as USER`"
 )
+END_MAINTENANCE: Final = "kingbus source maintenance off"
 AWAIT_COOL_DOWN: Final = "wait for the cool-down; if the source dies meanwhile, promote by hand"
 ADD_VOTERS: Final = (
     "add members until three vote. For each: `kingbus token create`, then on its machine, with an "

@@ -17,7 +17,7 @@ from kingbus.admin.channels.promotions import MAINTENANCE, check_kept, schedule_
 from kingbus.admin.channels.reach import LOST_COMMITS, SourceReach
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
-from kingbus.health.table import AWAIT_COOL_DOWN
+from kingbus.health.table import AWAIT_COOL_DOWN, END_MAINTENANCE
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
@@ -152,7 +152,7 @@ class Guards:
         if not found.guards:
             action = "start kingbus source guard; to do without one, then stop it with Ctrl-C"
         elif found.obstacle == MAINTENANCE:
-            action = "kingbus source maintenance off"
+            action = END_MAINTENANCE
         elif SWITCH_ON in found.obstacle:
             action = SWITCH_ON
         elif self._obstacle():

@@ -13,6 +13,7 @@ from kingbus.health.report import Report
 from kingbus.health.source_effects import COMMITS_WAIT, holds_commits, release, waiting_commits
 from kingbus.health.status_rows import sources_of
 from kingbus.health.summary import LAG_SECONDS, duration
+from kingbus.health.table import END_MAINTENANCE
 from kingbus.inputs.units import parse_time
 from kingbus.mysql.versions import version_of
 from kingbus.problems import CLOCK_SECONDS_MAX
@@ -145,9 +146,13 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
     code = code if code in _FAILURES else "source-error"
     problem, cause = _FAILURES.get(code, "it delivers nothing"), error.removesuffix(f" ({hint})")
     what = f"source {status}"
+    # Trying again does not help where an operator has to decide.
+    action = "kingbus source status" if hint and code == "source-error" else ""
     if code == "source-unreachable":
         is_waiting = source.get("code") not in {None, "unreachable", "source"}
         what = "nothing comes from the source" if is_waiting else "the source cannot be reached"
+        if any(each.get("step") == END_MAINTENANCE for each in source.get("problems") or ()):
+            action = f"start the source again, and only then run {END_MAINTENANCE}"
     found = finding(
         code,
         name,
@@ -155,8 +160,7 @@ def _not_pulled(source: SyncerStatusData, name: str) -> Finding:
         text=f"{name}: {problem}: {cause}",
         headline=f"{what}: {error}" if error else what,
         cause=cause,
-        # Trying again does not help where an operator has to decide.
-        action="kingbus source status" if hint and code == "source-error" else "",
+        action=action,
         advice=hint,
     )
     return _with_outage(found, source)

@@ -2,7 +2,9 @@
 
 import pytest
 
+from kingbus.health.checks.sources import _not_pulled
 from kingbus.health.source_effects import waiting_commits
+from kingbus.health.table import END_MAINTENANCE
 
 ON = {"enabled": "ON", "timeout": "10000", "wait_no_replica": "ON"}
 
@@ -23,3 +25,11 @@ def test_the_last_known_settings_decide(
     told = waiting_commits({"semi_sync": is_configured, "source_semi_sync": settings})
     assert told.endswith(end)
     assert bool(told) == bool(end)
+
+
+def test_no_promotion_is_advised_during_maintenance() -> None:
+    down = {"status": "connecting", "error": "refused"}
+    assert "promote" in _not_pulled(down, "source").action
+    paused = _not_pulled(down | {"problems": [{"step": END_MAINTENANCE}]}, "source")
+    assert paused.action.startswith("start the source again")
+    assert "promote" not in paused.advice
