@@ -5,6 +5,8 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+SOURCE_LISTS: Final = (8, 0, 23)
+"""The first MySQL whose replicas move between sources by a managed list."""
 GREETING_PREFIX: Final = "5.5.5-"
 """MariaDB 10 greets with this before its version, because old replicas read only one digit."""
 _NUMBERS: Final = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9}))?")

@@ -22,6 +22,29 @@ def best_first(sources: ReplicaSourcesData) -> list[SourceNodeData]:
     )
 
 
+def next_node(sources: ReplicaSourcesData, address: str) -> Address | None:
+    """The live node for a replica that cannot reach the node at `address`.
+
+    Repeated moves try each node in turn. None if there is no other, or `address` is not a node's.
+    """
+    nodes = {str(Address(host=node["host"], port=node["port"])): node for node in sources["nodes"]}
+    if nodes.pop(address, None) is None:
+        return None
+    live = [each for each, node in nodes.items() if node["up"] and not node.get("leaving")]
+    return Address.parse(min(live, key=lambda each: (each < address, each))) if live else None
+
+
+def moving(dialect: Dialect, channel: str, node: Address) -> tuple[str, str, str]:
+    """Stop a channel without a source list, change only its node, and start it. It needs GTIDs."""
+    thread = "" if dialect.is_mariadb else "IO_THREAD"  # so that MySQL keeps its relay log
+    place = f"TO MASTER_HOST={quoted(node.host)}, MASTER_PORT={node.port}"
+    return (
+        dialect.on_channel(dialect.stop, channel, thread),
+        dialect.on_channel("CHANGE MASTER", channel, place),
+        dialect.on_channel(dialect.start, channel, thread),
+    )
+
+
 def attaching(
     sources: ReplicaSourcesData,
     node: Address,

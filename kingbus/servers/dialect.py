@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
-from kingbus.mysql.versions import version_of
+from kingbus.mysql.versions import SOURCE_LISTS, version_of
 from kingbus.texts import sql_string
 
 HOST: Final = "<host>"
@@ -18,7 +18,6 @@ _START_REPLICA: Final = (8, 0, 22)
 _REPLICA_VARIABLES: Final = (8, 0, 26)
 _RESET_BINARY_LOGS: Final = (8, 2)
 _CACHING_PASSWORDS: Final = (8, 0, 4)
-_SOURCE_LISTS: Final = (8, 0, 23)
 _CLONES: Final = (8, 0, 17)
 _PERSISTS: Final = (8,)
 _ASSUMED: Final = (8, 4, 0)
@@ -69,7 +68,7 @@ class Dialect:
     @property
     def has_source_lists(self) -> bool:
         """Whether it supports a source list that the sources manage."""
-        return not self.is_mariadb and self.version >= _SOURCE_LISTS
+        return not self.is_mariadb and self.version >= SOURCE_LISTS
 
     def attach(
         self,

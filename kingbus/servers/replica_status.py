@@ -61,6 +61,7 @@ class ReplicaStatus:
     source_id: int = 0
     receives: str = "No"
     applies: bool = False
+    is_by_gtid: bool = False
     received: GtidSet | None = None
     has_backlog: bool = False
     read_until: tuple[str, int] = ("", 0)
@@ -105,6 +106,7 @@ class ReplicaStatus:
             source_id=number("Source_Server_Id"),
             receives=text("Replica_IO_Running"),
             applies=text("Replica_SQL_Running") == "Yes",
+            is_by_gtid=text("Auto_Position") == "1" or text("Using_Gtid") not in {"", "No"},
             received=None if text("Using_Gtid") == "No" else _gtids(received),
             has_backlog=read_until != executed_until and _IDLE not in state,
             read_until=read_until,
@@ -126,6 +128,12 @@ class ReplicaStatus:
     @property
     def is_stopped(self) -> bool:
         return self.receives == "No" and not self.applies
+
+    @property
+    def cannot_connect(self) -> bool:
+        """Whether it keeps trying to connect, and fails for another reason than its login."""
+        is_refused = self.is_login_refused or self.lacks_tls
+        return self.receives == "Connecting" and bool(self.receive_error) and not is_refused
 
     @property
     def is_login_refused(self) -> bool:

@@ -1,4 +1,4 @@
-"""Two guards put restarted servers back into their roles, and leave what an operator has set."""
+"""Guards put servers back into their roles after a fault, and leave what an operator has set."""
 
 from contextlib import ExitStack
 from functools import partial
@@ -6,8 +6,9 @@ from functools import partial
 import pymysql
 import pytest
 
+from kingbus.servers.replica_status import ReplicaStatus
 from tests.support import installations, processes, servers
-from tests.support.cluster import run_kingbus
+from tests.support.cluster import LISTENER_USER, KingbusNode, run_kingbus
 from tests.support.promotions import Estate, reconnect
 from tests.support.scenes.failover import address
 from tests.support.servers import ADMIN_USER, MySQLServer
@@ -84,3 +85,50 @@ def test_servers_restart_with_the_file_of_another_role(world: World, flavor: str
         estate.cluster.leader()
         wait(lambda: started(source) != before, what="the guards to have seen the restart")
         assert not source.value(f"SELECT @@{prefix}_enabled")
+
+
+def test_replicas_lose_their_only_node_and_then_the_source(world: World) -> None:
+    estate = Estate(world, servers.mariadb())
+    old, (new, other), log = estate.source, estate.replicas, world.directory / "guard.log"
+
+    def kingbus(*words: str) -> str:
+        done = run_kingbus(*words, environment=estate.environment())
+        return done.stdout + done.stderr
+
+    def link(server: MySQLServer) -> ReplicaStatus:
+        return ReplicaStatus.of(server.replica_status())
+
+    def node_of(server: MySQLServer) -> KingbusNode:
+        return next(n for n in estate.cluster if link(server).address.endswith(f":{n.listen_port}"))
+
+    estate.check()
+    for replica in estate.replicas:
+        kingbus("instance", "add", address(replica), "--as", ADMIN_USER)
+        reconnect(replica)
+    with estate.writing():
+        node_of(new).kill9()
+    advice = "instance", "add", address(other), "--as"
+    wait_for(lambda: " ".join(advice) in kingbus("doctor"), what="the advice without a guard")
+
+    kingbus("source", "maintenance", "on")
+    words = ["source", "guard", "--as", ADMIN_USER, "--candidate", address(new)]
+    with ExitStack() as stack:
+        guard = processes.start_kingbus(words, log=log, environment=estate.environment())
+        stack.callback(processes.kill, guard)
+        wait_for(lambda: "cannot connect" in kingbus("instance", "list"), what="the guard's facts")
+        with estate.writing():
+            old.kill9()
+        assert link(new).cannot_connect
+        kingbus("source", "maintenance", "off")
+        wait_for(lambda: estate.write(new), what="the failover", explain=log.read_text)
+        wait_for(lambda: "moved it" in log.read_text(), what="the move", explain=log.read_text)
+        estate.took_over(new)
+        assert link(other).user == LISTENER_USER
+
+    next(node for node in estate.cluster if node not in estate.cluster.running).start()
+    with estate.writing():
+        node_of(other).kill9()
+    wait_for(lambda: " ".join(advice) in kingbus("status"), what="the advice without a guard")
+    assert "is a read-only replica" in kingbus(*advice, ADMIN_USER)
+    reconnect(other)
+    estate.check()

@@ -46,7 +46,7 @@ Listeners = Annotated[
         "--listener",
         metavar="HOST:PORT",
         help="Where the servers reach the relay, such as a load balancer. By default at any "
-        "member; MariaDB and MySQL 5.7 stay with one.",
+        "member; MariaDB and MySQL before 8.0.23 need a guard to change members.",
     ),
 ]
 SaveTo = Annotated[

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import SeenReplicaData
@@ -9,10 +10,11 @@ from kingbus.health import replica_states
 from kingbus.health.checks.finding import Finding, finding
 from kingbus.health.checks.warnings import of_members
 from kingbus.health.report import Report, attached_replicas
-from kingbus.health.status_rows import member_rows, replica_names
+from kingbus.health.status_rows import member_rows, replica_names, sources_of
 from kingbus.health.summary import SOON_SECONDS, cut_off_in, duration, urgency
 from kingbus.health.table import TABLE
-from kingbus.texts import seed_command, shell_arguments
+from kingbus.mysql.versions import SOURCE_LISTS, version_of
+from kingbus.texts import add_command, for_channel, seed_command, shell_arguments
 
 _REFUSALS: Final = {
     "purged": (
@@ -86,7 +88,7 @@ def away(report: Report) -> Iterator[Finding]:
         is_urgent = left is not None and left < SOON_SECONDS and not replica["is_cut_off"]
         soon = f", and {cut_off_in(left or 0)}" if is_urgent else ""
         code = "replica-cut-off-soon" if is_urgent else "replica-away"
-        yield finding(
+        found = finding(
             code,
             name,
             f"it is away{soon}",
@@ -98,6 +100,26 @@ def away(report: Report) -> Iterator[Finding]:
             f"or cannot reach the members{unlisted}",
             advice=f"{TABLE[code].advice}. {_if_gone(replica)}",
         )
+        yield _with_move(found, report, replica)
+
+
+def _with_move(found: Finding, report: Report, replica: SeenReplicaData) -> Finding:
+    """While a member is down, say how to move a replica that may know only that one."""
+    down = " or ".join(row["name"] for row in member_rows(report) if row["state"] == "down")
+    channel = replica["channel"]
+    if not down or (source := sources_of(report).get(channel)) is None:
+        return found
+    rows = [row for row in source.get("instances", ()) if row["identity"] == replica["uuid"]]
+    if not rows:
+        move = f"If it knows only {down}, start that member, or point the replica at another"
+        return replace(found, action=f"{found.action}. {move}", advice=f"{found.advice}. {move}")
+    row = rows[0]
+    if version_of(row["version"] or "").is_mysql_from(*SOURCE_LISTS):
+        return found
+    command = add_command(row["address"]) + ("" if row["may_promote"] else " --no-promote")
+    command = for_channel(command, channel)
+    advice = f"if it knows only {down}, move it: `{command}`. Otherwise, {found.advice}"
+    return replace(found, action=command, advice=advice, plural="")  # each has its own command
 
 
 def _most_are_away(report: Report) -> str:

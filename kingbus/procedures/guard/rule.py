@@ -13,6 +13,7 @@ from kingbus.api_types import GuardViewData, PromotionData
 from kingbus.procedures.rejoin.replication import USER_PREFIX
 from kingbus.procedures.shared.sets import beyond
 from kingbus.servers.facts import Facts
+from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import loopholes
 from kingbus.source.choice.fitness import Judgement, leads_to, ranked
 from kingbus.state.choice import written_by_others
@@ -28,6 +29,8 @@ class Do(Enum):
     OPEN = auto()
     FENCE = auto()
     REJOIN = auto()
+    MOVE = auto()
+    """Point a replica that cannot reach its node at another one."""
     NOTE_START = auto()
     """Record that it has taken up its role since its start. Later changes are an operator's."""
     NOTE_WIPE = auto()
@@ -123,6 +126,11 @@ def tend(
         do = Do.WATCH
     else:
         do = _tend_replica(entry, facts, ours)
+        # Only while the source is well, so that a move does not hold up a failover.
+        may_move = view["reach"] == "heard" and not (is_promoting or entry.held)
+        links = [link for link in stuck_links(facts) if link.address != view["source"]]
+        if do is Do.WATCH and may_move and any(leads_to(link, ours) for link in links):
+            do = Do.MOVE
     if view.get("maintenance_until") and do not in {Do.NOTE_START, Do.NOTE_WIPE}:
         return Do.WATCH
     return do
@@ -178,6 +186,18 @@ def _tend_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
         if f"{USER_PREFIX}{facts.server_id}" in refused:  # an account that kingbus has created
             return Do.REJOIN
     return Do.WATCH if facts.started == entry.started else Do.NOTE_START
+
+
+def stuck_links(facts: Facts) -> list[ReplicaStatus]:
+    """The running channels that cannot reach their only address, and can safely be moved now."""
+    dialect = facts.dialect
+    if dialect.has_source_lists or facts.backup_lock or facts.is_applier_blocked:
+        return []
+    links = [each for each in facts.links if each.cannot_connect and each.is_by_gtid]
+    # A move discards MariaDB's relay log, whose transactions the relay may have purged.
+    return [
+        each for each in links if each.applies and not (dialect.is_mariadb and each.has_backlog)
+    ]
 
 
 def _was_reset(before: Facts, facts: Facts) -> bool:

@@ -1,21 +1,21 @@
 """Performs the steps that `rule.tend` names, at one server or in its entry."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import wait
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final, cast
 
 from kingbus.api_types import EditInstance, GuardViewData
 from kingbus.errors import KingbusError
-from kingbus.procedures import semi_sync
-from kingbus.procedures.guard.rule import Do, tend
+from kingbus.procedures import attachment, semi_sync
+from kingbus.procedures.guard.rule import Do, stuck_links, tend
 from kingbus.procedures.member import Member
 from kingbus.procedures.promotion.call_off import LOCK
 from kingbus.procedures.rejoin.errors import MaybeConfirmedError, RebuildError
 from kingbus.procedures.rejoin.runner import LOCK as REJOIN_LOCK
-from kingbus.procedures.rejoin.runner import Rejoin, RejoinOptions, fence
+from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX, Rejoin, RejoinOptions, fence
 from kingbus.procedures.shared import events, statements
 from kingbus.procedures.shared.observations import PromotionError, TakenError
 from kingbus.procedures.shared.old_source import OldSource, in_background
@@ -29,11 +29,14 @@ from kingbus.state.promotion import OPEN
 from kingbus.texts import plain
 
 RETRY_SECONDS_MAX: Final = 15.0
+MOVE_SECONDS: Final = 5.0
+"""The pause between two moves of a replica, which may be unable to reach any node."""
 _UNDONE: Final = {
     Do.PROTECT: "protected by semi-sync",
     Do.OPEN: "made writable",
     Do.FENCE: "made read-only",
     Do.REJOIN: "rejoined",
+    Do.MOVE: "moved to another node",
 }
 
 
@@ -90,15 +93,18 @@ class Steps:
             self._retry_at = time.monotonic() + self._pause
             return False
         self._failure = None, ""
+        if do is Do.MOVE:
+            self._failure, self._retry_at = (attempt, ""), time.monotonic() + MOVE_SECONDS
         return True
 
     def _perform(self, do: Do, view: GuardViewData, entry: Instance, facts: Facts) -> None:
         if do is Do.NOTE_START:
             self._note(view, entry, identity=facts.uuid, started=facts.started)
             return
-        with closing(self.options.account.at(entry.address)) as server:
-            if not server.holds(LOCK):  # it must not be promoted in the middle of a step
-                raise TakenError(f"another command or a guard is at work at {entry.address}")
+        if do is Do.MOVE:
+            self._move(view, facts)
+            return
+        with self._locked() as server:
             if view.get("keeps_instances") and self._has_changed(view):
                 return
             if do is Do.NOTE_WIPE:
@@ -111,6 +117,32 @@ class Steps:
                 _holding(server, lambda: self._fence(facts))
             else:
                 _holding(server, lambda: self._rejoin(view, entry, facts))
+
+    @contextmanager
+    def _locked(self) -> Iterator[Server]:
+        """Open a session that keeps the server from being promoted in the middle of a step."""
+        with closing(self.options.account.at(self.options.address)) as server:
+            if not server.holds(LOCK):
+                raise TakenError(f"another command or a guard is at work at {server.address}")
+            yield server
+
+    def _move(self, view: GuardViewData, facts: Facts) -> None:
+        # A short wait, because the watcher's facts must stay fresh for a failover.
+        sources = self.member.api.get_binlog_server_nodes(channel=self.options.channel, seconds=2)
+        stuck = [link.address for link in stuck_links(facts)]
+        nodes = {address: attachment.next_node(sources, address) for address in stuck}
+        if not any(nodes.values()):
+            why = f"it cannot reach {stuck[0]}, which is no member's listener, or the only one left"
+            raise KingbusError(why)
+        with self._locked() as server:
+            for link in stuck_links(look(server)):  # somebody may have moved or stopped it since
+                if (node := nodes.get(link.address)) and self.may_act(view):
+                    stop, change, start = attachment.moving(facts.dialect, link.name, node)
+                    try:
+                        server.perform([stop, change], seconds=STOP_SECONDS_MAX)
+                    finally:
+                        server.ask(start)  # or it would count as stopped by hand
+                    self._report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
 
     def _has_changed(self, view: GuardViewData) -> bool:
         """Whether somebody has edited the entry since the view, such as another guard."""

@@ -167,7 +167,7 @@ class Replication:
         self._report(f"attached {server.address} to the relay at {nodes[0]}, as {user}")
         if len(nodes) > 1 and not (dialect.has_source_lists or self._listeners):
             self._report(
-                f"note: {server.address} cannot move to another node by itself; "
+                f"note: {server.address} moves to another node only while a guard runs; "
                 "--listener attaches servers to a load balancer"
             )
 

@@ -132,13 +132,17 @@ def judge(
         reason = f"{address} has not been checked yet"
         return replace(found, verdict="unchecked", code=Flaw.UNSEEN.value, reason=reason, hint="")
     # The comparison may be minutes old, so the facts tell the lag.
-    lag = min((link.seconds_behind for link in links if link.applies), default=None)
     is_fed = any(link.receives == "Yes" for link in links)
+    lag = min((link.seconds_behind for link in links if link.applies), default=None)
+    if not is_fed:
+        lag = lag or None  # it cannot know what it has not received
     is_close = is_fed and lag is not None and lag <= CLOSE_SECONDS
     if found.verdict == "behind":
         found = replace(found, reason="", hint="")
     if facts.is_writable and links:
         found = replace(found, reason=f"{address} is writable", hint=add_command(address))
+    if not is_fed and (stuck := [link.address for link in links if link.cannot_connect]):
+        found = replace(found, reason=f"{address} cannot connect to {stuck[0]}")
     return replace(found, verdict="ready" if is_close else "behind", seconds_behind=lag)
 
 

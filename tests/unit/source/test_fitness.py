@@ -61,6 +61,13 @@ def test_the_judgement(changes: dict[str, Any], wanted: str) -> None:
     assert found.is_promotable == (wanted in {"ready", "behind"})
 
 
+def test_the_lag_of_a_replica_that_cannot_connect_is_unknown() -> None:
+    facts = linked(receives="Connecting", receive_error=ThreadError(2003))["facts"]
+    found = judge(ENTRY, facts, READY, ours=frozenset({"relay:1"}))
+    assert found.is_promotable
+    assert (found.seconds_behind, found.reason) == (None, "b:1 cannot connect to relay:1")
+
+
 def test_a_newer_release_comes_last_and_is_named() -> None:
     newer = Judgement(address="a:1", verdict="ready", version="9.7.4")
     patched = Judgement(address="b:1", verdict="ready", version="8.4.6")

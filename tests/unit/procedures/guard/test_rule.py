@@ -1,10 +1,12 @@
 """When a guard promotes or changes a server, and when it must not."""
 
 import itertools
+from dataclasses import replace
 
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.attachment import next_node
 from kingbus.procedures.guard.rule import Action, Do, choose, decide, tend
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.facts import Facts
@@ -131,7 +133,8 @@ def tended(now, entry, facts):
 
     def step(now, entry, facts):
         usual = {"uuid": "u", "executed": HAD, "started": 2, "guards": READ_ONLY}
-        found = Facts(address="", dialect=Dialect.of_server("8.4.0"), server_id=1, **usual | facts)
+        usual["dialect"] = Dialect.of_server("8.4.0")
+        found = Facts(address="", server_id=1, **usual | facts)
         recorded = Instance(**{"identity": "u", "started": 1} | entry)
         return tend(view("heard") | {"semi_sync": True} | now, recorded, found, {"relay:1"})
 
@@ -189,3 +192,31 @@ def test_a_restarted_source_is_protected_and_then_opened(now, facts, wanted):
 )
 def test_any_other_server_ends_as_a_read_only_replica(entry, facts, wanted):
     assert tended({}, {"address": "b:1"} | entry, {"links": (RUNS,)} | facts) is wanted
+
+
+@pytest.mark.parametrize(
+    ("version", "now", "link", "wanted"),
+    [
+        ("10.11.6-MariaDB", {}, {}, Do.MOVE),
+        ("10.11.6-MariaDB", {}, {"has_backlog": True}, Do.WATCH),
+        ("5.7.44", {}, {"has_backlog": True}, Do.MOVE),
+        ("8.0.23", {}, {}, Do.WATCH),
+        ("5.7.44", {}, {"receives": "No"}, Do.WATCH),
+        ("5.7.44", {}, {"applies": False}, Do.WATCH),
+        ("5.7.44", {}, {"is_by_gtid": False}, Do.WATCH),
+        ("5.7.44", {}, {"address": "elsewhere:1"}, Do.WATCH),
+        ("5.7.44", {}, {"receive_error": ThreadError(1045)}, Do.WATCH),
+        ("5.7.44", view("lost"), {}, Do.WATCH),
+        ("5.7.44", view("heard", state="begun", candidate="c:1"), {}, Do.WATCH),
+    ],
+)
+def test_a_replica_that_cannot_reach_its_only_node_is_moved(version, now, link, wanted):
+    stuck = replace(RUNS, receives="Connecting", receive_error=ThreadError(2003), is_by_gtid=True)
+    facts = {"dialect": Dialect.of_server(version), "links": (replace(stuck, **link),)}
+    assert tended(now, {"address": "b:1", "started": 2}, facts) is wanted
+
+
+def test_moves_try_each_live_node_and_never_leave_a_proxy():
+    sources = {"nodes": [{"host": host, "port": 1, "up": host != "b"} for host in "abcd"]}
+    assert [next_node(sources, f"{host}:1").host for host in "abcd"] == list("ccda")
+    assert next_node(sources, "proxy:1") is None
