@@ -54,8 +54,10 @@ def test_a_killed_source_is_replaced_and_rejoined_though_a_guard_dies(tmp_path: 
 @pytest.mark.thorough
 def test_only_a_source_that_a_majority_cannot_reach_is_replaced(tmp_path: Path) -> None:
     with _site("mysql", tmp_path) as site:
-        kinds = faults.ONE_NODE, faults.MAJORITY, faults.FREEZE
-        outcomes = [rounds.perform(site, Fault.plain(1, kind)) for kind in kinds]
+        # If one node still reached the source, it could take over as the leader instead.
+        cut_off = Fault(flavor="mysql", kind=faults.MAJORITY, nodes=(0, 1, 2))
+        played = Fault.plain(1, faults.ONE_NODE), cut_off, Fault.plain(1, faults.FREEZE)
+        outcomes = [rounds.perform(site, fault) for fault in played]
 
     assert [each.has_failed_over for each in outcomes] == [False, True, True]
 
