@@ -46,4 +46,4 @@ def test_many_addresses_are_bounded() -> None:
     for number in range(2 * ADDRESSES_MAX):
         attempts.note(f"fd00::{number:x}", is_refused=True, now=0)
     warned = refusal_problems({"n1": attempts.all(1)}, [], has_replicas=False)
-    assert warned["n1"].text.endswith(f"fd00::404 and {ADDRESSES_MAX - 5} more")
+    assert warned["n1"].text.endswith(f"fd00::404 and {ADDRESSES_MAX - 5:,} more")
