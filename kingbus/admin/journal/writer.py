@@ -36,6 +36,8 @@ POLL_SECONDS: Final = 1.0
 REPLICAS_SECONDS: Final = 5.0
 WARNINGS_SECONDS: Final = 30.0
 """The interval for warnings, which all members must be asked for."""
+SETTLE_SECONDS: Final = 5.0
+"""A new leader reports no warnings for so long, since its receiver and the guards still connect."""
 
 _log = get_logger("journal")
 
@@ -70,7 +72,8 @@ class Journal:
         while True:
             term = await leadership.wait_ready()
             news = News(self._relays.state.journal)
-            next_replicas = next_warnings = trio.current_time()
+            next_replicas = trio.current_time()
+            next_warnings = next_replicas + SETTLE_SECONDS
             while leadership.term == term:
                 now = trio.current_time()
                 if self._version >= JOURNAL_VERSION:
