@@ -3,6 +3,7 @@
 | module | contains |
 |---|---|
 | `client`, `errors`, `privileges` | the blocking client of commands, its errors, its privileges |
+| `session_settings` | the settings of every session that kingbus opens for itself |
 | `reader` | the queries that commands and the receiver share |
 | `server` | that client with the operator's login |
 | `look`, `locks` | reads the facts of a server |

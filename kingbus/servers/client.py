@@ -29,6 +29,7 @@ from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.privileges import UNRESTRICTED, Grants, Needs
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from kingbus.servers.session_settings import set_up_session
 from kingbus.servers.wire.commands import by_position, by_set
 from kingbus.servers.wire.driver import GuardedConnection, Parts, bare_context, set_tls
 from kingbus.servers.wire.driver_errors import is_tls_too_old
@@ -40,14 +41,6 @@ _LOST: Final = frozenset((0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169, 403
 """Errors for a shutdown of the server or a lost connection."""
 _WITHOUT_GRANT_TABLES: Final = 1290
 """The answer to SHOW GRANTS with `--skip-grant-tables`, where everybody may do everything."""
-_OWN_SESSION: Final = (
-    "SET SESSION sql_mode = '', sql_select_limit = 18446744073709551615, sql_big_selects = 1"
-    " /*!50708 , max_execution_time = 0 */ /*M!100101 , max_statement_time = 0 */"
-)
-"""A session inherits these from the server, where they would change or cut off answers.
-
-MariaDB skips comments with the versions of MySQL 5.7 and 8.
-"""
 _OF_WORKERS: Final = (
     "SELECT last_error_number, last_error_message"
     " FROM performance_schema.replication_applier_status_by_worker"
@@ -95,7 +88,7 @@ def connected(
             user=user,
             password=password.reveal().encode(),
             charset="utf8mb4",
-            autocommit=True,
+            autocommit=None,  # `set_up_session` sets it
             connect_timeout=connect_seconds,
             read_timeout=read_seconds,
             write_timeout=write_seconds,
@@ -270,7 +263,7 @@ class Client:
                 read_seconds=self._login_seconds,
                 write_seconds=self._seconds,
             )
-            connection.query(_OWN_SESSION)
+            set_up_session(connection)
         cast("Parts", connection)._read_timeout = self._seconds  # noqa: SLF001
         return connection
 

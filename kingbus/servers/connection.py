@@ -41,6 +41,7 @@ from kingbus.servers.server_info import (
     SourceSettings,
     SpareAccount,
 )
+from kingbus.servers.session_settings import set_up_session
 from kingbus.servers.survey import Survey, ask_survey
 from kingbus.servers.wire.commands import register_command
 from kingbus.servers.wire.compressed_socket import CompressedSocket
@@ -154,15 +155,31 @@ class SourceConnection:
             set_tls(self._parts, tls, context)
         opened = await _connect(target, min(seconds, CONNECT_SECONDS_MAX))
         opened.settimeout(seconds)
+
+        def log_in() -> None:
+            self._parts.connect(opened)
+            if traits is None:
+                self._set_up_session()
+
         try:
             with opened.dup() as twin:  # TLS takes the descriptor away from `opened`
-                await _in_thread(
-                    twin, lambda: with_mapped_errors(address, lambda: self._parts.connect(opened))
-                )
+                await _in_thread(twin, lambda: with_mapped_errors(address, log_in))
         except BaseException:
+            self._parts._force_close()  # noqa: SLF001
             opened.close()
             raise
         return self
+
+    def _set_up_session(self) -> None:
+        """Apply our session settings, unless the source refuses them.
+
+        A source may be another relay or a proxy that serves replicas, but knows few variables.
+        """
+        try:
+            set_up_session(self._connection)
+        except pymysql.err.MySQLError:
+            if not self._connection.open:
+                raise
 
     # -- asking -----------------------------------------------------------------------------
 

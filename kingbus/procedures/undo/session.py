@@ -61,11 +61,13 @@ class Session:
         self.is_mariadb = self._dialect.is_mariadb
         self._packet_bytes = int(self.ask("SELECT @@max_allowed_packet")[0][0])
         self._statement_bytes = min(_STATEMENT_BYTES, self._packet_bytes // 4)
+        is_old_name = self.is_mariadb or self._dialect.version < (8,)
+        read_only = "tx_read_only" if is_old_name else "transaction_read_only"
         self.run(
             *SESSION,
-            "SET sql_safe_updates = 0, unique_checks = 1, foreign_key_checks = 1,"
-            f" completion_type = 0, lock_wait_timeout = 60, wait_timeout = {_ANSWER_SECONDS_MAX},"
-            " sql_quote_show_create = 1",
+            f"SET lock_wait_timeout = 60, wait_timeout = {_ANSWER_SECONDS_MAX}",
+            # An undo writes like an application, so a fence must stop it too.
+            f"SET SESSION {read_only} = @@GLOBAL.{read_only}",
         )
 
     def close(self) -> None:

@@ -1,0 +1,70 @@
+"""Sets everything that kingbus relies on in a session of its own at a MySQL or MariaDB server.
+
+A new session inherits the server's global variables, and then runs `init_connect` unless the user
+is an administrator. Both are chosen for applications, and can change or cut off our answers. None
+of the statements here needs a privilege, reads a table or waits for a lock.
+
+Some settings are left alone on purpose:
+
+- A pass-through session belongs to its client, and must behave like a session at the source.
+- PyMySQL has sent `SET NAMES` already, after `init_connect`.
+- `sql_log_bin` and `binlog_format` need a privilege, so the procedures that write see to them.
+"""
+
+from typing import Any, Final, cast
+
+from pymysql.connections import Connection
+from pymysql.constants import SERVER_STATUS
+
+_END_TRANSACTION: Final = "ROLLBACK AND NO CHAIN NO RELEASE"
+"""Ends a transaction that `init_connect` has opened, whatever `completion_type` is.
+
+A commit could write to a replica, or wait for the acknowledgement of the receiver that logs in.
+"""
+
+
+def _at_least(name: str, seconds: int) -> str:
+    return f"{name} = CAST(GREATEST(@@SESSION.{name}, {seconds}) AS UNSIGNED)"
+
+
+_VARIABLES: Final = (
+    # The server's greeting may claim that autocommit is on although it is off.
+    "autocommit = 1",
+    "completion_type = 0",
+    # Not '', which is NULL in MariaDB's mode EMPTY_STRING_IS_NULL.
+    "sql_mode = 0",
+    "sql_select_limit = 18446744073709551615",
+    "sql_big_selects = 1",  # switches `max_join_size` off
+    "sql_safe_updates = 0",
+    "sql_auto_is_null = 0",
+    "sql_quote_show_create = 1",
+    "sql_notes = 1",
+    "foreign_key_checks = 1",
+    "unique_checks = 1",
+    "time_zone = '+00:00'",
+    "lc_messages = 'en_US'",
+    _at_least("wait_timeout", 28800),
+    _at_least("lock_wait_timeout", 60),
+    _at_least("net_read_timeout", 30),
+    _at_least("net_write_timeout", 60),
+)
+_OF_SOME_VERSIONS: Final = (
+    # MariaDB skips the comments with the versions of MySQL 5.7 and later.
+    "/*!50708 , max_execution_time = 0 */",
+    "/*!80030 , show_gipk_in_create_table_and_information_schema = 1 */",
+    "/*M!100101 , max_statement_time = 0, default_master_connection = SPACE(0) */",
+    "/*M!100300 , idle_transaction_timeout = 0, idle_readonly_transaction_timeout = 0 */",
+    "/*M!100300 , idle_write_transaction_timeout = 0 */",
+)
+_SET_VARIABLES: Final = f"SET SESSION {', '.join(_VARIABLES)} {' '.join(_OF_SOME_VERSIONS)}"
+_SET_TRANSACTIONS: Final = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ WRITE"
+"""A fence makes new sessions read-only, but kingbus must still administer the fenced server."""
+
+
+def set_up_session(connection: "Connection[Any]") -> None:
+    """Give a session that has just logged in our settings. Blocks, and raises PyMySQL's errors."""
+    # The answer to this statement is the first that shows whether a transaction is open.
+    connection.query(_SET_TRANSACTIONS)
+    if cast("Any", connection).server_status & SERVER_STATUS.SERVER_STATUS_IN_TRANS:
+        connection.query(_END_TRANSACTION)
+    connection.query(_SET_VARIABLES)
