@@ -44,7 +44,11 @@ To = Annotated[
 ]
 Tables = Annotated[
     list[str] | None,
-    typer.Option("--tables", metavar="DB.TABLE,DB.*", help="Send it only these tables."),
+    typer.Option(
+        "--tables",
+        metavar="DB.TABLE,DB.*",
+        help="Send it only these tables. In a name, * matches any characters; !DB.TABLE excludes.",
+    ),
 ]
 QueriesAs = Annotated[
     str | None,
@@ -170,7 +174,7 @@ def _set_capture(
 
     if tables:
         try:
-            body["tables"] = [text for each in tables for text in TablePatterns.parse(each).texts]
+            body["tables"] = list(TablePatterns.parse(",".join(tables)).texts)
         except ValueError as error:
             raise UsageError(f"--tables {error}") from None
     if account is not None:

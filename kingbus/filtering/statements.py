@@ -160,8 +160,9 @@ def _crossing(own: Name, what: str) -> RefusedStatementError:
     return RefusedStatementError(f"it has a statement by which {name} {what} outside {OPTION}")
 
 
-def _tied(own: Name, what: str) -> RefusedStatementError:
-    advice = f"do not skip it, but add that table to {OPTION} and copy the tables again"
+def _tied(own: Name, what: str, patterns: TablePatterns) -> RefusedStatementError:
+    unexcluded = ", with no ! that matches it," if patterns.exclusions else ""
+    advice = f"do not skip it, but add that table to {OPTION}{unexcluded} and copy the tables again"
     return _LastingError(f"{_crossing(own, what)}; {advice}")
 
 
@@ -228,8 +229,15 @@ class _Judge:
     def _database(self) -> Ruling:
         assert self.statement.subject is not None
         db = self.statement.subject.db
-        self._reader.finish()
-        return _KEEP if self._has_tables_in(db) else _DROP
+        reader, statement, end = self._reader, self.statement, self._reader.index
+        reader.finish()
+        if not self._has_tables_in(db):
+            return _DROP
+        must_exist = statement.verb == "DROP" and "EXISTS" not in statement.options
+        if must_exist and not self._patterns.names_database(db):
+            # A seed for `*.orders` may lack the databases that had no such table.
+            return _replacement(b"DROP DATABASE IF EXISTS", reader.text(end - 1, end))
+        return _KEEP
 
     def _list(self) -> Ruling:
         """Judge a statement that does the same to each table of a list."""
@@ -283,7 +291,7 @@ class _Judge:
             gone = _replacement(drop, b",".join(old.written for old, _ in steps))
             return replace(gone, other_names=others)
         if away:  # foreign keys follow a table, and its cascades would go unseen
-            refusal = _refusal(_tied(next(iter(away.values())), "becomes a table"))
+            refusal = _refusal(_tied(next(iter(away.values())), "becomes a table", self._patterns))
             return replace(refusal, other_names=others)
         return _replacement(head, b", ".join(a.written + b" TO " + b.written for a, b in steps))
 
@@ -297,7 +305,7 @@ class _Judge:
             raise RefusedStatementError(_AS_STATEMENT)
         for other in (*found.merged, *others):
             if other not in new_names and self._is_own(other) != is_own:
-                raise _tied(table if is_own else other, "trades rows with a table")
+                raise _tied(table if is_own else other, "trades rows with a table", self._patterns)
         if any(self._is_own(name) != is_own for name in new_names):
             if len(new_names) > 1:
                 raise unreadable()
@@ -313,7 +321,8 @@ class _Judge:
         outward = [key for key in keys if not self._is_own(key.parent)]
         parents = [key.parent for key in outward]
         if any(key.changes_rows for key in outward):  # cascaded changes are not in the log
-            return _refusal(_tied(table, "gets a cascading foreign key to a table"), parents)
+            error = _tied(table, "gets a cascading foreign key to a table", self._patterns)
+            return _refusal(error, parents)
         if not outward:
             return _KEEP
         # An online schema change only carries over keys that a replica lacks already.

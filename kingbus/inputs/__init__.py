@@ -4,7 +4,7 @@
 |---|---|
 | `values` | numbers, booleans, choices and lists |
 | `units`, `addresses` | durations and sizes; hosts and URLs |
-| `table_patterns` | lists of tables and databases |
+| `table_patterns`, `name_patterns` | lists of tables and databases, and their wildcards |
 | `user_names` | names that were typed with their password |
 | `text_files` | small files as editors save them |
 | `reasons` | why a library refused a value or could not connect, in our own words |

@@ -1,23 +1,117 @@
-"""Lists of tables, such as `shop.*,crm.customers`."""
+"""Lists of tables, such as `shop.order_*,crm.customers,!shop.order_drafts`.
+
+A table is in a list if a pattern includes the table and no pattern excludes it. The order of the
+patterns has no meaning, so lists can be compared as sets.
+"""
 
 import re
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final, Self
 
+from kingbus.inputs.name_patterns import ANY_NAME, NamePattern
 from kingbus.texts import is_text, plain
 
 PATTERNS_MAX: Final = 1000
 NAME_CHARACTERS_MAX: Final = 64
+_REMEMBERED_MAX: Final = 4096
 
-_NAME: Final = r"`(?:[^`\0]|``)++` | (?:[\w$-]|[^\0-\x9f\s])++"
-_PATTERN: Final = re.compile(rf"({_NAME}) \s*+\.\s*+ (\* | {_NAME})", re.VERBOSE)
+_LITERAL: Final = r"`(?:[^`\0]|``)++` | (?:[\w$-]|[^\0-\x9f\s])++"
+_PART: Final = re.compile(rf"\*++ | {_LITERAL}", re.VERBOSE)
+_NAME: Final = rf"(?:{_PART.pattern})++"
+_PATTERN: Final = re.compile(rf"(!?) \s*+ ({_NAME}) \s*+\.\s*+ ({_NAME})", re.VERBOSE)
+_QUOTED: Final = re.compile(r"`[^`]*+`")
 _ITEM: Final = re.compile(r"(?:^|,)((?:`[^`]*+`?|[^,`]++)*+)")
 _WORKING_COPY: Final = re.compile(r"(_+)(.+)_(gho|del|new|old)", re.DOTALL)
+_BOOKKEEPING: Final = re.compile(r"_(.+)_gh[ck]", re.DOTALL)
+"""gh-ost's changelog and checkpoint tables. A checkpoint has values of the table's key."""
+_CUT_SUFFIX: Final = re.compile(r"_(?:ne?|ol?)?\Z")
 _TIMESTAMP: Final = re.compile(r"_20\d{12}\Z")
 
 _Key = tuple[str, str | None]
 """A database and a table; None stands for all of its tables."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pattern:
+    """One item of a list. `text` begins with `!` if the pattern excludes its tables."""
+
+    text: str
+    db: NamePattern
+    table: NamePattern
+
+    @property
+    def key(self) -> _Key | None:
+        """The names of `DB.TABLE` or `DB.*`; None for a pattern with any other wildcard."""
+        is_plain = self.table.literal is not None or self.table == ANY_NAME
+        db = self.db.literal
+        return (db, self.table.literal) if db is not None and is_plain else None
+
+    def lower(self) -> Self:
+        return replace(self, db=self.db.lower(), table=self.table.lower())
+
+
+class _Index:
+    """Finds the patterns that match a table. Only those with wildcards are tried one by one."""
+
+    def __init__(self, patterns: Iterable[Pattern]) -> None:
+        self.patterns = tuple({(each.db, each.table): each for each in patterns}.values())
+        self._plain: dict[_Key, Pattern] = {}
+        self._by_db: dict[str | None, list[Pattern]] = {}
+        for pattern in self.patterns:
+            if key := pattern.key:
+                self._plain[key] = pattern
+            else:
+                self._by_db.setdefault(pattern.db.literal, []).append(pattern)
+
+    def matching(self, db: str, table: str) -> list[Pattern]:
+        """Return the patterns that match the table, beginning with the most specific kind."""
+        found = [self._plain[db, table]] if (db, table) in self._plain else []
+        if self._by_db:
+            others = (*self._by_db.get(db, ()), *self._by_db.get(None, ()))
+            found += [each for each in others if each.table.matches(table) and each.db.matches(db)]
+        if (db, None) in self._plain:
+            found.append(self._plain[db, None])
+        return found
+
+    def of_database(self, db: str) -> Iterator[Pattern]:
+        return (pattern for pattern in self.patterns if pattern.db.matches(db))
+
+    def matching_original(self, db: str, table: str) -> list[Pattern]:
+        """Return the patterns that match the table of which this table is a working copy."""
+        originals = _originals(table)
+        # `_t_20260102030405_del` is a copy of `t`, which `t_*` does not match.
+        stamped = originals[0] if table.endswith("_del") and len(set(originals)) > 1 else None
+        return [
+            pattern
+            for name in originals
+            for pattern in self.matching(db, name)
+            if name != stamped or pattern.table.literal
+        ]
+
+    def including(self, db: str, table: str) -> list[Pattern]:
+        """Return the patterns that match the table itself, for a filter.
+
+        `*_new` is not meant for the working copies of all tables, whose rows it would give away.
+        So only a pattern that spells out the leading underscore matches a copy by its own name.
+        """
+        found = self.matching(db, table)
+        if found and (is_working_copy(table) or _BOOKKEEPING.fullmatch(table)):
+            return [each for each in found if each.table.pieces[0] or each.table == ANY_NAME]
+        return found
+
+    def excluding(self, db: str, table: str) -> list[Pattern]:
+        """Return the patterns that match the table, or a table that it may help alter."""
+        if not self.patterns:
+            return []
+        found = self.matching(db, table) + self.matching_original(db, table)
+        if bookkeeping := _BOOKKEEPING.fullmatch(table):
+            found += self.matching(db, bookkeeping[1])
+        if starts := _starts_of_long_originals(table):
+            found += (
+                it for it in self.of_database(db) if any(map(it.table.may_begin_with, starts))
+            )
+        return found
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,79 +123,171 @@ class TablePatterns:
 
     texts: tuple[str, ...]
     ignore_case: bool
-    _keys: dict[_Key, str] = field(compare=False, repr=False)
-    _unquoted: dict[_Key, str] = field(compare=False, repr=False)
+    _included: _Index = field(compare=False, repr=False)
+    _excluded: _Index = field(compare=False, repr=False)
+    _unquoted_included: _Index = field(compare=False, repr=False)
     """In lower case: the patterns whose case may be a slip. Backticks say that it is meant."""
+    _unquoted_excluded: _Index = field(compare=False, repr=False)
+    _verdicts: dict[tuple[str, str], tuple[bool, str]] = field(
+        default_factory=dict, compare=False, repr=False
+    )
+    """The results of `_judge`, because a filter asks about the same tables in every transaction."""
 
     @classmethod
-    def parse(cls, text: str) -> Self:
+    def parse(cls, text: str, ignore_case: bool = False) -> Self:
         """From patterns that are separated by commas."""
         if text.startswith(","):
             raise ValueError(_flaw(""))
-        return cls.of(_ITEM.findall(text) if text.strip() else ())
+        return cls.of(_ITEM.findall(text) if text.strip() else (), ignore_case)
 
     @classmethod
     def of(cls, texts: Iterable[str], ignore_case: bool = False) -> Self:
         """From single patterns. `ignore_case` is for a source with `lower_case_table_names`."""
-        found = dict(_parse_one(text.strip()) for text in texts)
+        found = {each.text: each for each in (_parse_one(text.strip()) for text in texts)}
         if not found:
             raise ValueError("must name at least one table, as DB.TABLE or DB.*")
         if len(found) > PATTERNS_MAX:
             raise ValueError(f"must have at most {PATTERNS_MAX} patterns")
-        keys = {_lower(key) if ignore_case else key: text for text, key in found.items()}
-        unquoted = {_lower(key): text for text, key in found.items() if "`" not in text}
-        return cls(tuple(found), ignore_case, keys, unquoted)
+        included = [each for text, each in found.items() if not text.startswith("!")]
+        excluded = [each for text, each in found.items() if text.startswith("!")]
+        if not included:
+            raise ValueError(
+                "has only exclusions: add the tables to exclude them from, such as DB.* or *.*"
+            )
+
+        def as_written(patterns: list[Pattern]) -> _Index:
+            return _Index(map(Pattern.lower, patterns) if ignore_case else patterns)
+
+        def unquoted(patterns: list[Pattern]) -> _Index:
+            return _Index(it.lower() for it in patterns if not ignore_case and "`" not in it.text)
+
+        indexes = as_written(included), as_written(excluded), unquoted(included), unquoted(excluded)
+        return cls(tuple(found), ignore_case, *indexes)
 
     def __str__(self) -> str:
         return ",".join(self.texts)
 
     @property
+    def inclusions(self) -> tuple[Pattern, ...]:
+        """The patterns without `!`; their names are in lower case if case is ignored."""
+        return self._included.patterns
+
+    @property
+    def exclusions(self) -> tuple[Pattern, ...]:
+        """The patterns with `!`; their names are in lower case if case is ignored."""
+        return self._excluded.patterns
+
+    @property
     def names(self) -> list[_Key]:
-        """Each pattern's database and table; None stands for all tables."""
-        return list(self._keys)
+        """The names in the patterns of the forms `DB.TABLE` and `DB.*`; None is for all tables.
+
+        These describe the whole list only if `has_wildcards_or_exclusions` is false for it.
+        """
+        return [key for pattern in self.inclusions if (key := pattern.key)]
 
     def pattern_of(self, db: str, table: str) -> str:
-        """The closest pattern that names this table; "" if none does."""
-        db, table = self._folded(db), self._folded(table)
-        return self._keys.get((db, table)) or self._keys.get((db, None), "")
+        """The closest pattern that names this table; "" if none does, or the table is excluded."""
+        found = self._included.matching(self._folded(db), self._folded(table))
+        return found[0].text if found and not self.excludes(db, table) else ""
 
     def matches(self, db: str, table: str) -> bool:
-        """Whether the table is named, or is an online schema change's copy of one that is.
+        """Whether the table is in the list, or is an online schema change's copy of one that is.
 
-        The copy takes the table's place in the end, so a reader needs its rows too.
+        The copy takes the table's place in the end, so a reader needs its rows too. For the same
+        reason, the copy of an excluded table never matches.
         """
-        return any(self.pattern_of(db, name) for name in (table, *_originals(table)))
+        return (self._verdicts.get((db, table)) or self._judge(db, table))[0]
 
-    def has_all_of(self, db: str) -> bool:
-        """Whether `db.*` is among the patterns."""
-        return (self._folded(db), None) in self._keys
+    def excludes(self, db: str, table: str) -> bool:
+        """Return whether a pattern with `!` matches the table, or the table that it helps alter."""
+        return bool(self._excluded.excluding(self._folded(db), self._folded(table)))
 
     def has_any_of(self, db: str) -> bool:
-        """Whether a pattern is about this database."""
+        """Return whether a table of this database can be in the list, now or in the future."""
         db = self._folded(db)
-        return any(db == each for each, _ in self._keys)
+        excluded = [
+            *self._excluded.of_database(db),
+            *(it for it in self._unquoted_excluded.of_database(db.lower()) if it.table == ANY_NAME),
+        ]
+        return any(
+            not any(exclusion.table.covers(pattern.table) for exclusion in excluded)
+            for pattern in self._included.of_database(db)
+        )
+
+    def names_database(self, db: str) -> bool:
+        """Return whether a pattern without `!` names this database in full, not by a wildcard."""
+        db = self._folded(db)
+        return any(pattern.db.literal == db for pattern in self.inclusions)
 
     def case_error(self, db: str, table: str) -> str:
         """A message if a pattern misses this table only by its case; otherwise ""."""
-        text = self._unquoted.get(_lower((db, table))) or self._unquoted.get((db.lower(), None))
-        if not text or self.matches(db, table):
-            return ""
-        seen = f"{db}.*" if text.endswith("*") else f"{db}.{table}"
-        return (
-            f"--tables has {plain(text)}, but the source has {plain(seen)}, which differs in "
-            "case: correct the pattern, or put its names in backticks if both exist"
-        )
+        return (self._verdicts.get((db, table)) or self._judge(db, table))[1]
 
     def unmatched(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
-        """The patterns that name none of these tables."""
-        left = dict(self._keys)
+        """Return the patterns without `!` that bring none of these tables into the list."""
+        return self._unused(self._included, (it for it in tables if not self.excludes(*it)))
+
+    def unmatched_exclusions(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
+        """Return the patterns with `!` that match none of these tables."""
+        return self._unused(self._excluded, tables)
+
+    def widened(self, more: Sequence[str]) -> list[str]:
+        """Return the texts of a list that also has these tables, which `pattern_for` has named.
+
+        An exclusion always wins, so the exclusions of these tables are left out.
+        """
+        lifted = {
+            (exclusion.db, exclusion.table)
+            for text in (more if self.exclusions else ())
+            for db, table in TablePatterns.of([text], self.ignore_case).names
+            for exclusion in self._excluded.excluding(db, table or "")
+        }
+
+        def is_lifted(text: str) -> bool:
+            pattern = _parse_one(text).lower() if self.ignore_case else _parse_one(text)
+            return text.startswith("!") and (pattern.db, pattern.table) in lifted
+
+        return list(dict.fromkeys([*(it for it in self.texts if not is_lifted(it)), *more]))
+
+    def _unused(self, index: _Index, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
+        left = dict.fromkeys(pattern.text for pattern in index.patterns)
         for db, table in tables:
-            left.pop((self._folded(db), self._folded(table)), None)
-            left.pop((self._folded(db), None), None)
-        return tuple(left.values())
+            if not left:
+                break
+            for pattern in index.matching(self._folded(db), self._folded(table)):
+                left.pop(pattern.text, None)
+        return tuple(left)
+
+    def _judge(self, db: str, table: str) -> tuple[bool, str]:
+        """Compute and remember the results of `matches` and `case_error`."""
+        included, names = self._included, (self._folded(db), self._folded(table))
+        if self.excludes(db, table):
+            is_listed, slips = False, []
+        elif included.including(*names) or (
+            is_working_copy(table) and included.matching_original(*names)
+        ):
+            # An exclusion in the wrong case must not give its table away.
+            slips = self._unquoted_excluded.excluding(db.lower(), table.lower())
+            is_listed = not slips
+        else:
+            is_listed, slips = False, self._unquoted_included.including(db.lower(), table.lower())
+        if len(self._verdicts) >= _REMEMBERED_MAX:
+            self._verdicts.clear()
+        verdict = is_listed, _wrong_case(slips[0], db, table) if slips else ""
+        self._verdicts[db, table] = verdict
+        return verdict
 
     def _folded(self, name: str) -> str:
         return name.lower() if self.ignore_case else name
+
+
+def has_wildcards_or_exclusions(texts: Iterable[str]) -> bool:
+    """Return whether any of these patterns has another form than `DB.TABLE` and `DB.*`.
+
+    Releases before 0.5.0 know only those two forms.
+    """
+    unquoted = (_QUOTED.sub("q", text) for text in texts)
+    return any(text.startswith("!") or "*" in text.removesuffix(".*") for text in unquoted)
 
 
 def pattern_for(db: str, table: str) -> str:
@@ -117,8 +303,12 @@ def is_working_copy(table: str) -> bool:
     return bool(_originals(table))
 
 
-def _lower(key: _Key) -> _Key:
-    return key[0].lower(), key[1] and key[1].lower()
+def _wrong_case(pattern: Pattern, db: str, table: str) -> str:
+    seen = f"{db}.*" if pattern.table == ANY_NAME else f"{db}.{table}"
+    return (
+        f"--tables has {plain(pattern.text)}, but the source has {plain(seen)}, which differs in "
+        "case: correct the pattern, or put its names in backticks if both exist"
+    )
 
 
 def _originals(table: str) -> list[str]:
@@ -133,18 +323,46 @@ def _originals(table: str) -> list[str]:
     return [name, _TIMESTAMP.sub("", name)] if suffix == "del" else [name]
 
 
-def _parse_one(text: str) -> tuple[str, _Key]:
+def _starts_of_long_originals(table: str) -> list[str]:
+    """Return how a table's name may begin, if this is the name of its copy and was cut short.
+
+    Both tools cut a copy's name to 64 characters: gh-ost before its suffix, and
+    pt-online-schema-change at the end. gh-ost counts bytes.
+    """
+    lengths = len(table), len(table.encode(errors="replace"))
+    if not table.startswith("_") or NAME_CHARACTERS_MAX not in lengths:
+        return []
+    if originals := _originals(table):
+        return originals
+    if bookkeeping := _BOOKKEEPING.fullmatch(table):
+        return [bookkeeping[1]]
+    name = _CUT_SUFFIX.sub("", table)
+    return [name[count:] for count in range(1, len(name) - len(name.lstrip("_")) + 1)]
+
+
+def _parse_one(text: str) -> Pattern:
     found = _PATTERN.fullmatch(text)
     if not found or not is_text(text):
         raise ValueError(_flaw(text))
-    db, table = (
-        name[1:-1].replace("``", "`") if name[0] == "`" else name for name in found.groups()
-    )
-    if max(len(db), len(table)) > NAME_CHARACTERS_MAX:
+    sign, db, table = found.groups()
+    return Pattern(f"{sign}{db}.{table}", _parse_name(db, text), _parse_name(table, text))
+
+
+def _parse_name(name: str, text: str) -> NamePattern:
+    """Read the database's or the table's part of the pattern `text`."""
+    parts, pieces = _PART.findall(name), [""]
+    for part in parts:
+        if part.startswith("*"):
+            pieces.append("")
+        else:
+            pieces[-1] += part[1:-1].replace("``", "`") if part.startswith("`") else part
+    if len(pieces) == 1 and len(parts) > 1:
+        raise ValueError(_flaw(text))
+    if sum(map(len, pieces)) > NAME_CHARACTERS_MAX:
         raise ValueError(
             f"has '{plain(text, 140)}': a name has at most {NAME_CHARACTERS_MAX} characters"
         )
-    return f"{found[1]}.{found[2]}", (db, None if found[2] == "*" else table)
+    return NamePattern(tuple(pieces))
 
 
 def _flaw(text: str) -> str:
@@ -153,11 +371,11 @@ def _flaw(text: str) -> str:
     if text.count("`") % 2:
         advice = "a backtick is not closed"
     elif "%" in text:
-        advice = "% is not a wildcard here; write DB.* for all tables of a database"
+        advice = "% is not a wildcard here; write * for any characters of a name"
     elif "." not in text:
         advice = "write DB.TABLE, or DB.* for all tables of a database"
-    elif "*" in text and len(text.split()) == 1:
-        advice = "the only wildcard is DB.*, for all tables of one database"
+    elif "!" in _QUOTED.sub("q", text)[1:]:
+        advice = "! excludes only at the beginning of a pattern; put a name with ! in backticks"
     else:
         advice = "write DB.TABLE or DB.*, with commas between them and unusual names in backticks"
     return f"has '{plain(text, 140)}': {advice}"

@@ -2,9 +2,11 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Self
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.statements.statement import Table
+from kingbus.inputs.table_patterns import TablePatterns, has_wildcards_or_exclusions
+from kingbus.statements.statement import ALL_TABLES, Table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -16,9 +18,13 @@ class Criteria:
     where the transaction begins in its file. `min_rows` counts the rows of `tables` and `kind`;
     an unknown number meets it. A transaction whose connection the log does not name never meets
     `connection`.
+
+    `patterns` is set for a list with wildcards or exclusions. The list then adds to `tables`, which
+    has the tables and schemas that it names in full, and its exclusions apply to both.
     """
 
     tables: tuple[Table, ...] = ()
+    patterns: TablePatterns | None = None
     kind: str = ""
     text: str = ""
     gtids: GtidSet | None = None
@@ -28,9 +34,49 @@ class Criteria:
     min_rows: int = 0
     connection: int = 0
 
+    @classmethod
+    def of_tables(cls, patterns: TablePatterns) -> Self:
+        """Make the criteria for changes of the tables in a list, whatever their case is."""
+        tables = [Table(db, name or ALL_TABLES) for db, name in patterns.names]
+        if not has_wildcards_or_exclusions(patterns.texts):
+            return cls(tables=tuple(tables))
+        folded = TablePatterns.of(patterns.texts, ignore_case=True)
+        named = (it for it in tables if it.name == ALL_TABLES or _is_listed(folded, it))
+        return cls(tables=tuple(named), patterns=folded)
+
+    @property
+    def has_tables(self) -> bool:
+        """Whether there is a condition on the changed tables."""
+        return bool(self.tables or self.patterns)
+
+    @property
+    def candidates(self) -> tuple[Table, ...]:
+        """Tables and whole schemas that contain every allowed table; none if it may be anywhere."""
+        found = dict.fromkeys(self.tables)
+        for pattern in self.patterns.inclusions if self.patterns else ():
+            if pattern.db.literal is None:
+                return ()
+            if pattern.key is None:
+                found[Table(pattern.db.literal, ALL_TABLES)] = None
+        return tuple(found)
+
     def allows(self, table: Table, kind: str) -> bool:
-        """Whether this change of this table meets `tables` and `kind`."""
-        return self.kind in {"", kind} and (not self.tables or any(map(table.meets, self.tables)))
+        """Whether this change of this table meets `tables`, `patterns` and `kind`."""
+        if self.kind not in {"", kind}:
+            return False
+        if self.patterns is None:
+            return not self.tables or any(map(table.meets, self.tables))
+        if _is_listed(self.patterns, table):
+            return True
+        # The other names of a renamed table are only in `tables`.
+        is_named = any(table.meets(each) for each in self.tables if each.name != ALL_TABLES)
+        return is_named and not self.patterns.excludes(table.schema, table.name)
+
+
+def _is_listed(patterns: TablePatterns, table: Table) -> bool:
+    if table.name == ALL_TABLES:  # as in DROP DATABASE
+        return patterns.has_any_of(table.schema)
+    return bool(patterns.pattern_of(table.schema, table.name))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

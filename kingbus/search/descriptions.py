@@ -107,12 +107,12 @@ class Description:
     @property
     def matches_otherwise(self) -> bool:
         """The same, whatever its connection is."""
-        tables, kind = self._criteria.tables, self._criteria.kind
+        kind = self._criteria.kind
         if self._is_unreadable:
             return True
         if self._criteria.min_rows and self._has_too_few_rows():
             return False
-        if not tables or self._has_unknown_tables:
+        if not self._criteria.has_tables or self._has_unknown_tables:
             return self._says_text and (not kind or kind in self.kinds)
         return self._says_text and any(self._criteria.allows(*change) for change in self.changes)
 

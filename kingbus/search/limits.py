@@ -53,7 +53,7 @@ def not_logged(criteria: Criteria) -> str:
             "(binlog_rows_query_log_events, binlog_annotate_row_events), so try --table and --kind "
             "without --statement"
         )
-    if (criteria.tables or criteria.kind) and criteria.kind != DDL:
+    if (criteria.has_tables or criteria.kind) and criteria.kind != DDL:
         reasons.append(
             "rows changed by a foreign key's cascade may not be logged, so try the parent table"
         )
@@ -63,7 +63,9 @@ def not_logged(criteria: Criteria) -> str:
         )
     if criteria.kind and criteria.kind != DDL:
         reasons.append("TRUNCATE and DROP are of the kind ddl")
-    if criteria.tables or criteria.kind or criteria.text:
+    if any(table.schema.startswith("!") for table in criteria.tables):
+        reasons.append("! excludes only next to another pattern, as in '*.*,!DB.TABLE'")
+    if criteria.has_tables or criteria.kind or criteria.text:
         reasons.append("nothing is logged with sql_log_bin=0")
     return "; ".join(reasons)
 

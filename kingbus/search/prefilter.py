@@ -64,13 +64,14 @@ class Relevant:
 
     def __init__(self, criteria: Criteria, *, crc_bytes: int) -> None:
         self._criteria = criteria
+        self._tables = criteria.candidates
         self._crc_bytes = crc_bytes
         self._ids: set[int] = set()
 
     def packets(self, batch: ServedBatch, count: int) -> Numbers | None:
         """Packets with such events among the first `count` ones; None if all may match."""
         criteria = self._criteria
-        if not criteria.tables and not criteria.kind and not criteria.text:
+        if not self._tables and not criteria.kind and not criteria.text:
             return None
         types = types_of(batch, count)
         parts = [np.flatnonzero(COMPRESSED[types])]
@@ -97,7 +98,7 @@ class Relevant:
     # -- changed rows -----------------------------------------------------------------------
 
     def _with_rows(self, batch: ServedBatch, types: Types) -> Numbers:
-        tables, kind = self._criteria.tables, self._criteria.kind
+        tables, kind = self._tables, self._criteria.kind
         if kind == DDL:
             return _NONE
         rows = np.flatnonzero(_ROWS[kind][types]) if kind else _NONE
@@ -125,7 +126,7 @@ class Relevant:
             others = [word for word, does in _KIND_OF_WORD.items() if does != self._criteria.kind]
             matters = ~np.isin(words, others)
             queries, texts, ends = queries[matters], texts[matters], ends[matters]
-        names = _names(self._criteria.tables)
+        names = _names(self._tables)
         if not names:
             return queries
         view = batch.packets
@@ -178,14 +179,14 @@ def may_match(criteria: Criteria, contents: Contents | None) -> bool:
         return contents.has_annotations or all(
             map(contents.may_say, _words(criteria.text) or [b""])
         )
-    if not criteria.tables and not criteria.kind:
+    tables = criteria.candidates
+    if not tables and not criteria.kind:
         return True
-    has_name = any(map(contents.may_say, _names(criteria.tables) or [b""]))
-    return has_name or _may_have_rows(criteria, contents)
+    has_name = any(map(contents.may_say, _names(tables) or [b""]))
+    return has_name or _may_have_rows(tables, criteria.kind, contents)
 
 
-def _may_have_rows(criteria: Criteria, contents: Contents) -> bool:
-    tables, kind = criteria.tables, criteria.kind
+def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: Contents) -> bool:
     if kind == DDL or contents.tables is None:
         return kind != DDL
     events = [each for each in contents.tables if not kind or _ROWS[kind][each[2]]]

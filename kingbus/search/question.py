@@ -4,7 +4,7 @@ Must not know how question and answer are transported.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import lru_cache
 from itertools import pairwise
@@ -26,7 +26,7 @@ from kingbus.search.search import Search, find_beside
 from kingbus.search.times import TimeError, parse_time
 from kingbus.search.xa_outcomes import PREPARED, ROLLED_BACK, with_outcomes
 from kingbus.state.gaps import before_files, missing_before
-from kingbus.statements.statement import ALL_TABLES, KINDS, Table
+from kingbus.statements.statement import KINDS, Table
 from kingbus.texts import plain
 
 OPTIONS: Final = ("table", "kind", "gtid", "statement", "time", "from", "to", "connection")
@@ -65,8 +65,8 @@ class Question:
             raise QuestionError(f"gtid: {error}") from error
         self.limit = limit
         self.moment = _microseconds(given, "time")
-        self.criteria = Criteria(
-            tables=_tables(given.get("table", "")),
+        self.criteria = replace(
+            _of_tables(given.get("table", "")),
             kind=_kind(given.get("kind", "")),
             text=given.get("statement", ""),
             gtids=gtids,
@@ -109,12 +109,12 @@ def text_for_search(gtids: GtidSet) -> str:
     return ",".join(filter(None, [*each_gtid(ones), str(gtids.subtract(ones))]))
 
 
-def _tables(text: str) -> tuple[Table, ...]:
+def _of_tables(text: str) -> Criteria:
     """Read a list as `--tables` takes it, or one name that has unusual characters unquoted."""
     if not text:
-        return ()
+        return Criteria()
     try:
-        names = TablePatterns.parse(text).names
+        return Criteria.of_tables(TablePatterns.parse(text))
     except ValueError as error:
         schema, _, name = text.partition(".")
         if "`" in text or "," in text or "%" in text or "*" in text:
@@ -122,8 +122,7 @@ def _tables(text: str) -> tuple[Table, ...]:
         if not (schema and name):
             hint = "Write SCHEMA.TABLE, or SCHEMA.* for all."
             raise QuestionError(f"table: {text!r} has no schema", hint=hint) from error
-        names = [(schema, name)]
-    return tuple(Table(db, table or ALL_TABLES) for db, table in names)
+        return Criteria(tables=(Table(schema, name),))
 
 
 def _kind(text: str) -> str:
@@ -212,7 +211,7 @@ class _Results:
 
     async def flush(self) -> None:
         criteria, held, self._held = self._criteria, self._held, []
-        wants_changes = any((criteria.tables, criteria.kind, criteria.text, criteria.min_rows))
+        wants_changes = any((criteria.has_tables, criteria.kind, criteria.text, criteria.min_rows))
         listed = []
         for found in await with_outcomes(self._log, held):
             name = found.gtid or f"{found.file}:{found.position}"

@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 from google.protobuf.message import DecodeError, Message
 
 from kingbus.errors import KingbusError
+from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
 from kingbus.pb.command_pb2 import (
     Command,
     EventBatch,
@@ -25,11 +26,13 @@ from kingbus.state.authentication import AUTHENTICATION_VERSION
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
-COMMAND_VERSION: Final = 15
+COMMAND_VERSION: Final = 16
 """The highest version that this program understands. Version 2 added users of all listeners,
 accepted gaps, sources by position, MariaDB sources, compressed connections and the source's
-settings in a session; version 3 named channels; versions 4 to 15 what `version_needed` lists.
+settings in a session; version 3 named channels; versions 4 to 16 what `version_needed` lists.
 """
+WILDCARDS_VERSION: Final = 16
+"""The first version whose table patterns have exclusions, and other wildcards than `DB.*`."""
 INSTANCES_VERSION: Final = 15
 """The first version that records the database servers, and maintenance."""
 COPY_VERSION: Final = 15
@@ -180,6 +183,8 @@ def version_of_part(part: Message) -> int:
 
 def version_of_choice(choice: SourceChoice) -> int:
     """The lowest version that understands a choice; an older one would drop parts of it."""
+    if any(has_wildcards_or_exclusions(server.tables) for server in choice.filtered):
+        return WILDCARDS_VERSION
     if choice.instances or choice.maintenance_until:
         return INSTANCES_VERSION
     has_promotion = choice.HasField("promotion") or choice.is_guarded
@@ -189,6 +194,8 @@ def version_of_choice(choice: SourceChoice) -> int:
 
 def version_of_user(user: User) -> int:
     """The lowest version that understands a user; an older one would give the user more rights."""
+    if has_wildcards_or_exclusions(user.tables):
+        return WILDCARDS_VERSION
     if user.empties:
         return EMPTIES_VERSION
     if user.tables or user.HasField("queries"):

@@ -39,7 +39,7 @@ from kingbus.state.divergence import DifferingSources
 from kingbus.state.packed_sets import row_bytes
 from kingbus.state.start_lists import ListChanges, leave_out_lists
 
-STATE_VERSION: Final = 15
+STATE_VERSION: Final = 16
 """The highest version that this program reads. A record has the lowest version that describes its
 content, so that older programs can read what they know.
 """

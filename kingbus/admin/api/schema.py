@@ -523,6 +523,11 @@ class ChangeUsers(Body):
     """With `create` and `password`: the users' tables afterwards; empty for all."""
     queries: str | None = None
     """Likewise their `SourceAccount`, in base64; empty for none."""
+    has_wildcards: StrictBool = False
+    """Set if `tables` has wildcards or exclusions, so that a leader of 0.4.0 refuses the order.
+
+    Such a leader would store the patterns unchecked, but refuses a key that it does not know.
+    """
 
     @property
     def names(self) -> list[str]:

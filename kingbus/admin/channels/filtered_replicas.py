@@ -4,9 +4,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
+from kingbus.state.command import WILDCARDS_VERSION
 from kingbus.state.filtered_replicas import FILTERED_MAX, filtered_as, with_filtered
 from kingbus.texts import shell_word
 
@@ -29,7 +31,10 @@ async def add(
     choice = records.choice(config)
     if filtered_as(choice, key) and not tables:
         return
-    if not records.is_logged:
+    is_too_new = (
+        has_wildcards_or_exclusions(tables) and records.lowest_version() < WILDCARDS_VERSION
+    )
+    if is_too_new or not records.is_logged:
         raise ConflictError("a member is too old for that", hint="upgrade every member first")
     others = [each for each in choice.filtered if each.server_uuid != key]
     size = sum(each.ByteSize() for each in others) + len(since) + sum(map(len, tables))

@@ -23,10 +23,11 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import Readable
+from kingbus.search.criteria import Criteria
 from kingbus.search.ranges import read_ranges
 from kingbus.search.table_log import Part, read_table_log
 from kingbus.search.whole_log import whole_log
-from kingbus.statements.statement import ALL_TABLES, Table
+from kingbus.statements.statement import Table
 
 READERS_MAX: Final = 2
 _LINE_BYTES: Final = 96 << 10
@@ -77,7 +78,7 @@ class Ranges:
         "/binlog/since",
         role=Role.REPLICATION,
         summary="The transactions from a position on that may change some tables",
-        description="`tables` is `DB.TABLE,DB.*,…`, or empty for all. It is no access control: "
+        description="`tables` is a list of patterns, or empty for all. It is no access control: "
         'other transactions may be included. One JSON object per line: `{"has_checksums", "read", '
         '"size"}` before each part, `{"data"}` in base64, and at the end `{"message"}`.',
         responses=_RESPONSES,
@@ -90,10 +91,10 @@ class Ranges:
         channel: ChannelName = "",
     ) -> Response:
         try:
-            names = TablePatterns.parse(tables).names if tables else []
+            wanted = Criteria.of_tables(TablePatterns.parse(tables)) if tables else Criteria()
         except ValueError as error:
             raise BadRequestError(f"tables {error}") from error
-        read = partial(_since, position, [Table(db, name or ALL_TABLES) for db, name in names])
+        read = partial(_since, position, list(wanted.candidates))
         return _Answer(self._operations, channel, file, read, self._running)
 
 

@@ -3,7 +3,7 @@
 All findings are warnings: a user may be created before its tables, or while the source is down.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
@@ -12,6 +12,7 @@ import trio
 from kingbus.accounts.users import SourceAccount, stored_user
 from kingbus.admin.users import cascades
 from kingbus.errors import KingbusError
+from kingbus.inputs.name_patterns import NamePattern
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import User
@@ -24,7 +25,6 @@ from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.servers.statement_link import StatementLink
 from kingbus.servers.wire.driver import ClientTraits
-from kingbus.statements.statement import ALL_TABLES, Table
 from kingbus.texts import plain
 
 SOURCE_SECONDS_MAX: Final = 10.0
@@ -59,7 +59,7 @@ async def slips(
 
 def _misses(patterns: TablePatterns, names: Sequence[tuple[str, str]], where: str) -> Iterator[str]:
     yield from sorted({patterns.case_error(*name) for name in names} - {""})[:_CASE_ERRORS_MAX]
-    if unmatched := patterns.unmatched(names):
+    if unmatched := patterns.unmatched(names) + patterns.unmatched_exclusions(names):
         yield f"--tables {plain(','.join(unmatched), 1000)} matches no table {where}"
 
 
@@ -85,16 +85,30 @@ async def _names_at_source(
     link: StatementLink, patterns: TablePatterns
 ) -> tuple[_Names, list[ForeignKey]]:
     """The tables and keys of the patterns' databases, in any case."""
-    databases = {f"_utf8mb4 X'{db.lower().encode().hex()}'" for db, _ in patterns.names}
+    databases = {pattern.db.lower() for pattern in (*patterns.inclusions, *patterns.exclusions)}
     found = await link.ask(
         "SELECT table_schema, table_name FROM information_schema.tables"  # noqa: S608
-        " WHERE LOWER(CONVERT(table_schema USING utf8mb4))"
-        f" IN ({','.join(databases)}) AND table_type <> 'VIEW'"
+        f" WHERE {_is_among('table_schema', databases)} AND table_type <> 'VIEW'"
     )
     names = [(str(row[0]), str(row[-1])) for row in found.rows] if found else []
-    own = f" AND LOWER(CONVERT(constraint_schema USING utf8mb4)) IN ({','.join(databases)})"
+    own = f" AND {_is_among('constraint_schema', databases)}"
     keys, rules = await link.ask(KEYS + own), await link.ask(RULES + own)
     return names, keys_of(keys.rows if keys else (), rules.rows if rules else ())
+
+
+def _is_among(column: str, databases: Collection[NamePattern]) -> str:
+    """Write an SQL condition that holds at least for these databases, given in lower case."""
+
+    def text(name: str) -> str:
+        return f"_utf8mb4 X'{name.encode().hex()}'"
+
+    value = f"LOWER(CONVERT({column} USING utf8mb4))"
+    names = [text(db.literal) for db in databases if db.literal]
+    conditions = [f"{value} IN ({','.join(names)})"] if names else []
+    # The wildcard _ stands in for a backslash, whose meaning depends on the SQL mode.
+    likes = ("%".join(db.pieces).replace("\\", "_") for db in databases if not db.literal)
+    conditions += (f"{value} LIKE {text(like)}" for like in likes)
+    return f"({' OR '.join(conditions)})"
 
 
 async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
@@ -102,7 +116,10 @@ async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
 
     Only an account that may read a whole database is told that a table is missing there.
     """
-    for db, table in patterns.names:
+    for pattern in patterns.inclusions:
+        db, table = pattern.db.literal, pattern.table.literal
+        if db is None:  # the wildcard may match databases that are hidden from the account
+            return False
         name = ".".join(f"`{each.replace('`', '``')}`" for each in (db, table or _MISSING_TABLE))
         try:
             await link.ask(f"SELECT * FROM {name} LIMIT 0")  # noqa: S608
@@ -115,16 +132,23 @@ async def _reads_all(link: StatementLink, patterns: TablePatterns) -> bool:
 async def _names_in_log(log: Readable, patterns: TablePatterns) -> _Names:
     """Some tables that the patterns match in any case. Each gets a share of the time left."""
     names: _Names = []
-    wanted, deadline = patterns.names, trio.current_time() + SEARCH_SECONDS_MAX
-    for done, (db, table) in enumerate(wanted):
+    wanted = (*patterns.inclusions, *patterns.exclusions)
+    deadline = trio.current_time() + SEARCH_SECONDS_MAX
+    for done, pattern in enumerate(wanted):
         share = max(deadline - trio.current_time(), 0) / (len(wanted) - done)
-        search = Search(log, Criteria(tables=(Table(db, table or ALL_TABLES),)), limit=_FOUND_MAX)
+        texts = [pattern.text.removeprefix("!")]
+        if not pattern.text.startswith("!"):  # excluded tables must not use up the results
+            texts += (each.text for each in patterns.exclusions)
+        search = Search(log, Criteria.of_tables(TablePatterns.of(texts)), limit=_FOUND_MAX)
+        db = pattern.db.lower()
         with trio.move_on_after(share), suppress(KingbusError):  # a purge may end the search
             while (found := await search.step()) is not None:
+                # A result has `DB.TABLE` as one text, and either name may contain dots.
                 names += [
-                    (name[: len(db)], name[len(db) + 1 :])
+                    (name[:dot], name[dot + 1 :])
                     for transaction in found
                     for name in transaction.tables
-                    if name.startswith(".", len(db))
+                    for dot, letter in enumerate(name)
+                    if letter == "." and db.matches(name[:dot].lower())
                 ]
     return names

@@ -4,9 +4,10 @@ InnoDB does not log the rows that a cascade changes, so a replica without the pa
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
-from kingbus.inputs.table_patterns import TablePatterns, pattern_for
+from kingbus.inputs.name_patterns import NamePattern
+from kingbus.inputs.table_patterns import Pattern, TablePatterns, pattern_for
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.texts import plain
 
@@ -27,6 +28,7 @@ def among(keys: Iterable[ForeignKey], patterns: TablePatterns) -> Iterator[str]:
         yield (
             f"foreign keys may cascade to {children} from other tables, and the log lacks the "
             f"rows that a cascade changes: for a replica, add {parents} to --tables"
+            f"{_lifting(patterns)}"
         )
 
 
@@ -36,7 +38,7 @@ def unchecked(patterns: TablePatterns) -> str:
     return (
         "could not check for foreign keys that cascade from other tables, whose changes a replica "  # noqa: S608
         "would miss. Run this at the source as an administrator, and add the tables that it lists "
-        f"to --tables: SELECT DISTINCT {', '.join(parent)}"
+        f"to --tables{_lifting(patterns)}: SELECT DISTINCT {', '.join(parent)}"
         " FROM information_schema.referential_constraints"
         " WHERE CONCAT(update_rule, delete_rule) REGEXP 'CASCADE|SET'"
         f" AND ({_is_listed(patterns, 'constraint_schema', 'table_name')})"
@@ -44,19 +46,46 @@ def unchecked(patterns: TablePatterns) -> str:
     )
 
 
+def _lifting(patterns: TablePatterns) -> str:
+    """Complete the advice to add tables, which does not help while a pattern excludes them."""
+    return ", and remove any exclusion that matches them" if patterns.exclusions else ""
+
+
 def _is_listed(patterns: TablePatterns, *columns: str) -> str:
+    """Write the SQL condition that the database and table in these columns are in the list."""
     # As bytes, because most servers' information_schema ignores case and accents.
     form = "CAST(LOWER({}) AS BINARY)" if patterns.ignore_case else "CAST({} AS BINARY)"
     db_column, table_column = map(form.format, columns)
+    included = _matches_any(patterns.inclusions, db_column, table_column)
+    if not patterns.exclusions:
+        return included
+    return f"({included}) AND NOT ({_matches_any(patterns.exclusions, db_column, table_column)})"
+
+
+def _matches_any(patterns: Sequence[Pattern], db_column: str, table_column: str) -> str:
+    names = [key for pattern in patterns if (key := pattern.key)]
     lists = {
-        db_column: [_literal(db) for db, table in patterns.names if table is None],
+        db_column: [_literal(db) for db, table in names if table is None],
         f"({db_column}, {table_column})": [
-            f"({_literal(db)}, {_literal(table)})" for db, table in patterns.names if table
+            f"({_literal(db)}, {_literal(table)})" for db, table in names if table
         ],
     }
-    return " OR ".join(f"{what} IN ({', '.join(each)})" for what, each in lists.items() if each)
+    conditions = [f"{what} IN ({', '.join(each)})" for what, each in lists.items() if each]
+    conditions += (
+        f"({_like(db_column, pattern.db)} AND {_like(table_column, pattern.table)})"
+        for pattern in patterns
+        if not pattern.key
+    )
+    return " OR ".join(conditions)
+
+
+def _like(column: str, name: NamePattern) -> str:
+    """Write a LIKE condition. It escapes with `|`, since a backslash depends on the SQL mode."""
+    text = "%".join(re.sub(r"[%_|]", r"|\g<0>", piece) for piece in name.pieces)
+    return f"{column} LIKE {_literal(text)} ESCAPE '|'"
 
 
 def _literal(name: str) -> str:
     """Means the same in any SQL mode and character set, and within a shell's double quotes."""
-    return f"'{name}'" if re.fullmatch(r"[\w-]+", name, re.ASCII) else f"X'{name.encode().hex()}'"
+    is_plain = re.fullmatch(r"[\w%|-]+", name, re.ASCII)
+    return f"'{name}'" if is_plain else f"X'{name.encode().hex()}'"

@@ -47,6 +47,7 @@ from kingbus.admin.users.plan import (
     without_users,
 )
 from kingbus.errors import KingbusError
+from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
 from kingbus.inputs.user_names import masked
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
@@ -79,8 +80,10 @@ async def send_order(forward: Forward, order: dict[str, Any]) -> list[str]:
         if status_of(error) != 400:
             raise
         if order.keys() & {"tables", "queries"}:
+            has_wildcards = "has_wildcards" in order
+            what = "* and ! in --tables" if has_wildcards else "--tables and --queries-as"
             raise UnavailableError(
-                f"the leader refuses --tables and --queries-as: {error}",
+                f"the leader refuses {what}: {error}",
                 hint="upgrade every member first",
             ) from error
         if "only_rights" in order:
@@ -320,6 +323,8 @@ class NamedUsers:
     ) -> dict[str, object]:
         """The fields of `ChangeUsers` that set these options. The password is sealed here."""
         fields: dict[str, object] = {"tables": request.tables} if request.tables else {}
+        if has_wildcards_or_exclusions(request.tables or ()):
+            fields["has_wildcards"] = True
         if request.queries_password is not None:
             user = request.queries_as or stored.queries.user
             if not user:

@@ -19,7 +19,9 @@ _NAMED_MAX: Final = 10
 
 Table = Annotated[
     str | None,
-    typer.Option("--table", help="SCHEMA.TABLE or SCHEMA.* that was changed; commas for several."),
+    typer.Option(
+        "--table", help="Changed one of these tables: 'DB.TABLE,DB.PREFIX*,!DB.EXCLUDED'."
+    ),
 ]
 Since = Annotated[str | None, typer.Option("--from", help="Committed at this time or later.")]
 Until = Annotated[str | None, typer.Option("--to", help="Committed by this time.")]

@@ -56,7 +56,10 @@ WithoutConnection = Annotated[
 ]
 Only = Annotated[
     list[str] | None,
-    typer.Option("--only", help="Apply only these tables: 'DB.TABLE,DB.*'; may be repeated."),
+    typer.Option(
+        "--only",
+        help="Apply only these tables: 'DB.TABLE,DB.PREFIX*,!DB.EXCLUDED'; may be repeated.",
+    ),
 ]
 TargetUrl = Annotated[str, typer.Option("--target", help=f"The restored server: {SERVER_URL}.")]
 TargetPassword = Annotated[

@@ -127,8 +127,9 @@ def cautions(
         if own in tables and other not in tables
     }
     if others := sorted(pattern_for(table.schema, table.name) for table in tied):
+        wider = TablePatterns.of(only).widened(others) if only else others
         yield (
             f"Foreign keys tie them to {some(others)}, which is not copied. What a cascade took "
             "there stays lost, and rows may be left without their parents. To copy that too, "
-            f"repeat the command with {option([*only, *others])}."
+            f"repeat the command with {option(wider)}."
         )

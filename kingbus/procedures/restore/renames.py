@@ -10,7 +10,7 @@ from kingbus.api_types import OnlyData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns
 from kingbus.procedures.restore.evidence import some
-from kingbus.procedures.restore.selection import WHOLE, has, option
+from kingbus.procedures.restore.selection import WHOLE, has, is_excluded, option
 from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.plan import one_transaction
 from kingbus.statements.statement import Table
@@ -33,7 +33,9 @@ def needed(
     for old, new in survey.get("later_names", {}).items():
         if _listing(patterns, new) in unknown and not has(patterns, _table(old)):
             found.append(old)
-    found = sorted(set(found).difference(patterns.texts))
+    found = sorted(
+        {it for it in found if it not in patterns.texts and not is_excluded(patterns, it)}
+    )
     return found if len(found) + len(patterns.texts) <= PATTERNS_MAX else []
 
 
@@ -67,7 +69,7 @@ def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again
     ]
     if not others:
         return
-    names = [*patterns.texts, *(other["table"] for other in others)]
+    names = patterns.widened([other["table"] for other in others])
     hint = f"use {option(names)}"
     if old := [other["table"] for other in others if not other["is_created"]]:
         hint = f"with a backup that has {some(old)}, {hint}"

@@ -90,6 +90,8 @@ def checked_scope(
             "this version of the relay drops a table that is renamed out of --only: list all of "
             "its names, or upgrade every member"
         )
+    if is_first and tables is not None:
+        warnings += selection.of_unmatched_exclusions(patterns, tables)
     if target is None:
         warnings.append("without --target, the patterns and the foreign keys are not checked")
     return Scope(

@@ -110,9 +110,8 @@ def check_transactions(
     skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
     otherwise = WHOLE
     if parents := sorted(survey.get("parents", ())):
-        otherwise = (
-            f"restore a backup that has {some(parents)}, and use {option([*only, *parents])}"
-        )
+        wider = TablePatterns.of(only, survey["ignores_case"]).widened(parents) if only else parents
+        otherwise = f"restore a backup that has {some(parents)}, and use {option(wider)}"
     raise _unfilterable(
         first["gtid"], first["reason"], skipped, otherwise=otherwise, leaving_out=leaving_out
     )
@@ -165,6 +164,10 @@ def check_patterns(
     later: Collection[Table] = (),
 ) -> None:
     """Raise TargetError for a pattern that would recover nothing. `later` are future names."""
+    for table in tables:
+        error = patterns.case_error(table.schema, table.name)
+        if error and patterns.pattern_of(table.schema, table.name):  # the slip is in an exclusion
+            raise TargetError(reason_for("--only", error))
     absent = patterns.unmatched((table.schema, table.name) for table in (*tables, *later))
     if unknown := [pattern for pattern in absent if pattern in survey["unseen"]]:
         raise TargetError(
@@ -181,8 +184,10 @@ def needed(
     """The patterns of the server's `tables` that must be recovered along with the listed ones.
 
     These are all that foreign keys tie to them. If the server lacks one, keys have to be dropped
-    anyway, and only the tables are needed whose changes cascade to the listed ones.
+    anyway, and only the tables are needed whose changes cascade to the listed ones. An excluded
+    table is never added, so it counts as one that the server lacks.
     """
+    tables = {table for table in tables if not patterns.excludes(table.schema, table.name)}
     upwards = [(key.child, key.parent) for key in keys]
     found = _reached(patterns, [*upwards, *((parent, child) for child, parent in upwards)])
     if not found.issubset(tables):
@@ -202,6 +207,8 @@ def later_parents(
     names, found = [(table.schema, table.name) for table in tables], []
     for text, is_created in sorted(survey.get("parents", {}).items()):
         parent = TablePatterns.of([text], patterns.ignore_case)
+        if is_excluded(patterns, text):
+            continue
         has_schema = any(parent.has_any_of(schema) for schema, _ in names)
         if not parent.unmatched(names) or (is_created and has_schema):
             found.append(text)
@@ -232,7 +239,7 @@ def check_keys(
                 hint="use an account with all privileges",
             )
         parents = sorted({pattern_for(key.parent.schema, key.parent.name) for key in blind})
-        everything = [*patterns.texts, *sorted({*parents, *more})]
+        everything = patterns.widened(sorted({*parents, *more}))
         raise TargetError(
             f"changes of {some(parents)} cascade to "
             f"{some(sorted({str(key.child) for key in blind}))}, and the log does not have the "
@@ -284,6 +291,22 @@ def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[st
             f"{some(gtids)} could not be filtered and is left out, with whatever it did to "
             f"these tables: {reason_for('--only', reason)}"
         )
+
+
+def of_unmatched_exclusions(patterns: TablePatterns, tables: Collection[Table]) -> Iterator[str]:
+    """Warn of exclusions that match none of the server's tables, since they may be misspelled."""
+    names = [(table.schema, table.name) for table in tables]
+    if unmatched := patterns.unmatched_exclusions(names):
+        yield (
+            f"--only {some(unmatched)} excludes no table that the server has: check the spelling, "
+            "unless the backup lacks that table"
+        )
+
+
+def is_excluded(patterns: TablePatterns, name: str) -> bool:
+    """Return whether the list excludes a table, so that adding its name would have no effect."""
+    ((schema, table),) = TablePatterns.of([name]).names
+    return patterns.excludes(schema, table or "")
 
 
 def has(patterns: TablePatterns, table: Table) -> bool:

@@ -227,3 +227,31 @@ def test_any_text_gets_a_verdict(
 ) -> None:
     found = verdict(one[:cut].encode() + noise + other[cut:].encode(), charset=charset)
     assert bool(found.reason) == (found.action is Action.REFUSE)
+
+
+@pytest.mark.parametrize(
+    ("text", "sent"),
+    [
+        ("CREATE DATABASE t2", Action.KEEP),
+        ("CREATE DATABASE t1", Action.DROP),
+        ("DROP DATABASE t1", Action.DROP),
+        ("DROP DATABASE shop", Action.KEEP),
+        ("DROP DATABASE IF EXISTS t2", Action.KEEP),
+        ("drop schema `t2` /* old */;", b"DROP DATABASE IF EXISTS `t2`"),
+        ("DROP TABLE order_1, order_drafts, users", b"DROP TABLE order_1"),
+        ("RENAME TABLE order_1 TO order_2", Action.KEEP),
+        ("RENAME TABLE order_1 TO order_drafts", b"DROP TABLE order_1"),
+        ("RENAME TABLE order_drafts TO order_1", Action.REFUSE),
+        ("CREATE TABLE _order_drafts_gho LIKE order_drafts", Action.DROP),
+        (
+            "RENAME TABLE order_drafts TO _order_drafts_del, _order_drafts_gho TO order_drafts",
+            Action.DROP,
+        ),
+        ("RENAME TABLE order_1 TO _order_1_del, _order_1_gho TO order_1", Action.KEEP),
+        ("ALTER TABLE order_1 EXCHANGE PARTITION p WITH TABLE order_drafts", Action.REFUSE),
+    ],
+)
+def test_statements_under_wildcards_and_exclusions(text: str, sent: Action | bytes) -> None:
+    patterns = TablePatterns.parse("shop.order_*,!shop.order_drafts,t*.orders,!t1.*")
+    ruling = judge(text.encode(), database="shop", patterns=patterns, sql_mode=0, charset=0)
+    assert (ruling.text or ruling.action) == sent

@@ -1,8 +1,12 @@
 """Lists of tables."""
 
-import pytest
+import re
 
-from kingbus.inputs.table_patterns import TablePatterns
+import pytest
+from hypothesis import given, seed, settings
+from hypothesis import strategies as st
+
+from kingbus.inputs.table_patterns import TablePatterns, has_wildcards_or_exclusions, pattern_for
 
 
 def test_names_are_taken_literally() -> None:
@@ -24,8 +28,11 @@ def test_names_are_taken_literally() -> None:
         (",a.b", "empty pattern"),
         ("shop", "write DB.TABLE"),
         ("shop.%", "% is not a wildcard"),
-        ("*.*", "only wildcard"),
-        ("a.b*", "only wildcard"),
+        ("*", "write DB.TABLE"),
+        ("!a.b,!c.*", "only exclusions"),
+        ("a.*,a.!b", "only at the beginning"),
+        ("a.*,!!a.b", "only at the beginning"),
+        ("a.`b`c", "unusual names in backticks"),
         ("a.* c.d", "commas"),
         ("a.`b", "not closed"),
         ("a." + "b" * 65, "at most 64"),
@@ -41,3 +48,138 @@ def test_another_case_is_an_error_unless_it_is_meant_or_does_not_matter() -> Non
     assert not TablePatterns.parse("`Shop`.*").case_error("shop", "t")
     assert not TablePatterns.parse("Shop.*,shop.*").case_error("shop", "t")
     assert TablePatterns.of(["Shop.T"], ignore_case=True).matches("shOp", "t")
+
+
+@pytest.mark.parametrize(
+    ("text", "listed", "others"),
+    [
+        ("s.order_*,!s.order_drafts", "order_ order_1 order_drafts2", "order orders order_drafts"),
+        ("!s.a*,s.*,s.ab", "b ba", "a ab"),
+        ("s.`a*`,s.`!b`,s.`c*`*", "a* !b c* c*d", "a ab b cd"),
+        ("s.a*a,s.b**c", "aa aba bc b*c", "a ab"),
+        # The working copies of online schema changes follow their tables.
+        ("s.t_*", "_t_1_gho __t_1_new _t_1_20260102030405_del", "_t_gho _t_20260102030405_del"),
+        ("s.*,!s.t", "_u_gho _tt_new", "_t_gho _t_del _t_20260102030405_del __t_new _t_old"),
+        ("s.*,!s.t", "_u_ghc _u_ghk", "_t_ghc _t_ghk"),
+        ("s.*,!s.t_*", "_t_gho _t_20260102030405_del", "_t_1_gho _t_1_new"),
+        ("s.*_new,s._x*", "t_new _t_new_gho _x_old", "_t_new"),
+        ("s.*,!s._t_old", "t _t_new", "_t_old"),
+    ],
+)
+def test_wildcards_include_and_exclusions_win(text: str, listed: str, others: str) -> None:
+    patterns = TablePatterns.parse(text)
+    tables = f"{listed} {others}".split()
+    assert [table for table in tables if patterns.matches("s", table)] == listed.split()
+    assert not any(patterns.case_error("s", table) for table in tables)
+
+
+@pytest.mark.parametrize("length", range(58, 65))
+def test_the_shortened_copy_of_an_excluded_table_is_excluded(length: int) -> None:
+    name, sibling = "t" * (length - 1) + "x", "u" * length
+    patterns = TablePatterns.parse(f"s.*,!s.{name}")
+    for table, is_listed in (name, False), (sibling, True):
+        for copy in (
+            f"_{table[:59]}_gho",
+            f"_{table[:59]}_ghk",
+            f"_{table}_new"[:64],
+            f"__{table}_old"[:64],
+        ):
+            assert patterns.matches("s", copy) == is_listed, copy
+
+
+def test_an_exclusion_in_the_wrong_case_gives_nothing_away() -> None:
+    patterns = TablePatterns.parse("*.*,!shop.Secret*,!HR.*")
+    for name in ("shop", "secrets"), ("shop", "_secrets_gho"), ("hr", "pay"):
+        assert not patterns.matches(*name)
+        assert "differs in case" in patterns.case_error(*name)
+    assert not patterns.has_any_of("hr")
+    assert TablePatterns.parse("shop.*,!shop.`Secret`*").matches("shop", "secrets")
+    assert "differs in case" in TablePatterns.parse("shop.Order*").case_error("shop", "orders")
+
+
+def test_a_database_is_in_the_list_unless_all_its_listed_tables_are_excluded() -> None:
+    patterns = TablePatterns.parse("t*.order_*,!t1.*,!t2.o*,!t3.order_1*,!x.y")
+    assert [db for db in ("t", "t1", "t2", "t3", "x") if patterns.has_any_of(db)] == ["t", "t3"]
+
+
+def test_a_pattern_that_matches_only_excluded_tables_is_unmatched() -> None:
+    patterns, tables = TablePatterns.parse("s.a*,s.b*,!s.b1,!s.c"), [("s", "a1"), ("s", "b1")]
+    assert patterns.unmatched(tables) == ("s.b*",)
+    assert patterns.unmatched_exclusions(tables) == ("!s.c",)
+
+
+def test_many_wildcards_do_not_multiply_the_work() -> None:
+    """A matcher that backtracks would not finish."""
+    assert not TablePatterns.parse("s." + "*a" * 30 + "*b*").matches("s", "a" * 64)
+
+
+NAMES = st.text("abA*!.", min_size=1, max_size=4)
+PIECES = st.lists(st.text("abA*!.", max_size=2), min_size=1, max_size=4).filter(
+    lambda it: it != [""]
+)
+Item = tuple[bool, list[str], list[str]]
+
+
+def written(item: Item) -> str:
+    excludes, *names = item
+    quoted = ("*".join(piece and f"`{piece}`" for piece in pieces) for pieces in names)
+    return "!" * excludes + ".".join(quoted)
+
+
+@seed(75)
+@settings(max_examples=400)
+@given(st.lists(st.tuples(st.booleans(), PIECES, PIECES), max_size=5), st.data(), st.booleans())
+def test_a_list_means_what_regular_expressions_say(
+    more: list[Item], data: st.DataObject, ignore_case: bool
+) -> None:
+    items = [*more, (False, data.draw(PIECES), data.draw(PIECES))]
+    _, *near = data.draw(st.sampled_from(items))
+    db, table = (data.draw(NAMES), data.draw(NAMES))
+    if data.draw(st.booleans()):  # random names would seldom match
+        db, table = (data.draw(st.text("abA", max_size=2)).join(it) or "a" for it in near)
+
+    def fits(pieces: list[str], name: str) -> bool:
+        expression = ".*".join(map(re.escape, pieces))
+        return bool(re.fullmatch(expression, name, re.IGNORECASE if ignore_case else 0))
+
+    signs = {excludes for excludes, dbs, tables in items if fits(dbs, db) and fits(tables, table)}
+    patterns = TablePatterns.parse(",".join(map(written, items)), ignore_case)
+    assert patterns.matches(db, table) == bool(patterns.pattern_of(db, table)) == (signs == {False})
+    assert patterns.has_any_of(db) or signs != {False}
+    assert TablePatterns.parse(str(patterns), ignore_case) == patterns
+    wider = patterns.widened([pattern_for(db, table)])
+    assert TablePatterns.of(wider, ignore_case).matches(db, table)
+
+
+FORMER_NAME = r"`(?:[^`\0]|``)++`|(?:[\w$-]|[^\0-\x9f\s])++"
+FORMER_PATTERN = re.compile(rf"({FORMER_NAME})\s*+\.\s*+(\*|{FORMER_NAME})")
+"""The grammar of the releases before 0.5.0, whose lists are still stored."""
+TYPED = st.lists(st.sampled_from([*"aA*! `é", "`*`", "`!a`", "`.*`"]), min_size=1, max_size=2)
+
+
+@seed(75)
+@settings(max_examples=1000)
+@given(TYPED.map("".join), TYPED.map("".join), st.booleans())
+def test_a_pattern_of_an_earlier_release_keeps_its_meaning(
+    db_text: str, table_text: str, ignore_case: bool
+) -> None:
+    text = f"{db_text}.{table_text}".strip()
+    former = FORMER_PATTERN.fullmatch(text)
+    if not former:
+        try:
+            texts = TablePatterns.of([text, "other.table"]).texts
+        except ValueError:
+            return
+        assert has_wildcards_or_exclusions(texts), "an older member could not read it"
+        return
+    patterns = TablePatterns.of([text], ignore_case)
+    assert patterns.texts == (f"{former[1]}.{former[2]}",)
+    assert not has_wildcards_or_exclusions(patterns.texts)
+    db, table = (it[1:-1].replace("``", "`") if it[0] == "`" else it for it in former.groups())
+    fold = str.lower if ignore_case else str
+    for other_db in db, db.swapcase(), "a", db + "a":
+        for other in table, table.swapcase(), "a", table + "a":
+            is_named = former[2] == "*" or fold(other) == fold(table)
+            expected = is_named and fold(other_db) == fold(db)
+            assert patterns.matches(other_db, other) == expected
+            assert patterns.matches(other_db, f"_{other}_gho") == expected

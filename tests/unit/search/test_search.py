@@ -11,6 +11,7 @@ from kingbus.relay import walk
 from kingbus.search import moments, scanner
 from kingbus.search.criteria import Criteria, Found
 from kingbus.search.ends import EndError
+from kingbus.search.question import Question
 from kingbus.search.search import Search, find_beside
 from kingbus.search.whole_log import whole_log
 from kingbus.statements.statement import Table
@@ -275,3 +276,39 @@ async def test_what_arrives_during_a_search_is_not_part_of_it(node: RelayNode) -
     while (part := await looking.step()) is not None:
         every += part
     assert numbers(every) == list(range(1, 21))
+
+
+@pytest.mark.parametrize(
+    ("text", "kind", "wanted"),
+    [
+        ("shop.order_*,!shop.order_drafts", "", [1, 8]),
+        ("Shop.ORDER_*", "insert", [1, 2]),
+        ("*.order_1", "", [1, 3, 7, 8]),
+        ("*.*,!shop.*", "", [3, 7]),
+        ("*.*,!shop.*", "insert", [3]),
+        ("shop.people,c*.order_*", "", [3, 4, 5, 6, 7, 8]),
+        ("shop.*,!shop.order_*,!shop.people", "insert", [4]),
+        ("shop.people,!shop.p*", "insert", []),
+    ],
+)
+async def test_tables_are_found_by_wildcards_and_exclusions(
+    text: str, kind: str, wanted: list[int]
+) -> None:
+    node, file = RelayNode(), new_file(1, 0)
+    for number, name in enumerate(("shop.order_1", "shop.order_drafts", "crm.order_1"), 1):
+        change(file, number, [("insert", name, 1)])
+    change(file, 4, [("insert", "shop.users", 1)])
+    run(file, 5, "RENAME TABLE users TO people")
+    change(file, 6, [("insert", "shop.people", 1)])
+    run(file, 7, "DROP DATABASE crm")
+    run(file, 8, "DROP DATABASE shop")
+    node.hold(file, size=3)
+    criteria = Question({"table": text, "kind": kind}, limit=9).criteria
+    search, every = Search(node.relay, criteria, limit=9, follows_renames=True), list[Found]()
+    while (part := await search.step()) is not None:
+        every += part
+    assert numbers(every) == wanted
+
+
+def test_a_single_unquoted_name_may_still_begin_with_an_exclamation_mark() -> None:
+    assert Question({"table": "!a.b"}, limit=1).criteria == Criteria(tables=(Table("!a", "b"),))

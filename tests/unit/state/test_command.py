@@ -16,7 +16,9 @@ from kingbus.pb.command_pb2 import (
     UserChanges,
 )
 from kingbus.state.command import (
+    CAPTURE_VERSION,
     COMMAND_VERSION,
+    WILDCARDS_VERSION,
     MalformedCommandError,
     UnknownCommandVersionError,
     decode,
@@ -141,3 +143,14 @@ def test_a_session_can_be_encoded_for_older_members() -> None:
     for other in (ReceiverSession(mode="position"), ReceiverSession(flavor="mariadb")):
         in_older_words(other)
         assert version_needed(Command(receiver_session=other)) == 2
+
+
+@pytest.mark.parametrize(
+    ("text", "is_new"), [("a.*", False), ("`!a`.`b*`", False), ("a.b*", True), ("!a.b", True)]
+)
+def test_only_wildcards_and_exclusions_need_the_later_version(text: str, is_new: bool) -> None:
+    of_user, of_choice = Command(), Command()
+    of_user.user_changes.users.add(name="cdc", tables=["x.y", text])
+    of_choice.source_choice.filtered.add(server_uuid="a", tables=["x.y", text])
+    for command in of_user, of_choice:
+        assert version_needed(command) == (WILDCARDS_VERSION if is_new else CAPTURE_VERSION)

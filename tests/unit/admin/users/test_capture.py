@@ -10,7 +10,7 @@ from kingbus.admin.users.capture import resealed
 from kingbus.admin.users.plan import plan_users, users_at
 from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
 from kingbus.security.secrets import QUERIES_PASSWORD, ClusterSecret
-from kingbus.state.command import CAPTURE_VERSION, encode
+from kingbus.state.command import CAPTURE_VERSION, WILDCARDS_VERSION, encode
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 
@@ -94,6 +94,18 @@ async def test_an_older_member_prevents_them(option: dict[str, str]) -> None:
     await pair.n1.node.propose(encode(Command(member_attributes=older)))
     body = {"name": "cdc", "role": "replication", **option}
     assert "later version" in (await Browser(pair.n1).refused("POST", "/users", body))[1]
+    assert not pair.shared.state.users
+
+
+@pytest.mark.parametrize("tables", ["a.b*", "*.b", "a.*,!a.b"])
+async def test_wildcards_and_exclusions_wait_for_the_last_member(tables: str) -> None:
+    pair = Pair()
+    browser, body = Browser(pair.n1), {"name": "cdc", "role": "replication"}
+    older = MemberAttributes(member_id=pair.n2.node.id, command_version=WILDCARDS_VERSION - 1)
+    await pair.n1.node.propose(encode(Command(member_attributes=older)))
+    assert (
+        "later version" in (await browser.refused("POST", "/users", body | {"tables": tables}))[1]
+    )
     assert not pair.shared.state.users
 
 

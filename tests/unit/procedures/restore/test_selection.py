@@ -118,3 +118,27 @@ def test_nothing_is_left_out_for_a_reason_that_was_not_shown() -> None:
     assert "--without 0-1-5,0-1-7." in refused.value.hint
     _, second = selection.warnings(survey, LATER, GtidSet())
     assert second.endswith("a rename")
+
+
+def test_an_excluded_table_is_never_added_and_the_advice_lifts_its_exclusion() -> None:
+    patterns, tables = TablePatterns.parse("a.*,!a.p*,!a.x"), [Table("a", "c"), Table("a", "p")]
+    keys = keys_of([("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")])
+    survey = {
+        "ignores_case": False,
+        "unseen": [],
+        "parents": {"a.p": True},
+        "other_names": [{"table": "a.p", "gtid": "0-1-5", "is_created": True}],
+    }
+    assert not selection.needed(patterns, keys, tables)
+    assert not selection.later_parents(patterns, survey, tables)
+    assert not renames.needed(patterns, survey, tables)
+    with pytest.raises(TargetError) as for_key:
+        selection.check_keys(patterns, keys)
+    with pytest.raises(TargetError) as for_rename:
+        renames.check(patterns, survey, GtidSet(), again="")
+    for refused in for_key, for_rename:
+        assert refused.value.hint.endswith("--only 'a.*,!a.x,a.p'")
+    (warning,) = selection.of_unmatched_exclusions(patterns, tables)
+    assert warning.startswith("--only !a.x excludes no table")
+    with pytest.raises(TargetError, match=r"--only has !a\.P, but"):
+        selection.check_patterns(TablePatterns.parse("a.*,!a.P"), survey, tables)

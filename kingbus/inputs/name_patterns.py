@@ -1,0 +1,50 @@
+"""Patterns for the name of one database or table, in which `*` matches any characters."""
+
+from dataclasses import dataclass
+from typing import Final, Self
+
+
+@dataclass(frozen=True, slots=True)
+class NamePattern:
+    """The literal texts before, between and after the wildcards; `order_*` is `("order_", "")`."""
+
+    pieces: tuple[str, ...]
+
+    @property
+    def literal(self) -> str | None:
+        """The only name that the pattern matches, or None if the pattern has a wildcard."""
+        return self.pieces[0] if len(self.pieces) == 1 else None
+
+    def lower(self) -> Self:
+        return type(self)(tuple(map(str.lower, self.pieces)))
+
+    def matches(self, name: str) -> bool:
+        """Return whether the pattern matches the whole name.
+
+        The leftmost place of each piece leaves the most room for the later pieces. So no choice is
+        ever taken back, and one pass over the name is enough.
+        """
+        pieces = self.pieces
+        if len(pieces) == 1:
+            return name == pieces[0]
+        start, end = len(pieces[0]), len(name) - len(pieces[-1])
+        if start > end or not name.startswith(pieces[0]) or not name.endswith(pieces[-1]):
+            return False
+        for piece in pieces[1:-1]:
+            found = name.find(piece, start, end)
+            if found < 0:
+                return False
+            start = found + len(piece)
+        return True
+
+    def covers(self, other: "NamePattern") -> bool:
+        """Return whether this pattern matches every name that the other pattern matches."""
+        return self.matches("\0".join(other.pieces))  # only a wildcard can match a NUL
+
+    def may_begin_with(self, start: str) -> bool:
+        """Return whether the pattern matches some name that begins with this text."""
+        first = self.pieces[0]
+        return first.startswith(start) or (self.literal is None and start.startswith(first))
+
+
+ANY_NAME: Final = NamePattern(("", ""))
