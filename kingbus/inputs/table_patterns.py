@@ -202,6 +202,11 @@ class TablePatterns:
         """Return whether a pattern with `!` matches the table, or the table that it helps alter."""
         return bool(self._excluded.excluding(self._folded(db), self._folded(table)))
 
+    def cannot_add(self, db: str, table: str) -> bool:
+        """Return whether an exclusion, even in the wrong case, would win over the table's name."""
+        slips = self._unquoted_excluded.excluding(db.lower(), table.lower())
+        return bool(slips) or self.excludes(db, table)
+
     def has_any_of(self, db: str) -> bool:
         """Return whether a table of this database can be in the list, now or in the future."""
         db = self._folded(db)

@@ -47,7 +47,10 @@ def added_earlier(
     if record is None or not only or not set(only) <= set(record["only"]):
         return []
     has_applied = lacking(GtidSet.parse(record["since"]), start)
-    return [text for text in record["only"] if text not in only] if has_applied else []
+    others = [text for text in record["only"] if text not in only]
+    # A run never adds an exclusion, so without one the operator now asks for more tables.
+    is_wider = any(text.startswith("!") for text in others)
+    return others if has_applied and not is_wider else []
 
 
 def of_added(added: Sequence[str]) -> str:
@@ -187,7 +190,7 @@ def needed(
     anyway, and only the tables are needed whose changes cascade to the listed ones. An excluded
     table is never added, so it counts as one that the server lacks.
     """
-    tables = {table for table in tables if not patterns.excludes(table.schema, table.name)}
+    tables = {table for table in tables if not patterns.cannot_add(table.schema, table.name)}
     upwards = [(key.child, key.parent) for key in keys]
     found = _reached(patterns, [*upwards, *((parent, child) for child, parent in upwards)])
     if not found.issubset(tables):
@@ -306,7 +309,7 @@ def of_unmatched_exclusions(patterns: TablePatterns, tables: Collection[Table]) 
 def is_excluded(patterns: TablePatterns, name: str) -> bool:
     """Return whether the list excludes a table, so that adding its name would have no effect."""
     ((schema, table),) = TablePatterns.of([name]).names
-    return patterns.excludes(schema, table or "")
+    return patterns.cannot_add(schema, table or "")
 
 
 def has(patterns: TablePatterns, table: Table) -> bool:

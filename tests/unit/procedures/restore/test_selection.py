@@ -142,3 +142,15 @@ def test_an_excluded_table_is_never_added_and_the_advice_lifts_its_exclusion() -
     assert warning.startswith("--only !a.x excludes no table")
     with pytest.raises(TargetError, match=r"--only has !a\.P, but"):
         selection.check_patterns(TablePatterns.parse("a.*,!a.P"), survey, tables)
+
+
+def test_a_table_that_is_excluded_in_the_wrong_case_is_not_added_again_and_again() -> None:
+    keys = keys_of([("a", "c", "k", "a", "p", 1, "p", "id")], [("a", "c", "k", "", "CASCADE")])
+    tables = [Table("a", "c"), Table("a", "p")]
+    assert not selection.needed(TablePatterns.parse("a.*,!a.P"), keys, tables)
+
+
+def test_a_later_run_does_not_inherit_an_exclusion() -> None:
+    record = {"only": ["a.*", "!a.x", "b.t"], "since": "0-1-4"}
+    assert selection.added_earlier(record, ["!a.x", "a.*"], LATER) == ["b.t"]
+    assert selection.added_earlier(record, ["a.*"], LATER) == []
