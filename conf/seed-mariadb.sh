@@ -6,7 +6,10 @@
 # The argument is the data directory at HOST, which is emptied. Both machines need mariadb-backup,
 # and a login for root. USER must be able to log in at the donor from the donor's own machine.
 # UNIT names the server's systemd unit, and SSH the command that reaches a machine.
-# Keep event_scheduler off at HOST: a copy of the source would run its events.
+#
+# All checks come before the server is stopped. Because of the next line, kingbus first runs the
+# script with SEED_CHECK=1, while the server is untouched. The script then ends after the checks.
+# kingbus: supports SEED_CHECK
 set -euo pipefail
 
 data=${1:?name the data directory of the server}
@@ -17,29 +20,84 @@ data=${1:?name the data directory of the server}
 exec 9>>"${TMPDIR:-$HOME}/.kingbus-seed-$SEED_HOST-$SEED_PORT"
 flock 9
 
-# Runs a command at a host.
-at() { $SSH "$1" "$(printf '%q ' "${@:2}")"; }
+# Runs a command at a host. mariadb-backup keeps every tablespace open, and a login by ssh may
+# usually open only 1,024 files until it raises that limit.
+at() { $SSH "$1" "ulimit -S -n \$(ulimit -H -n) 2>/dev/null; $(printf '%q ' "${@:2}")"; }
 
 # Runs a MariaDB program at a host, for the server on a port. The password is on no command line.
+# Of the option files only the client's TLS options count. A password in them would override ours,
+# and a data directory in them may be that of another server on the machine.
 logged_in() {
   printf '%s\n' "$KINGBUS_TARGET_PASSWORD" |
-    at "$1" sh -c 'IFS= read -r MYSQL_PWD; export MYSQL_PWD; exec "$@"' sh \
+    at "$1" sh -c 'IFS= read -r MYSQL_PWD; export MYSQL_PWD
+      tls=$(mariadb --print-defaults 2>/dev/null | tr " " "\n" | grep -E "^--(skip.)?(ssl|tls)")
+      exec "$0" --no-defaults $tls "$@"' \
       "${@:3}" --protocol=tcp --host="$1" --port="$2" --user="$SEED_USER"
 }
 
-sql() { logged_in "$SEED_HOST" "$SEED_PORT" mariadb --batch --skip-column-names -e "$1"; }
+query() {
+  logged_in "$1" "$2" mariadb --batch --skip-column-names \
+    -e "SET sql_mode = 0, sql_select_limit = 1000000, max_statement_time = 0, autocommit = 1; $3"
+}
+sql() { query "$SEED_HOST" "$SEED_PORT" "$1"; }
+donor_sql() { query "$DONOR_HOST" "$DONOR_PORT" "$1"; }
+
+back_up() {
+  logged_in "$DONOR_HOST" "$DONOR_PORT" mariadb-backup --backup --stream=xbstream --target-dir=/tmp
+}
 
 refuse() {
   echo "$SEED_HOST:$SEED_PORT: $1" >&2
   exit 1
 }
 
-for host in "$DONOR_HOST" "$SEED_HOST"; do at "$host" mariadb-backup --version; done
-logged_in "$DONOR_HOST" "$DONOR_PORT" mariadb -e 'DO 0'
+# Prints the release series, such as 10.11, of the first MariaDB version in the input.
+series() { grep -oE '[0-9]+\.[0-9]+\.[0-9]+(-[0-9]+)?-MariaDB' | sed -n 1p | cut -d. -f1,2; }
 
-# After an interruption the server may be down. Then this file shows that it has passed the checks.
-mark=$data/seeding-$UNIT-$SEED_PORT
-if ! at "$SEED_HOST" test -e "$mark"; then
+check_programs() {
+  local host version
+  for host in "$DONOR_HOST" "$SEED_HOST"; do
+    version=$(at "$host" mariadb-backup --version 2>&1) ||
+      refuse "mariadb-backup does not run at $host: $version"
+    [[ $(series <<<"$version") == "$donor_series" ]] ||
+      refuse "the donor is MariaDB $donor_series, and $host has $version"
+  done
+  at "$SEED_HOST" mbstream -x -C "$data" </dev/null || refuse "mbstream cannot unpack into $data"
+}
+
+check_room() {
+  local sizes files needed limit free used
+  sizes=$(donor_sql 'SELECT COUNT(*), SUM(allocated_size) DIV 1024
+    FROM information_schema.innodb_sys_tablespaces')
+  read -r files needed <<<"$sizes"
+  limit=$(at "$DONOR_HOST" sh -c 'ulimit -n')
+  [[ $limit == unlimited ]] || ((limit > files + 30)) ||
+    refuse "the donor has $files tablespaces, and a login there may open only $limit files"
+  free=$(at "$SEED_HOST" df -Pk "$data/" | awk 'NR == 2 { print $4 }')
+  # du fails if a running server deletes a file meanwhile, but still prints the sum.
+  used=$({ at "$SEED_HOST" du -sk "$data/" || true; } | cut -f1)
+  ((free + used > needed)) || refuse "the copy needs $needed KiB, and $data has $((free + used))"
+}
+
+# Begins a backup and breaks it off. Its first bytes prove the login, the privileges, and that
+# mariadb-backup can read the donor's files.
+check_backup() {
+  local log bytes=65536
+  log=$({ { back_up || true; } | head -c $bytes | wc -c | sed 's/^ */received /'; } 2>&1)
+  grep -q "received $bytes\$" <<<"$log" ||
+    refuse "mariadb-backup fails at the donor: $(tail -n 8 <<<"$log")"
+}
+
+# Refuses if the first query finds a row at the donor, and the second finds one at the server.
+refuse_if_both() {
+  local at_donor at_server
+  at_donor=$(donor_sql "$1 LIMIT 1")
+  at_server=$(sql "$2")
+  [[ -z $at_donor || -z $at_server ]] || refuse "$3"
+}
+
+check_server() {
+  local own pid misplaced name wanted
   own=$(sql 'SELECT @@datadir')
   at "$SEED_HOST" test "$own" -ef "$data" || refuse "its data directory is $own, not $data"
   pid=$(at "$SEED_HOST" cat "$(sql 'SELECT @@pid_file')")
@@ -50,13 +108,39 @@ if ! at "$SEED_HOST" test -e "$mark"; then
       AND CONCAT(TRIM(TRAILING '/' FROM variable_value), '/') NOT IN ('/', './', @@datadir)
     OR variable_name LIKE 'file_key_management_file%' AND LOCATE(@@datadir, variable_value)")
   [[ -z $misplaced ]] || refuse "its data directory must have all InnoDB files and no key: $misplaced"
-  at "$SEED_HOST" touch "$mark"
-fi
+  own=$(sql 'SELECT VERSION()' | series)
+  printf '%s\n' "$donor_series" "$own" | sort -C -V ||
+    refuse "MariaDB $own cannot use the files of MariaDB $donor_series"
+  for name in innodb_page_size innodb_data_file_path lower_case_table_names; do
+    own=$(sql "SELECT @@$name")
+    wanted=$(donor_sql "SELECT @@$name")
+    [[ $own == "$wanted" ]] || refuse "it has $name=$own, and the donor's files need $wanted"
+  done
+  refuse_if_both "SELECT 1 FROM information_schema.events WHERE status = 'ENABLED'" \
+    "SELECT 1 FROM DUAL WHERE @@event_scheduler = 'ON'" \
+    "it would run the donor's events; restart it with event_scheduler=OFF"
+  refuse_if_both \
+    'SELECT 1 FROM information_schema.innodb_tablespaces_encryption WHERE min_key_version' \
+    "SELECT 1 FROM DUAL WHERE NOT EXISTS (SELECT 1 FROM information_schema.plugins
+      WHERE plugin_type = 'ENCRYPTION' AND plugin_status = 'ACTIVE')" \
+    "the donor has encrypted tables; restart this server with the donor's keys"
+}
 
+donor_series=$(donor_sql 'SELECT VERSION()' | series)
+[[ $(donor_sql 'SELECT @@log_bin') == 1 ]] ||
+  refuse "the donor has no binary log, so its backup would have no GTID position"
+# After an interruption the server may be down. Then this file shows that it has passed its checks.
+mark=$data/seeding-$UNIT-$SEED_PORT
+at "$SEED_HOST" test -e "$mark" || check_server
+check_programs
+check_room
+check_backup
+[[ -z ${SEED_CHECK:-} ]] || exit 0
+
+at "$SEED_HOST" touch "$mark"
 at "$SEED_HOST" "$SYSTEMCTL" stop "$UNIT"
 at "$SEED_HOST" find "$data/" -mindepth 1 ! -name "${mark##*/}" ! -name '*.pem' -delete
-logged_in "$DONOR_HOST" "$DONOR_PORT" mariadb-backup --backup --stream=xbstream --target-dir=/tmp |
-  at "$SEED_HOST" mbstream -x -C "$data"
+back_up | at "$SEED_HOST" mbstream -x -C "$data"
 at "$SEED_HOST" mariadb-backup --prepare --target-dir="$data"
 position=$(at "$SEED_HOST" sh -c 'cut -f3 "$0"/*backup_binlog_info' "$data")
 at "$SEED_HOST" chown -R --reference="$data/" "$data/"

@@ -3,8 +3,9 @@
 import os
 import shlex
 import subprocess
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
+from pathlib import Path
 from typing import TypeVar
 
 from tests.support import installations
@@ -19,7 +20,7 @@ def seed(
     server: MySQLServer, *words: str, environment: Mapping[str, str]
 ) -> "subprocess.CompletedProcess[str]":
     """`words` follow the address. A server without CLONE gets a `--with` unless they have one."""
-    copying = {MARIADB: _backing_up, MYSQL_57: _dumping}.get(server.installation.name)
+    copying = {MARIADB: backing_up, MYSQL_57: _dumping}.get(server.installation.name)
     if copying and "--with" not in words:
         words = (*words, "--with", copying(server))
     command = ("instance", "seed", f"{server.host}:{server.port}", *words)
@@ -41,17 +42,29 @@ def supervised(server: MySQLServer, work: Callable[[], _T]) -> _T:
     return done.result()
 
 
-def _backing_up(server: MySQLServer) -> str:
-    """The shipped script, with every host being this machine."""
+def _installed(words: Sequence[str], folder: Path) -> str:
+    """Write a script for a program that reads `my.cnf` in the folder, unless told otherwise."""
+    at, options = words.index("--no-defaults"), folder / "my.cnf"
+    options.touch()
+    own = shlex.quote(f"--defaults-file={options}")
+    choice = f'case $1 in --no-defaults | --defaults-file*) ;; *) set -- {own} "$@" ;; esac'
+    return f'{choice}\nexec {shlex.join(words[:at])} "$@" {shlex.join(words[at + 1 :])}'
+
+
+def backing_up(server: MySQLServer) -> str:
+    """The shipped script, with every host being this machine.
+
+    The programs read `bin/my.cnf` in the server's directory. A login may open few files.
+    """
     folder = server.directory / "bin"
     folder.mkdir(exist_ok=True)
     request = f'{shlex.quote(str(server.directory))}/"$1"'
     programs = {
-        "here": 'exec bash -c "$2"',
+        "here": 'ulimit -S -n 64; exec bash -c "$2"',
         "service": f'[ "$1" = show ] && exec echo {server.pid if server.is_running else 0}\n'
         f"touch {request}; while [ -e {request} ]; do sleep 0.05; done",
-        "mariadb": f'exec {shlex.join(installations.mariadb_tool("mariadb"))} "$@"',
-        "mariadb-backup": f'exec {shlex.join(installations.mariadb_backup())} "$@"',
+        "mariadb": _installed(installations.mariadb_tool("mariadb"), folder),
+        "mariadb-backup": _installed(installations.mariadb_backup(), folder),
         "mbstream": f'exec {shlex.join(installations.mbstream())} "$@"',
     }
     for name, text in programs.items():

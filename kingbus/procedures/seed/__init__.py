@@ -3,6 +3,8 @@
 | module | contains |
 |---|---|
 | `donors` | chooses the server to copy from |
+| `prerequisites`, `rehearsal` | find the obstacles to a clone before anything is erased |
+| `copy_command` | checks and runs the command of `--with` |
 | `clone` | copies with MySQL's clone plugin |
 | `rights` | the privileges that it needs |
 | `runner` | the order of the steps |

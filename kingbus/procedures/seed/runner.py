@@ -1,18 +1,16 @@
 """Replaces a server's data with a copy of a donor's. A repeated run continues anywhere.
 
+All checks come before `_begin`, so a refusal leaves the server and its record as they were.
+
 The server has the role `seeding` from before its data is touched until it is attached. That keeps
 guards and promotions away, and lets a repeated run erase what an interrupted one has left. Its
 GTIDs are deleted first, so if it has some after a restart, a clone has arrived whole.
 """
 
-import os
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
@@ -22,13 +20,17 @@ from kingbus.procedures import roles
 from kingbus.procedures.contents import tables_at
 from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
-from kingbus.procedures.seed import clone, rights
+from kingbus.procedures.seed import clone, copy_command, prerequisites, rights
 from kingbus.procedures.seed.donors import Donors
+from kingbus.procedures.seed.rehearsal import Rehearsal
+from kingbus.procedures.shared.next_source import Request
+from kingbus.procedures.shared.relay import Relay
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Needs
 from kingbus.servers.server import Account, Server
+from kingbus.source.choice.fitness import leads_to
 from kingbus.state.instances import SEEDING, Instance
 from kingbus.statements.statement import Table
 from kingbus.texts import plain
@@ -58,6 +60,7 @@ class Seed:
     """One run, which leaves the server ready to be attached. All methods block.
 
     `isolate` makes the server of an identity read-only, without semi-sync and channels.
+    `prove_relay` raises KingbusError unless the running server can log in at the relay.
     """
 
     def __init__(
@@ -67,11 +70,13 @@ class Seed:
         report: Callable[[str], None],
         *,
         isolate: Callable[[str], None],
+        prove_relay: Callable[[], None] = lambda: None,
     ) -> None:
         self._member = member
         self._options = options
         self._report = report
         self._isolate = isolate
+        self._prove_relay = prove_relay
         self._address = options.address
         self._server = options.account.at(options.address, login_seconds=5.0, seconds=60.0)
 
@@ -96,13 +101,20 @@ class Seed:
             why = f"{self._address} ({facts.version}) has no CLONE"
             raise KingbusError(why, hint=clone.OTHERWISE)
         if self._has_clone(entry, facts):
+            self._prove_relay()
             self._report(f"{self._address} has its copy already")
             return
-        donor = self._donor(replace(entry, identity=facts.uuid), partial(clone.check_donor, facts))
-        with closing(account.at(donor.address)) as other:
-            clone.install(other, self._report)
-            clone.install(server, self._report, like=other)
-            tables = tables_at(other)
+        with Rehearsal(server, account, self._report) as rehearsal:
+
+            def check_donor(other: Server, found: Facts) -> None:
+                self._check_rights(other, found)
+                prerequisites.check(server, facts, other, found)
+                rehearsal.run(other)
+
+            donor = self._donor(replace(entry, identity=facts.uuid), check_donor)
+            with closing(account.at(donor.address)) as other:
+                tables = tables_at(other)
+            self._prove_relay()
         self._begin(entry, facts)
         # Only now, and only for a clone: `_has_clone` relies on it.
         self._member.api.put_instances(
@@ -129,20 +141,35 @@ class Seed:
         return relayed.contains(facts.executed) and facts.executed.contains(purged)
 
     def _copy_by_command(self, entry: Instance) -> None:
+        command, account = self._options.command, self._options.account
+        copy_command.check_text(command)
+        facts = None
         try:
             facts = look(self._server)
         except ServerLostError:
             if entry.role != SEEDING:  # an interrupted copy may have left it unable to start
                 raise
-            donor = self._donor(entry, _check_sight)
         else:
             self._check(entry, facts)
-            donor = self._donor(replace(entry, identity=facts.uuid), _check_sight)
+        target = entry if facts is None else replace(entry, identity=facts.uuid)
+        donor = self._donor(target, self._check_rights)
+        with closing(account.at(donor.address)) as other:
+            tables = tables_at(other)
+        environment = copy_command.environment_of(
+            account, donor=donor.address, target=self._address
+        )
+        if facts is not None:
+            if facts.dialect.flavor != donor.dialect.flavor:
+                raise KingbusError(
+                    f"{self._address} ({facts.version}) cannot continue from the GTIDs of "
+                    f"{donor.address} ({donor.version})"
+                )
+            copy_command.run_own_checks(command, environment)
+            self._prove_relay()
             self._begin(entry, facts)
         self._report(f"copying {donor.address} to {self._address}")
-        with closing(self._options.account.at(donor.address)) as other:
-            tables = tables_at(other)
-        self._call(Address.parse(donor.address))
+        if code := copy_command.run(command, environment):
+            raise KingbusError(f"the command of --with has exited with {code}", hint=_AGAIN)
         self._check_copy(self._await_server(), donor, tables)
 
     def _check_copy(self, facts: Facts, donor: Facts, tables: Mapping[Table, str]) -> None:
@@ -154,20 +181,6 @@ class Seed:
             lacks = ", ".join(sorted(map(str, missing))) or lacks
         if lacks:
             raise KingbusError(f"the copy lacks {plain(lacks, 300)}", hint=_AGAIN)
-
-    def _call(self, donor: Address) -> None:
-        account, target = self._options.account, Address.parse(self._address)
-        environment = os.environ | {
-            "DONOR_HOST": donor.host,
-            "DONOR_PORT": str(donor.port),
-            "SEED_HOST": target.host,
-            "SEED_PORT": str(target.port),
-            "SEED_USER": account.user,
-            "KINGBUS_TARGET_PASSWORD": account.password.reveal(),
-        }
-        sys.stdout.flush()
-        if code := subprocess.call(self._options.command, shell=True, env=environment):  # noqa: S602
-            raise KingbusError(f"the command of --with has exited with {code}", hint=_AGAIN)
 
     # -- the steps that they share ----------------------------------------------------------
 
@@ -187,7 +200,47 @@ class Seed:
                 "use `kingbus instance add`",
             )
         roles.check_newcomer(self._member, options.channel, options.account, server, facts)
+        if not self._listeners():
+            raise KingbusError("no member listens for replicas", hint="kingbus server start")
+        if facts.dialect.is_mariadb and not server.rows("SELECT @@GLOBAL.log_bin")[0][0]:
+            hint = "restart it with log_bin and log_slave_updates"
+            raise KingbusError(f"{self._address} has no binary log", hint=hint)
+        if facts.backup_lock:
+            hint = "wait until the backup has ended"
+            raise KingbusError(f"{self._address} is locked by {facts.backup_lock}", hint=hint)
+        if entry.role != SEEDING:  # otherwise its clone is ours, and its channels the donor's
+            if clone.is_running(server):
+                hint = "wait until it has ended"
+                raise KingbusError(f"a clone runs at {self._address}", hint=hint)
+            self._check_channels(facts)
         self._lock(facts)
+
+    def _check_channels(self, facts: Facts) -> None:
+        """Refuse to remove a running channel from another source.
+
+        `--erase` allows that for a server's only channel, since the server then gets a new purpose.
+        """
+        if not facts.links or (self._options.erases and len(facts.links) == 1):
+            return
+        request = Request(to=self._address, channel=self._options.channel)
+        relay, dialect = Relay(self._member, request).state(), facts.dialect
+        for link in facts.links:
+            if not (link.is_stopped or leads_to(link, relay.own | relay.upstream)):
+                stop = dialect.stop
+                stop = dialect.on_channel(stop, link.name) if dialect.has_channels else stop
+                raise KingbusError(
+                    f"{self._address} replicates from {link.address}, and a seed would remove "
+                    "that channel and its data. Nothing was changed",
+                    hint=f"if you want that, first run at {self._address}: {stop}",
+                )
+
+    def _check_rights(self, donor: Server, _: Facts) -> None:
+        """Require at the donor what the copy needs too, because it gets the donor's accounts."""
+        donor.require(self._options.needs + rights.ALWAYS)
+
+    def _listeners(self) -> set[str]:
+        nodes = self._member.api.get_binlog_server_nodes(channel=self._options.channel)["nodes"]
+        return {str(Address(host=node["host"], port=node["port"])) for node in nodes}
 
     def _lock(self, facts: Facts) -> None:
         if look(self._server).uuid != facts.uuid:  # as behind a proxy
@@ -203,10 +256,10 @@ class Seed:
 
     def _begin(self, entry: Instance, facts: Facts) -> None:
         """Record the role, delete its GTIDs, and let only administrators write there."""
-        nodes = self._member.api.get_binlog_server_nodes(channel=self._options.channel)["nodes"]
-        if not nodes:
-            raise KingbusError("no member listens for replicas", hint="kingbus server start")
-        relay = {str(Address(host=node["host"], port=node["port"])) for node in nodes}
+        # The checks may have taken long, and a promotion may have chosen the server meanwhile.
+        status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
+        roles.check_not_source(status, facts)
+        relay = self._listeners()
         # After an interruption its channel may be the donor's.
         links = () if entry.role == SEEDING else facts.links
         tls = next((link.tls for link in links if link.address in relay), None)
@@ -259,10 +312,6 @@ class Seed:
 
 def _is_resumed(entry: Instance, facts: Facts) -> bool:
     return entry.role == SEEDING and entry.identity == facts.uuid
-
-
-def _check_sight(donor: Server, _: Facts) -> None:
-    donor.require(rights.ALWAYS)
 
 
 def _prepared(server: Server) -> list[str]:

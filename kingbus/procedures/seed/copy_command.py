@@ -1,0 +1,132 @@
+"""Checks and runs the shell command of `--with`.
+
+An ordinary command expects a server whose GTIDs have been deleted, and copies whenever it is run.
+So beforehand only its syntax and the existence of its program can be checked. A script with
+`CHECK_MARK` among its first lines is also run once before anything is changed, with `SEED_CHECK=1`.
+"""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from kingbus.errors import KingbusError
+from kingbus.inputs.addresses import Address
+from kingbus.servers.server import Account
+from kingbus.texts import plain
+
+CHECK_MARK: Final = b"# kingbus: supports SEED_CHECK"
+_HEAD_BYTES: Final = 4096
+_SHELL_SECONDS_MAX: Final = 30.0
+_ASSIGNMENT: Final = re.compile(r"[A-Za-z_]\w*=")
+_OPERATOR: Final = re.compile(r"[;&|()`\n]")
+_PLAIN_WORD: Final = re.compile(r"[\w/.][\w/.+@ -]*")
+_UNTOUCHED: Final = "nothing was changed; fix the cause, and run the command again"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Program:
+    """The program that a command begins with, and the PATH in which the shell searches for it."""
+
+    name: str
+    search_path: str
+    is_shell_argument: bool = False
+    """Whether it is a script that follows `sh` or `bash`, and so need not be executable."""
+
+    def file(self) -> str | None:
+        if self.is_shell_argument and Path(self.name).is_file():
+            return self.name
+        return shutil.which(self.name, path=self.search_path)
+
+
+def program_of(command: str) -> Program | None:
+    """Find the first program, after variables, `env` and a shell; None if only a run could tell."""
+    try:
+        words = [os.path.expandvars(word) for word in shlex.split(command)]
+    except ValueError:
+        return None
+    search_path = os.environ.get("PATH", os.defpath)
+    while words and (words[0] == "env" or _ASSIGNMENT.match(words[0])):
+        word = words.pop(0)
+        if _OPERATOR.search(word) or (word.startswith("PATH=") and re.search("[$~]", word)):
+            return None
+        if word.startswith("PATH="):
+            search_path = word.removeprefix("PATH=")
+    is_shell_argument = len(words) > 1 and words[0] in {"sh", "bash"} and words[1][:1] != "-"
+    name = os.path.expanduser(words[is_shell_argument]) if words else ""  # noqa: PTH111
+    if not _PLAIN_WORD.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):  # or it is a function
+        return None
+    return Program(name=name, search_path=search_path, is_shell_argument=is_shell_argument)
+
+
+def can_check_itself(command: str) -> bool:
+    """Tell whether the command is a single script with `CHECK_MARK`.
+
+    With other programs around the script, `SEED_CHECK` might not arrive, or those might copy.
+    """
+    program = None if _OPERATOR.search(command) else program_of(command)
+    if program is not None and (file := program.file()):
+        with suppress(OSError), Path(file).open("rb") as script:
+            return CHECK_MARK in script.read(_HEAD_BYTES).splitlines()
+    return False
+
+
+def check_text(command: str) -> None:
+    """Raise KingbusError if the shell could not even start the command. Runs none of it."""
+    if (parsed := _shell("-n", "-c", command)).returncode:
+        why = plain(parsed.stderr.strip(), 300)
+        raise KingbusError(f"the command of --with is malformed: {why}", hint=_UNTOUCHED)
+    program = program_of(command)
+    if program is None or program.file():
+        return
+    is_built_in = _shell("-c", 'PATH=/dev/null; command -v "$0"', program.name).returncode == 0
+    if "/" in program.name or not is_built_in:
+        raise KingbusError(
+            f"the command of --with does not exist, or is not executable: {program.name}",
+            hint=_UNTOUCHED,
+        )
+
+
+def environment_of(account: Account, *, donor: str, target: str) -> dict[str, str]:
+    """Build the command's environment from the operator's login and the two addresses."""
+    origin, destination = Address.parse(donor), Address.parse(target)
+    return {name: value for name, value in os.environ.items() if name != "SEED_CHECK"} | {
+        "DONOR_HOST": origin.host,
+        "DONOR_PORT": str(origin.port),
+        "SEED_HOST": destination.host,
+        "SEED_PORT": str(destination.port),
+        "SEED_USER": account.user,
+        "KINGBUS_TARGET_PASSWORD": account.password.reveal(),
+    }
+
+
+def run_own_checks(command: str, environment: Mapping[str, str]) -> None:
+    """Run the script's own checks, if it offers that. Raises KingbusError if they refuse."""
+    if can_check_itself(command) and (code := run(command, {**environment, "SEED_CHECK": "1"})):
+        raise KingbusError(
+            f"the checks of the command of --with have exited with {code}", hint=_UNTOUCHED
+        )
+
+
+def run(command: str, environment: Mapping[str, str]) -> int:
+    """Run the command with our standard streams, and return its exit status."""
+    sys.stdout.flush()
+    return subprocess.call(command, shell=True, env=environment)  # noqa: S602
+
+
+def _shell(*words: str) -> "subprocess.CompletedProcess[str]":
+    return subprocess.run(
+        ["/bin/sh", *words],
+        capture_output=True,
+        text=True,
+        errors="replace",
+        timeout=_SHELL_SECONDS_MAX,
+        check=False,
+    )

@@ -1,0 +1,129 @@
+"""Checks the prerequisites of CLONE that MySQL notices only after it has erased the recipient.
+
+`rehearsal` lets MySQL itself check the others. Nothing here changes a server.
+"""
+
+from pathlib import PurePosixPath
+from typing import Final
+
+from kingbus.errors import KingbusError
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.contents import tables_at
+from kingbus.procedures.seed import rights
+from kingbus.procedures.seed.clone import OTHERWISE
+from kingbus.servers.facts import Facts
+from kingbus.servers.server import Server
+from kingbus.texts import plain
+
+_ANY_PATCH: Final = (8, 0, 37)
+"""From this version on, the releases of one series can clone each other."""
+_COPIED: Final = frozenset(("InnoDB", "", "BLACKHOLE", "FEDERATED"))
+"""The engines that lose no rows in a clone. Tables of other engines would arrive empty."""
+_LAYOUT: Final = ("innodb_page_size", "innodb_data_file_path", "lower_case_table_names")
+"""The settings that a data directory is initialized with, and that its server must have."""
+_DIRECTORIES: Final = (
+    "datadir",
+    "innodb_data_home_dir",
+    "innodb_undo_directory",
+    "innodb_directories",
+)
+_ENCRYPTED_LOGS: Final = ("innodb_redo_log_encrypt", "innodb_undo_log_encrypt")
+_ENCRYPTED_TABLESPACE: Final = (
+    "SELECT 1 FROM information_schema.innodb_tablespaces WHERE encryption = 'Y' LIMIT 1"
+)
+_EXTERNAL_FILES: Final = (
+    "SELECT CONVERT(path USING utf8mb4) FROM information_schema.innodb_datafiles"
+    " WHERE path LIKE '/%.ibd'"
+)
+_KEYRING_PLUGIN: Final = (
+    "SELECT 1 FROM information_schema.plugins"
+    " WHERE plugin_type = 'KEYRING' AND plugin_status = 'ACTIVE'"
+)
+_KEYRING_COMPONENT: Final = (
+    "SELECT 1 FROM performance_schema.keyring_component_status"
+    " WHERE status_key = 'Component_status' AND status_value = 'Active'"
+)
+_MATCHING_ACCOUNT: Final = (
+    "SELECT 1 FROM mysql.user WHERE user = %s AND (host = %s OR %s LIKE host OR LOCATE('/', host))"
+)
+"""An account with a netmask counts as a match, because SQL cannot easily tell."""
+_SECONDS_MAX: Final = 120.0
+
+
+def check(server: Server, target: Facts, donor: Server, facts: Facts) -> None:
+    """Raise KingbusError unless a clone of the donor would be complete, start and let us in."""
+    low, high = sorted((target.dialect.version, facts.dialect.version))
+    if low != high and (low[:2] != high[:2] or low < _ANY_PATCH):
+        raise KingbusError(
+            f"{target.address} ({target.version}) cannot clone {facts.address} ({facts.version})",
+            hint=OTHERWISE,
+        )
+    if ":" in Address.parse(donor.address).host:
+        raise KingbusError(
+            f"CLONE cannot use an IPv6 address such as {donor.address}",
+            hint="name the donor by a host name or an IPv4 address, with --from",
+        )
+    donor.require(rights.CLONE)
+    if left := [str(table) for table, engine in tables_at(donor).items() if engine not in _COPIED]:
+        raise KingbusError(
+            f"CLONE copies only InnoDB, and would leave empty: {plain(', '.join(left), 300)}",
+            hint=f"convert them at the source, or {OTHERWISE}",
+        )
+    _check_layout(server, donor)
+    _check_external_files(server, donor)
+    _check_keyring(server, donor)
+    _check_login(server, donor)
+
+
+def has_encrypted_data(donor: Server) -> bool:
+    """Tell whether the donor has encrypted tablespaces or logs, which CLONE sends only over TLS."""
+    has_logs = "ON" in donor.variables(_ENCRYPTED_LOGS).values()
+    return has_logs or bool(donor.rows(_ENCRYPTED_TABLESPACE, seconds=_SECONDS_MAX))
+
+
+def _check_layout(server: Server, donor: Server) -> None:
+    own, wanted = server.variables(_LAYOUT), donor.variables(_LAYOUT)
+    if names := [name for name in _LAYOUT if own[name].lower() != wanted[name].lower()]:
+        found, needed = (", ".join(f"{n}={each[n]}" for n in names) for each in (own, wanted))
+        raise KingbusError(
+            f"{server.address} has {found}, and cannot use the files of {donor.address}",
+            hint=f"initialize {server.address} again with {needed}",
+        )
+
+
+def _check_external_files(server: Server, donor: Server) -> None:
+    """Refuse tablespaces outside the data directory that the copy would not find at its start.
+
+    CLONE writes such a file to the path that it has at the donor.
+    """
+    values = server.variables(_DIRECTORIES).values()
+    known = [each for value in values for each in value.split(";") if each.startswith("/")]
+    for (path,) in donor.rows(_EXTERNAL_FILES, seconds=_SECONDS_MAX):
+        if not any(PurePosixPath(path).is_relative_to(each) for each in known):
+            raise KingbusError(
+                f"{donor.address} has a tablespace outside its data directory: {plain(path, 300)}",
+                hint=f"restart {server.address} with that directory in innodb_directories",
+            )
+
+
+def _check_keyring(server: Server, donor: Server) -> None:
+    if has_encrypted_data(donor) and not (
+        server.rows(_KEYRING_PLUGIN) or server.first_allowed(_KEYRING_COMPONENT)
+    ):
+        raise KingbusError(
+            f"{donor.address} has encrypted data, and {server.address} shows no keyring",
+            hint=f"restart {server.address} with a keyring, and with performance_schema=ON",
+        )
+
+
+def _check_login(server: Server, donor: Server) -> None:
+    """Refuse a copy whose accounts, which are the donor's, would not admit this command."""
+    client, account = server.rows("SELECT USER(), CURRENT_USER()")[0]
+    if donor.rows("SELECT USER()")[0][0] == client:
+        return
+    user, _, host = client.rpartition("@")
+    if not donor.rows(_MATCHING_ACCOUNT, (user, account.rpartition("@")[2], host)):
+        raise KingbusError(
+            f"the copy would have the accounts of {donor.address}, and none is for {client}",
+            hint=f"create the account {account} at the source, with the same password and rights",
+        )

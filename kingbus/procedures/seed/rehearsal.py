@@ -1,0 +1,88 @@
+"""Lets MySQL try a clone up to the point at which it would write the first file.
+
+`CLONE INSTANCE ... DATA DIRECTORY` leaves the recipient's own data alone. The recipient logs in at
+the donor, and compares versions, platforms, character sets, plugins and packet sizes, exactly as
+for a real clone. Only then does it create the directory. So with a directory that nobody can
+create, the error about that directory proves that all those checks have passed.
+"""
+
+from collections.abc import Callable
+from contextlib import closing, suppress
+from types import TracebackType
+from typing import Final, Self
+
+from kingbus.errors import KingbusError
+from kingbus.procedures.seed import clone, prerequisites
+from kingbus.servers.dialect import quoted
+from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
+from kingbus.servers.server import Account, Server
+
+_IMPOSSIBLE_DIRECTORY: Final = "/dev/null/kingbus"
+_CANNOT_CREATE_DIRECTORY: Final = 1006
+_PLUGIN_IS_MISSING: Final = 3870
+_SECONDS_MAX: Final = 60.0
+
+
+class Rehearsal:
+    """Rehearses clones into one server. All methods block.
+
+    A rehearsal needs plugins at the server. If the context ends with an error, they are removed.
+    """
+
+    def __init__(self, server: Server, account: Account, report: Callable[[str], None]) -> None:
+        self._server = server
+        self._account = account
+        self._report = report
+        self._installed: list[str] = []
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
+    ) -> None:
+        for name in reversed(self._installed) if error else ():
+            try:
+                clone.uninstall(self._server, name, self._report)
+            except ServerError as failure:
+                self._report(f"note: the plugin {name} stays installed: {failure}")
+
+    def run(self, donor: Server) -> None:
+        """Raise KingbusError if the server could not begin to clone this donor."""
+        server, report = self._server, self._report
+        self._installed += clone.install(server, report)
+        clone.install(donor, report)  # it stays, since another recipient may be using it by then
+        refusal = self._try(donor)
+        if refusal and refusal.code == _PLUGIN_IS_MISSING:
+            # Early releases want the donor's plugins installed, later ones only their files.
+            self._installed += clone.install(server, report, like=donor)
+            refusal = self._try(donor)
+        if refusal:
+            raise KingbusError(
+                f"{server.address} cannot clone {donor.address}: {refusal}",
+                hint="nothing was erased; fix the cause, or name another donor with --from",
+            ) from refusal
+
+    def _try(self, donor: Server) -> ServerError | None:
+        """Return the error that a real clone would begin with, if there is one."""
+        server = self._server
+        # The comment tells `clone.is_running` that this clone replaces nothing.
+        statement = f"/* rehearsal */ {clone.statement(donor.address, self._account)}"
+        statement += f" DATA DIRECTORY = {quoted(_IMPOSSIBLE_DIRECTORY)}"
+        if prerequisites.has_encrypted_data(donor):
+            statement += " REQUIRE SSL"
+        allowed = server.rows("SELECT @@GLOBAL.clone_valid_donor_list")[0][0]
+        with closing(server.twin()) as session:
+            session_id = int(session.rows("SELECT CONNECTION_ID()")[0][0])
+            server.rows("SET @@GLOBAL.clone_valid_donor_list = %s", (donor.address,))
+            try:
+                session.ask(statement, seconds=_SECONDS_MAX)
+            except ServerRefusedError as error:
+                return None if error.code == _CANNOT_CREATE_DIRECTORY else error
+            except ServerLostError:
+                with suppress(ServerRefusedError):
+                    server.ask(f"KILL {session_id}")
+                return ServerError(f"the donor has not answered within {_SECONDS_MAX:.0f} s")
+            finally:
+                server.rows("SET @@GLOBAL.clone_valid_donor_list = %s", (allowed,))
+        return None

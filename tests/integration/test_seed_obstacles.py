@@ -1,0 +1,97 @@
+"""`instance seed` finds an obstacle while the server and its record are still as they were."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support import seeds
+from tests.support.installations import MARIADB, MYSQL_9
+from tests.support.rejoins import Pair, address, ask, held, write
+from tests.support.servers import ADMIN_USER, MySQLServer
+from tests.support.world import World
+
+pytestmark = pytest.mark.mysql
+
+
+def state_of(pair: Pair, server: MySQLServer) -> object:
+    """Read everything that a refusal must leave as it was."""
+    rows, status = held(server), server.replica_status()
+    channel = [status.get(name) for name in ("Source_Port", "Source_User", "Replica_SQL_Running")]
+    record = [(row["address"], row["role"]) for row in pair.cluster.leader().get("/instances")]
+    settings = server.execute("SHOW GLOBAL VARIABLES WHERE variable_name LIKE '%read_only'")
+    return rows, channel, record, settings, server.execute("SHOW PLUGINS"), server.pid
+
+
+def seed(pair: Pair, server: MySQLServer, *words: str) -> tuple[int, str]:
+    listener = f"127.0.0.1:{pair.cluster.leader().listen_port}"
+    words = ("--as", ADMIN_USER, "--erase", "--listener", listener, *words)
+    done = seeds.seed(server, *words, environment=pair.environment())
+    return done.returncode, done.stderr
+
+
+def check_refusal(pair: Pair, server: MySQLServer, reason: str, *words: str) -> None:
+    before = state_of(pair, server)
+    code, errors = seed(pair, server, *words)
+    assert (code, reason in errors) == (1, True), errors
+    assert state_of(pair, server) == before
+
+
+@contextmanager
+def setting(server: MySQLServer, name: str, value: object) -> Iterator[None]:
+    before = ask(server, f"SELECT @@GLOBAL.{name}")[0][0]
+    server.execute(f"SET GLOBAL {name} = %s", value)
+    yield
+    server.execute(f"SET GLOBAL {name} = %s", before)
+
+
+def test_a_replica_that_cannot_clone_goes_on_replicating(world: World) -> None:
+    pair = Pair(world, MYSQL_9)
+    pair.check()
+    (replica,) = pair.replicas
+    with setting(replica, "character_set_server", "latin1"):
+        check_refusal(pair, replica, "character_set_server")
+    with setting(pair.source, "max_allowed_packet", 1 << 20):
+        check_refusal(pair, replica, "max_allowed_packet")
+    check_refusal(pair, replica, "does not exist", "--with", "./no-such-script")
+    pair.check()
+
+
+@pytest.mark.thorough
+def test_obstacles_that_clone_would_notice_too_late_are_found(world: World) -> None:
+    pair = Pair(world, MYSQL_9)
+    pair.check()
+    (replica,), source = pair.replicas, pair.source
+    extra = ["innodb_data_file_path=ibdata1:12M:autoextend:max:1G"]
+    other = world.server(source.installation, "other", server_id=7, extra=extra)
+    check_refusal(pair, other, "innodb_data_file_path")
+    check_refusal(pair, replica, "IPv6", "--from", f"[::ffff:127.0.0.1]:{source.port}")
+
+    attach = f"SOURCE_HOST='{other.host}', SOURCE_PORT={other.port}, SOURCE_USER='nobody'"
+    replica.execute(f"CHANGE REPLICATION SOURCE TO {attach} FOR CHANNEL 'second'")
+    replica.execute("START REPLICA FOR CHANNEL 'second'")
+    check_refusal(pair, replica, f"replicates from {address(other)}")
+
+    replica.execute("STOP REPLICA FOR CHANNEL 'second'")
+    code, errors = seed(pair, replica, "--from", f"localhost:{source.port}")
+    assert code == 0, errors
+    pair.check_replica(replica)
+
+
+def test_the_script_checks_first_and_ignores_other_logins_in_option_files(world: World) -> None:
+    pair = Pair(world, MARIADB)
+    write(pair.source, *(f"CREATE TABLE t{number} (id INT PRIMARY KEY)" for number in range(70)))
+    pair.check()
+    (replica,) = pair.replicas
+    script, folder = seeds.backing_up(replica), replica.directory / "bin"
+    check_refusal(pair, replica, "its data directory is", "--with", f"{script}/mysql")
+    backup = folder / "mariadb-backup"
+    backup.write_text(
+        backup.read_text().replace("\n", '\ncase "$*" in *--backup*) exit 1 ;; esac\n', 1)
+    )
+    check_refusal(pair, replica, "mariadb-backup fails at the donor", "--with", script)
+
+    (folder / "my.cnf").write_text("[client]\npassword=of-root\n[mariadb-backup]\npassword=other\n")
+    code, errors = seed(pair, replica)
+    assert code == 0, errors
+    pair.check_replica(replica)

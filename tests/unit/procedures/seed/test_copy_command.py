@@ -1,0 +1,59 @@
+"""The command of `--with` is checked without running any of it."""
+
+from pathlib import Path
+
+import pytest
+
+from kingbus.errors import KingbusError
+from kingbus.procedures.seed.copy_command import can_check_itself, check_text
+from tests.support.installations import REPOSITORY
+
+pytestmark = pytest.mark.process
+
+SCRIPT = REPOSITORY / "conf/seed-mariadb.sh"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "no-such-program x",
+        "./no/such/script.sh /var/lib/mysql",
+        "UNIT=db env A=b no-such-program | cat",
+        "bash no-such-script.sh",
+        f"{REPOSITORY}/README.md",
+        "true 'unclosed",
+        "if true; then true",
+    ],
+)
+def test_a_command_that_cannot_start_is_refused(command: str) -> None:
+    with pytest.raises(KingbusError, match="--with"):
+        check_text(command)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "export A=b; true",
+        "cd /; ./later",
+        "A=$(echo a b); true",
+        "A=b; true",
+        "(true)",
+        "{ true; }",
+        "if true; then true; fi",
+        "copy () { true; }; copy",
+        "$UNKNOWN_TO_US x",
+        "sh -c 'true'",
+        "env -i true",
+        "true;true",
+    ],
+)
+def test_other_commands_are_accepted_and_not_run(command: str, tmp_path: Path) -> None:
+    check_text(f"{command}; touch {tmp_path}/ran")
+    assert not (tmp_path / "ran").exists()
+
+
+def test_only_a_single_marked_script_is_run_for_its_checks() -> None:
+    for command in (f"{SCRIPT} /data", f"env UNIT=db bash {SCRIPT} /data"):
+        assert can_check_itself(command)
+    for command in ("true", f"sudo {SCRIPT} /data", f"env -i {SCRIPT}", f"{SCRIPT} /data && true"):
+        assert not can_check_itself(command)
