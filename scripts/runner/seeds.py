@@ -2,6 +2,7 @@
 
 import argparse
 import contextlib
+import os
 import shutil
 import sys
 import tempfile
@@ -12,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from scripts.runner.summary import conclude
+from tests.support import catalogue
 from tests.support.jobs import side_by_side
 from tests.support.world import World
 
@@ -103,7 +105,10 @@ def run(
         part, whole = (counts[name] for name in share)
         print(f"{share[0]}: {part} of {whole} ({100 * part / max(whole, 1):.1f} %)")
     if violated:
-        print("to repeat:", *(f"--seed {seed}" for seed in sorted(violated)[:20]))
+        options = [f"--seed {seed}" for seed in sorted(violated)[:20]]
+        if entries := os.environ.get(catalogue.VARIABLE):
+            options.append(f"--catalogue {entries}")
+        print("to repeat:", *options)
     return conclude(total, "seed", len(violated))
 
 

@@ -7,6 +7,7 @@ Its `main(parser, words)` adds its options to the parser, and returns the exit s
 import argparse
 import ast
 import importlib
+from collections.abc import Callable
 from pathlib import Path
 
 from scripts.runner import environment
@@ -27,15 +28,27 @@ def listing(folder: str) -> str:
     return "\n".join(lines)
 
 
-def run(command: str, folder: str, description: str, words: list[str]) -> int:
-    """Run the module that the first word names, in the virtual environment."""
+def run(
+    command: str,
+    folder: str,
+    description: str,
+    words: list[str],
+    *,
+    add_options: Callable[[argparse.ArgumentParser], None] = lambda _: None,
+) -> int:
+    """Run the module that the first word names, in the virtual environment.
+
+    `add_options` gives the module's parser the options that all modules of the folder share.
+    """
     chooser = _parser(f"scripts/{command}", description)
     chooser.usage, chooser.epilog = "%(prog)s NAME [OPTION ...]", listing(folder)
     chooser.add_argument("name", metavar="NAME", choices=modules(folder), help="see below")
     name = chooser.parse_args(words[:1]).name
     environment.enter()
     module = importlib.import_module(f"scripts.{folder}.{modules(folder)[name].stem}")
-    status: int = module.main(_parser(f"scripts/{command} {name}", module.__doc__), words[1:])
+    parser = _parser(f"scripts/{command} {name}", module.__doc__)
+    add_options(parser)
+    status: int = module.main(parser, words[1:])
     return status
 
 

@@ -98,7 +98,6 @@ class MariaDBServer(MySQLServer):
             "skip_slave_start=ON",
             "character_set_server=utf8mb4",
             *self._lean,
-            *self._extra,
         ]
 
 

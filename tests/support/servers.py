@@ -21,7 +21,7 @@ from typing import Any, Self
 import pymysql
 import pymysql.cursors
 
-from tests.support import installations, processes
+from tests.support import catalogue, installations, processes
 from tests.support.installations import Installation
 from tests.support.waiting import wait_for
 
@@ -92,10 +92,12 @@ class MySQLServer:
         extra: Sequence[str] = (),
         stays: bool = False,
         is_lean: bool = False,
+        configuration: catalogue.Configuration | None = None,
     ) -> None:
         """Prepare the directory; nothing runs before `start`. `extra` are lines of [mysqld].
 
-        `is_lean` is for servers that nobody measures.
+        `is_lean` is for servers that nobody measures. `configuration` has entries of the catalogue,
+        which replace the tidy settings; by default, KINGBUS_CATALOGUE chooses them.
         """
         self.installation = installation
         self.directory = directory
@@ -105,9 +107,13 @@ class MySQLServer:
         self.log = directory / "mysqld.log"
         self.data_dir = directory / "data"
         self.binlog_dir = directory / "binlog"
+        self.configuration = configuration or catalogue.from_environment(
+            installation, directory.name
+        )
         self._gtid = gtid
         self._extra = tuple(extra)
         self._stays = stays
+        self._has_leftover = False
         self._lean = _LEAN if is_lean else ()
         self._process: subprocess.Popen[bytes] | None = None
         self._connection: pymysql.Connection[Any] | None = None
@@ -135,7 +141,12 @@ class MySQLServer:
     def start(self) -> Self:
         """Start the process and wait until it answers a query."""
         assert not self.is_running
-        self._launch(self._settings())
+        settings = self._settings()
+        if self.configuration:
+            settings = self.configuration.prepare(self.installation, self.directory, settings)
+        self._launch([*settings, *self._extra])
+        if self.configuration and self.configuration.leftover and not self._has_leftover:
+            self._leave_channel(self.configuration.leftover)
         return self
 
     def stop(self) -> None:
@@ -188,6 +199,10 @@ class MySQLServer:
             # PyMySQL takes TLS wherever it is offered; the tests need none to a local server.
             "ssl_disabled": True,
         }
+        if self.configuration:
+            given["init_command"] = catalogue.tidy_session(self.installation)
+            if self.configuration.uses_tls:
+                given |= {"ssl_disabled": False, "ssl": unverified_tls()}
         return pymysql.connect(**(given | options))
 
     def execute(self, statement: str, *arguments: Any) -> tuple[tuple[Any, ...], ...]:
@@ -216,6 +231,12 @@ class MySQLServer:
         with self._cursor(pymysql.cursors.DictCursor) as cursor:
             cursor.execute(statement)
             return dict(cursor.fetchone() or {})
+
+    def records(self, statement: str) -> list[dict[str, Any]]:
+        """Return all rows by column names."""
+        with self._cursor(pymysql.cursors.DictCursor) as cursor:
+            cursor.execute(statement)
+            return list(cursor.fetchall())
 
     def server_uuid(self) -> str:
         """`@@server_uuid`."""
@@ -379,6 +400,29 @@ class MySQLServer:
     def _settings(self) -> list[str]:
         return _settings(self)
 
+    def _leave_channel(self, leftover: catalogue.Leftover) -> None:
+        """Create the stopped channel that an entry of the catalogue asks for."""
+        name = repr(catalogue.LEFTOVER_CHANNEL)
+        is_mariadb = self.installation.name == installations.MARIADB
+        prefix, replica = ("MASTER", "SLAVE") if self.is_old else ("SOURCE", "REPLICA")
+        change = "CHANGE MASTER" if self.is_old else "CHANGE REPLICATION SOURCE"
+        options = (
+            f"{prefix}_HOST='127.0.0.1', {prefix}_PORT={catalogue.closed_port()},"
+            f" {prefix}_USER='former'"
+        )
+        channel = name if is_mariadb else f"FOR CHANNEL {name}"
+        self.execute(
+            f"{change} {name} TO {options}" if is_mariadb else f"{change} TO {options} {channel}"
+        )
+        if leftover is catalogue.Leftover.STOPPED_AFTER_FAILING:
+            status = (
+                f"SHOW SLAVE {name} STATUS" if is_mariadb else f"SHOW {replica} STATUS {channel}"
+            )
+            self.execute(f"START {replica} {channel}")
+            wait_for(lambda: self.record(status)["Last_IO_Errno"], what="the channel to fail")
+            self.execute(f"STOP {replica} {channel}")
+        self._has_leftover = True
+
     def _launch(self, settings: Sequence[str]) -> None:
         config = self.directory / "my.cnf"
         config.write_text("[mysqld]\n" + "\n".join(settings) + "\n")
@@ -451,7 +495,7 @@ def _settings(server: MySQLServer) -> list[str]:
         lines += ["replica_net_timeout=10", "skip_replica_start=ON", "replica_parallel_workers=1"]
     switch = "ON" if server._gtid else "OFF"
     lines += [f"gtid_mode={switch}", f"enforce_gtid_consistency={switch}"]
-    return [*lines, *server._lean, *server._extra]
+    return [*lines, *server._lean]
 
 
 def common_settings(installation: Installation, directory: Path, data: Path) -> list[str]:
