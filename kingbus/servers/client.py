@@ -263,7 +263,7 @@ class Client:
                 read_seconds=self._login_seconds,
                 write_seconds=self._seconds,
             )
-            set_up_session(connection)
+            set_up_session(cast("Parts", connection))
         cast("Parts", connection)._read_timeout = self._seconds  # noqa: SLF001
         return connection
 

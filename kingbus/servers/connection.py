@@ -176,7 +176,7 @@ class SourceConnection:
         A source may be another relay or a proxy that serves replicas, but knows few variables.
         """
         try:
-            set_up_session(self._connection)
+            set_up_session(self._parts)
         except pymysql.err.MySQLError:
             if not self._connection.open:
                 raise

@@ -11,10 +11,10 @@ Some settings are left alone on purpose:
 - `sql_log_bin` and `binlog_format` need a privilege, so the procedures that write see to them.
 """
 
-from typing import Any, Final, cast
+from typing import Final
 
-from pymysql.connections import Connection
-from pymysql.constants import SERVER_STATUS
+from kingbus.mysql.constants import ServerStatus
+from kingbus.servers.wire.driver import Parts
 
 _END_TRANSACTION: Final = "ROLLBACK AND NO CHAIN NO RELEASE"
 """Ends a transaction that `init_connect` has opened, whatever `completion_type` is.
@@ -61,10 +61,10 @@ _SET_TRANSACTIONS: Final = "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE R
 """A fence makes new sessions read-only, but kingbus must still administer the fenced server."""
 
 
-def set_up_session(connection: "Connection[Any]") -> None:
+def set_up_session(connection: Parts) -> None:
     """Give a session that has just logged in our settings. Blocks, and raises PyMySQL's errors."""
     # The answer to this statement is the first that shows whether a transaction is open.
     connection.query(_SET_TRANSACTIONS)
-    if cast("Any", connection).server_status & SERVER_STATUS.SERVER_STATUS_IN_TRANS:
+    if connection.server_status & ServerStatus.IN_TRANS:
         connection.query(_END_TRANSACTION)
     connection.query(_SET_VARIABLES)
