@@ -4,6 +4,7 @@ As MySQL does for `caching_sha2_password`, digests for fast logins are cached in
 password changes. Failed logins are delayed.
 """
 
+import hashlib
 import secrets
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Mapping
@@ -109,6 +110,10 @@ FREE_FAILURES = 3
 
 PENALTY_SECONDS_MAX = 4.0
 """Less than the time limit of a login, so that the client still gets the error."""
+
+REPETITION_SECONDS: Final = 60.0
+"""How long a tool's refused login is refused again without a check. The time is limited because the
+account may be created meanwhile, and because a container gives its next process the same id."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -337,10 +342,31 @@ class FailedLogins:
 
     Answers to correct passwords are delayed as well. Otherwise a delay would show that a guess is
     wrong.
+
+    Some tools repeat one refused login all the time: pt-online-schema-change takes the relay for a
+    replica, and tries the source's account there after every chunk. A scramble does not show that
+    the password is the same, because every connection has its own salt. So a repetition is
+    recognized by the process and the user's name, and is refused at once *without a look at the
+    password*. A client that only claims to be such a process learns nothing from that answer,
+    neither about the password nor about the user's existence.
     """
 
     def __init__(self) -> None:
         self._failures: OrderedDict[str, int] = OrderedDict()
+        self._refused_at: OrderedDict[bytes, float] = OrderedDict()
+
+    def note_refused_tool(self, host: str, user: str, process: str, *, now: float) -> None:
+        """Remember that a tool's process was refused after a check of its password."""
+        key = _tool_key(host, user, process)
+        self._refused_at.pop(key, None)
+        self._refused_at[key] = now
+        if len(self._refused_at) > HOSTS_MAX:
+            self._refused_at.popitem(last=False)
+
+    def is_repetition(self, host: str, user: str, process: str, *, now: float) -> bool:
+        """Tell whether this login must be refused without a check, and so without a delay."""
+        refused_at = self._refused_at.get(_tool_key(host, user, process))
+        return refused_at is not None and now - refused_at < REPETITION_SECONDS
 
     def penalty(self, host: str) -> float:
         """The seconds of delay that the address has earned so far."""
@@ -358,6 +384,11 @@ class FailedLogins:
     def succeeded(self, host: str) -> float:
         """Reset the count after a successful login; returns the seconds to wait nevertheless."""
         return _penalty(self._failures.pop(address_group(host), 0))
+
+
+def _tool_key(host: str, user: str, process: str) -> bytes:
+    """Make a key of a fixed size, since the client chooses how long its names are."""
+    return hashlib.blake2s(ascii((host, user, process)).encode()).digest()
 
 
 def _penalty(failures: int) -> float:

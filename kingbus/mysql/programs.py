@@ -53,6 +53,15 @@ def replica_of(attributes: Mapping[str, str], host: str) -> str:
     return hashlib.blake2s(repr((host, *process)).encode(), digest_size=8).hexdigest()
 
 
+def toolkit_process(attributes: Mapping[str, str]) -> str:
+    """Identify a process of Percona Toolkit among those of its host; "" for any other client.
+
+    Perl's driver sends the script's path as the program's name.
+    """
+    program, pid = _program(attributes), attributes.get("_pid", "")
+    return f"{program} {pid}" if program.startswith("pt-") and pid else ""
+
+
 def is_server(attributes: Mapping[str, str]) -> bool:
     """Whether the client may be a MySQL or MariaDB server. Before MySQL 5.7 they send no name."""
     name = attributes.get("program_name", "mysqld")

@@ -58,6 +58,7 @@ class ClientLogin:
         self.is_server = False  # by its attributes, it may be one
         self._is_prompt = False
         self._replica = ""
+        self._tool_process = ""  # only for a tool that repeats its refused logins
         self.user = ""
         self._owes_password = False  # its scramble was not accepted
         self._delayed_seconds = 0.0
@@ -89,6 +90,9 @@ class ClientLogin:
                     self.is_server = programs.is_server(attributes)
                     self._is_prompt = programs.is_prompt(attributes)
                     self._replica = programs.replica_of(attributes, self._connection.host)
+                    self._tool_process = programs.toolkit_process(attributes)
+                    if self._is_repetition():
+                        return await self._refuse_unchecked()
                     if self.server.knows_accounts and not await self.server.knows_accounts():
                         await self._wire.farewell(catching_up())
                         return False
@@ -231,7 +235,22 @@ class ClientLogin:
         metrics.SERVER_LOGIN_FAILURES.inc()
         self.note_attempt(is_refused=True)
         _log.warning("a login was refused", user=user[:64], host=host, **more)
-        return self.server.failed_logins.failed(host)
+        failed_logins = self.server.failed_logins
+        if self._tool_process:
+            failed_logins.note_refused_tool(host, user, self._tool_process, now=trio.current_time())
+        return failed_logins.failed(host)
+
+    def _is_repetition(self) -> bool:
+        return bool(self._tool_process) and self.server.failed_logins.is_repetition(
+            self._connection.host, self.user, self._tool_process, now=trio.current_time()
+        )
+
+    async def _refuse_unchecked(self) -> bool:
+        """Refuse a tool's repeated login at once. No password is tested, so it is no guess."""
+        metrics.SERVER_LOGIN_FAILURES.inc()
+        error = access_denied(self.user, self._connection.host, using_password=True)
+        await self._wire.farewell(error)
+        return False
 
     async def _refuse(self, refused: LoginRefused, **more: str) -> bool:
         host = self._connection.host

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.accounts.users import FREE_FAILURES, FailedLogins
+from kingbus.accounts.users import FREE_FAILURES, HOSTS_MAX, REPETITION_SECONDS, FailedLogins
 
 
 @pytest.mark.parametrize(
@@ -20,3 +20,21 @@ def test_only_the_guessing_client_is_delayed(guesser: str, same: str, other: str
     assert logins.failed(other) == 0
     assert logins.succeeded(same) > 0
     assert logins.succeeded(same) == 0
+
+
+def test_only_the_same_process_with_the_same_user_repeats_a_login() -> None:
+    logins = FailedLogins()
+    logins.note_refused_tool("10.0.0.1", "dba", "pt-heartbeat 7", now=0)
+    assert logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 7", now=1)
+    assert not logins.is_repetition("10.0.0.2", "dba", "pt-heartbeat 7", now=1)
+    assert not logins.is_repetition("10.0.0.1", "ana", "pt-heartbeat 7", now=1)
+    assert not logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 8", now=1)
+    assert not logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 7", now=REPETITION_SECONDS)
+
+
+def test_the_oldest_refused_tool_is_forgotten() -> None:
+    logins = FailedLogins()
+    for pid in range(HOSTS_MAX + 1):
+        logins.note_refused_tool("10.0.0.1", "dba", f"pt-heartbeat {pid}", now=0)
+    assert not logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 0", now=0)
+    assert logins.is_repetition("10.0.0.1", "dba", "pt-heartbeat 1", now=0)
