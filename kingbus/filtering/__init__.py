@@ -7,6 +7,7 @@
 | `row_runs` | the same rules for many row transactions at once |
 | `savepoints` | savepoints without the names that the user must not see |
 | `statements` | what is sent of a logged statement |
+| `changelog_tables` | gh-ost's table of heartbeats, which replicas get with their tables |
 | `refusals` | the error for a transaction that cannot be filtered |
 | `outbox` | packets, checksums and positions of what is sent |
 """

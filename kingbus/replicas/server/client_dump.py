@@ -10,6 +10,7 @@ import trio
 from kingbus import metrics
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.filtering.changelog_tables import WithChangelogTables
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.log import get_logger
 from kingbus.mysql.errors import (
@@ -48,7 +49,9 @@ class ClientDump:
         self._stream = stream
         if connection.login is not None and connection.login.tables:
             folds = server.properties.variable("lower_case_table_names") not in {None, "0"}
-            tables = TablePatterns.of(connection.login.tables, ignore_case=folds)
+            is_replica = request.is_server and connection.end is None  # and not a recovery
+            kind = WithChangelogTables if is_replica else TablePatterns
+            tables = kind.of(connection.login.tables, ignore_case=folds)
             request = replace(request, tables=tables)
         if connection.login is not None and connection.login.emptied:
             request = replace(request, emptied=GtidSet.decode(connection.login.emptied))

@@ -1,0 +1,31 @@
+"""Adds gh-ost's changelog table to the tables that a filtered replica gets.
+
+While gh-ost alters the table `T`, it writes heartbeats to `_T_ghc`, and reads a replica's lag from
+that table on the replica. The table holds times and gh-ost's progress, but no row of any table.
+
+Only replicas get it. A connector has no use for ten heartbeats a second, and the server of a
+partial recovery lacks the table if its backup was made during the migration. Nobody gets the
+checkpoints in `_T_ghk`, which gh-ost reads only at the source.
+"""
+
+import re
+from typing import Final
+
+from kingbus.inputs.table_patterns import TablePatterns, is_working_copy
+
+_CHANGELOG: Final = re.compile(r"_(.+)_ghc", re.DOTALL)
+
+
+class WithChangelogTables(TablePatterns):
+    """Table patterns that also match gh-ost's changelog table of each table that they name."""
+
+    __slots__ = ()
+
+    def matches(self, db: str, table: str) -> bool:
+        """Tell whether the patterns match the table, or name the table whose changelog it is."""
+        if super().matches(db, table):
+            return True
+        changelog = _CHANGELOG.fullmatch(table)
+        if changelog is None or self.cannot_add(db, table):  # an exclusion always wins
+            return False
+        return super().matches(db, changelog[1]) and not is_working_copy(changelog[1])
