@@ -789,6 +789,7 @@ class ReplicaSourcesData(TypedDict):
     by_position: bool
     primary_ids: NotRequired[list[int]]
     nodes: list[SourceNodeData]
+    purged_gtid_set: NotRequired[str]
 
 class RetiredData(TypedDict):
     mysql_addr: str | None

@@ -56,13 +56,21 @@ ROOMS = {
     "servers.facts": _VALUES,
     "servers.look": "servers",
     "source.choice.fitness": f"{_VALUES} source.choice.codes source.choice.decision",
-    **{f"procedures.{name}": _STEPS for name in ("guard", "promotion", "rejoin", "seed", "shared")},
+    **{
+        f"procedures.{name}": _STEPS
+        for name in ("adoption", "guard", "promotion", "rejoin", "seed", "shared")
+    },
     "cli.instance": "admin.api cli procedures",
 }
 """What these may import from the layer of `servers` and those above it."""
 PURE_ROOMS = (*_VALUES.split(), "source.choice.fitness")
-APART = ("procedures.promotion", "procedures.rejoin", "procedures.seed")
-"""Of the other procedures, only the guard may import these."""
+APART = {
+    "procedures.adoption": (),
+    "procedures.promotion": ("procedures.guard",),
+    "procedures.rejoin": ("procedures.guard", "procedures.adoption"),
+    "procedures.seed": ("procedures.guard",),
+}
+"""The other procedures that may import each of these."""
 IMPURE_MODULES = frozenset(
     {
         "trio",
@@ -145,7 +153,7 @@ def leaves_room(module: str, imported: str) -> bool:
         return top in IMPURE_MODULES and module in PURE_ROOMS
     if not is_in(name, *" ".join(LAYERS[layer_of("servers") :]).split()):
         return False
-    others = [each for each in APART if not is_in(module, each, "procedures.guard")]
+    others = [each for each, users in APART.items() if not is_in(module, each, *users)]
     if is_in(module, "procedures") and is_in(name, *others):
         return True
     return any(is_in(module, room) and not is_in(name, *may.split()) for room, may in ROOMS.items())

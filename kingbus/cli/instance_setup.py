@@ -41,6 +41,10 @@ def add(
     server: OtherServer,
     user: As,
     no_promote: _NoPromote = False,
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Run all checks and print the changes, but make none."),
+    ] = False,
     relay_ca: _RelayCa = "",
     replica_user: ReplicaUser = "",
     listener: Listeners = None,
@@ -49,14 +53,18 @@ def add(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Make a server that has the source's data a read-only replica of the relay, and record it."""
-    from kingbus.procedures.rejoin.runner import Rejoin
+    """Make a server that has the source's data a read-only replica of the relay, and record it.
+
+    A replica keeps its delay, its filters and its other sources. If the command refuses, the server
+    goes on as before.
+    """
+    from kingbus.procedures.adoption.runner import Adoption
 
     options = _adding(server, user, relay_ca, replica_user, listener, target_password_file, channel)
     with working(channel) as stack:
         member = AnyMember(stack, admin, token_file)
-        work = Rejoin(member, replace(options, may_promote=not no_promote), say)
-        work.run()
+        work = Adoption(member, replace(options, may_promote=not no_promote), _say_now)
+        work.run(is_dry=dry_run)
     show_notes(work.notes, channel)
 
 
@@ -94,6 +102,7 @@ def seed(
 
     If it is interrupted, run it again.
     """
+    from kingbus.procedures.adoption.runner import Adoption
     from kingbus.procedures.rejoin import rights
     from kingbus.procedures.rejoin.runner import Rejoin, isolate
     from kingbus.procedures.seed.runner import Seed, SeedOptions
@@ -113,7 +122,13 @@ def seed(
         member = AnyMember(stack, admin, token_file)
         # First, because it refuses a relay that no replica could be attached to.
         work = Rejoin(member, replace(adding, is_seeded=True), _say_now)
-        copy = Seed(member, options, _say_now, isolate=partial(isolate, member, adding, _say_now))
+        copy = Seed(
+            member,
+            options,
+            _say_now,
+            isolate=partial(isolate, member, adding, _say_now),
+            prove_relay=Adoption(member, adding, _say_now).prove_login,
+        )
         try:
             copy.run()
             work.run()

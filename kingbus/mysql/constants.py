@@ -5,6 +5,9 @@ from enum import IntEnum, IntFlag
 PROTOCOL_VERSION = 10
 """The only handshake version since MySQL 3.21."""
 
+PROBE_FILE = "kingbus-probe.000000"
+"""The file that a server asks for to try its login at a relay. No binary log has the number 0."""
+
 SALT_SIZE = 20
 """Bytes of random salt (the "scramble") in a greeting; both auth plugins use exactly these."""
 

@@ -70,12 +70,16 @@ def attaching(
         attach, start = (dialect.for_channel(each, channel) for each in (attach, start))
     if not moves:
         return [*settings, attach, start]
-    listed = (
+    return [*settings, attach, listing(channel, sources["group_name"], node), start]
+
+
+def listing(channel: str, group_name: str, node: Address) -> str:
+    """Write the statement with which a channel learns all nodes of the relay from this one."""
+    return (
         "SELECT asynchronous_connection_failover_add_managed("
-        f"{quoted(channel)}, '{GROUP_TYPE}', {quoted(sources['group_name'])}, "
+        f"{quoted(channel)}, '{GROUP_TYPE}', {quoted(group_name)}, "
         f"{quoted(node.host)}, {node.port}, '', {WEIGHTS})"
     )
-    return [*settings, attach, listed, start]
 
 
 def _demotion(primary_ids: list[int]) -> str:

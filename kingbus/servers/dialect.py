@@ -85,7 +85,20 @@ class Dialect:
         If it `moves`, it connects to the next source of its list after it has lost one. `tls`
         may be the settings of a channel, as in `ReplicaStatus.tls`.
         """
-        word = self.source_word
+        options = self.attach_options(host, port, user, password, tls=tls, moves=moves)
+        return self.change_source(options)
+
+    def attach_options(
+        self,
+        host: str,
+        port: int,
+        user: str,
+        password: str,
+        *,
+        tls: bool | Mapping[str, str] = False,
+        moves: bool = False,
+    ) -> dict[str, str]:
+        """Return the options of `attach`, in the form that `change_source` takes."""
         options = {
             "HOST": quoted(host),
             "PORT": str(port),
@@ -101,14 +114,22 @@ class Dialect:
         if tls:
             options["SSL"] = "1"
         if isinstance(tls, Mapping):
-            options |= {
-                name: value if value in {"0", "1"} else quoted(value)
-                for name, value in tls.items()
-                if name.isidentifier()  # it becomes SQL
-            }
-        words = [f"{word}_{name}={value}" for name, value in options.items()]
+            options |= tls_options(tls)
         if not self.is_mariadb and self.version >= _CACHING_PASSWORDS:
-            words.append(f"GET_{word}_PUBLIC_KEY=1")
+            options["GET_PUBLIC_KEY"] = "1"
+        return options
+
+    def change_source(self, options: Mapping[str, str]) -> str:
+        """Write a CHANGE REPLICATION SOURCE statement for the default channel.
+
+        The keys are the options' names without `SOURCE_` or `MASTER_`, and the values are SQL.
+        """
+        word = self.source_word
+        irregular = {
+            "GET_PUBLIC_KEY": f"GET_{word}_PUBLIC_KEY",
+            "NETWORK_NAMESPACE": "NETWORK_NAMESPACE",
+        }
+        words = [f"{irregular.get(name, f'{word}_{name}')}={sql}" for name, sql in options.items()]
         verb = "CHANGE REPLICATION SOURCE TO" if word == "SOURCE" else "CHANGE MASTER TO"
         return f"{verb} {', '.join(words)}"
 
@@ -210,6 +231,15 @@ class Dialect:
             "COMMIT",
             "SET GTID_NEXT='AUTOMATIC'",
         )
+
+
+def tls_options(tls: Mapping[str, str]) -> dict[str, str]:
+    """Convert TLS settings, as in `ReplicaStatus.tls`, to options of `Dialect.change_source`."""
+    return {
+        name: value if value in {"0", "1"} else quoted(value)
+        for name, value in tls.items()
+        if name.isidentifier()  # it becomes SQL
+    }
 
 
 quoted: Final = sql_string

@@ -62,6 +62,8 @@ class ReplicaStatus:
     receives: str = "No"
     applies: bool = False
     is_by_gtid: bool = False
+    counts_own_writes: bool = False
+    """MariaDB: whether it connects with `gtid_current_pos`, which includes the binary log."""
     received: GtidSet | None = None
     has_backlog: bool = False
     read_until: tuple[str, int] = ("", 0)
@@ -107,6 +109,7 @@ class ReplicaStatus:
             receives=text("Replica_IO_Running"),
             applies=text("Replica_SQL_Running") == "Yes",
             is_by_gtid=text("Auto_Position") == "1" or text("Using_Gtid") not in {"", "No"},
+            counts_own_writes=text("Using_Gtid") == "Current_Pos",
             received=None if text("Using_Gtid") == "No" else _gtids(received),
             has_backlog=read_until != executed_until and _IDLE not in state,
             read_until=read_until,

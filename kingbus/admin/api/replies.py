@@ -573,6 +573,9 @@ class ReplicaSourcesData(Data):
     primary_ids: list[int]
     """MariaDB: the server ids of all sources so far, and of those who wrote their transactions."""
     nodes: list[SourceNodeData]
+    purged_gtid_set: str = ""
+    """The transactions that a replica must already have, because neither the log nor the archive
+    can serve them."""
 
 
 class FileData(Data):

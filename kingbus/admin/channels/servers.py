@@ -199,6 +199,7 @@ class ServerOperations:
             version=properties.version,
             by_position=properties.gtid_mode != "ON",
             primary_ids=properties.primary_ids(),
+            purged_gtid_set=properties.gtid_purged(),
             nodes=[
                 replies.SourceNodeData(
                     name=node.name,

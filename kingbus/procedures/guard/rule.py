@@ -10,7 +10,7 @@ from datetime import datetime
 from enum import Enum, auto
 
 from kingbus.api_types import GuardViewData, PromotionData
-from kingbus.procedures.rejoin.replication import USER_PREFIX
+from kingbus.procedures.shared import relay_users
 from kingbus.procedures.shared.sets import beyond
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
@@ -183,7 +183,7 @@ def _tend_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
         if has_restarted and (waits or all(link.is_stopped for link in links)):
             return Do.REJOIN
         refused = [link.user for link in links if link.is_login_refused and link.applies]
-        if f"{USER_PREFIX}{facts.server_id}" in refused:  # an account that kingbus has created
+        if any(relay_users.is_created(user, facts.server_id) for user in refused):
             return Do.REJOIN
     return Do.WATCH if facts.started == entry.started else Do.NOTE_START
 

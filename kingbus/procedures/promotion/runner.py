@@ -28,10 +28,9 @@ from kingbus.procedures.promotion.scene import (
     was_unprotected,
 )
 from kingbus.procedures.promotion.steps import Step
-from kingbus.procedures.shared import events, old_source, rights, statements
+from kingbus.procedures.shared import events, old_source, relay_users, rights, statements
 from kingbus.procedures.shared.next_source import CONFLICT, SOURCE_REFUSED, Request
 from kingbus.procedures.shared.observations import (
-    USER_PREFIX,
     Before,
     Old,
     PromotionError,
@@ -502,8 +501,10 @@ class Promotion:
                 f"{self._to} lacks transactions, and its channel to the relay gets none{why}",
                 hint=by_hand,
             )
-        user, node = f"{USER_PREFIX}{new.server_id}", nodes[turn % len(nodes)]
-        password, self._created = self._relay.create_user(user, otherwise=by_hand), user
+        user, password = self._relay.create_user(
+            relay_users.PROMOTION, new.server_id, otherwise=by_hand
+        )
+        node, self._created = nodes[turn % len(nodes)], user
         self._attachments += 1
         entry = self._relay.instances(scene.relay).get(self._to)
         tls = tls_of(scene) or (entry and entry.get("tls")) or any(e.lacks_tls for e in links)
@@ -585,8 +586,7 @@ class Promotion:
         if schedule is None and is_new:
             self.notes += self._unknown_events(scene.new)
         self._retire_events(scene)
-        user = f"{USER_PREFIX}{scene.new.server_id}"
-        if self._relay.drop_user(user):
+        if user := self._relay.drop_user(relay_users.PROMOTION, scene.new.server_id):
             self._report(f"dropped the relay's user {user}")
         self.notes += notes.at_the_end(scene, self._options.account)
 

@@ -1,4 +1,4 @@
-"""`kingbus source rejoin`, `source fence` and `instance add`: makes a server with data a replica.
+"""`kingbus source rejoin` and `source fence`: makes a former source or a fresh copy a replica.
 
 | module | contains |
 |---|---|

@@ -13,24 +13,15 @@ from kingbus.procedures.rejoin.sets import Split, split_mariadb, split_mysql
 from kingbus.procedures.semi_sync import source_of
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.sets import beyond, short
+from kingbus.procedures.shared.upstreams import executed_at
 from kingbus.procedures.undo.history import History, time_of
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Account, Server
-from kingbus.servers.server_info import owned_set
 from kingbus.source.choice.codes import Code
 from kingbus.state.choice import written_by
 
 _OTHER_HISTORY: Final = frozenset({Code.ON_RECORD, Code.DIFFERS, Code.ABANDONED})
-
-
-def executed_at(server: Server) -> GtidSet:
-    """The server's executed GTIDs, including commits that wait for semi-sync."""
-    if not server.dialect().is_mariadb:
-        owned = owned_set(server.rows("SELECT @@GLOBAL.gtid_owned")[0][0])
-        return owned.union(GtidSet.parse(server.rows("SELECT @@GLOBAL.gtid_executed")[0][0]))
-    both = "SELECT @@GLOBAL.gtid_binlog_state, @@GLOBAL.gtid_slave_pos"
-    return GtidSet.parse(",".join(filter(None, server.rows(both)[0])))
 
 
 class Comparison:
@@ -69,14 +60,18 @@ class Comparison:
             raise InexactRewindError(f"it has lost transactions that it wrote: {short(lost)}")
         return split
 
+    def check_rows_agree(self) -> None:
+        """Let the relay compare samples of the server's binary log with its own."""
+        compared = self._request.compare(self._member.api, ignores_old_source=True)
+        if compared.get("code") in _OTHER_HISTORY:
+            raise InexactRewindError(compared["reason"])
+
     def check_history(self, server: Server, state: Facts, split: Split) -> None:
         """Check that the GTIDs that it shares with the relay mean the same transactions.
 
         A server that lost the end of its log, or was restored, reuses GTIDs for other rows.
         """
-        compared = self._request.compare(self._member.api, ignores_old_source=True)
-        if compared.get("code") in _OTHER_HISTORY:
-            raise InexactRewindError(compared["reason"])
+        self.check_rows_agree()
         runs = list(written_by(state.uuid, split.kept).runs())
         if not runs:
             return

@@ -6,28 +6,24 @@ from functools import partial
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
 from kingbus.procedures.rejoin.errors import InexactRewindError
-from kingbus.procedures.shared import statements
+from kingbus.procedures.shared import relay_users, statements
+from kingbus.procedures.shared.channels import Origin, free_name, pick
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import is_temporary
 from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.upstreams import channels_at, history_of, mariadb_positions
 from kingbus.security.secrets import Secret
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import Server
-from kingbus.source.choice.fitness import leads_to
+from kingbus.servers.server import Account, Server
 
-USER_PREFIX: Final = "replica_"
-"""With its server id, the name of the relay's user that is created for it."""
-CHANNEL: Final = "kingbus"
-"""The channel's name at a server whose default channel leads elsewhere."""
 WAIT_SECONDS: Final = 60.0
 STALL_SECONDS: Final = 600.0
 _PURGED: Final = re.compile("purged|Could not find GTID state")
@@ -42,12 +38,14 @@ class Replication:
         member: Member,
         request: Request,
         *,
+        account: Account,
         user: tuple[str, Secret] | None,
         listeners: Sequence[Address],
         report: Callable[[str], None],
     ) -> None:
         self._member = member
         self._relay = Relay(member, request)
+        self._account = account
         self._user = user
         self._listeners = listeners
         self._report = report
@@ -61,61 +59,37 @@ class Replication:
     ) -> None:
         """Start replicating from the relay.
 
-        A channel to the relay is kept. So is one to the source, unless this `replaces` it.
+        The server's channel for the source's transactions is kept if it leads to the relay. So is
+        one to the source, unless this `replaces` it. Any other is pointed at the relay.
 
         A new channel gets the `recorded` TLS settings; `tls` overrides any. Raises KingbusErrors.
         """
         relay, state = self._relay.state(), look(server)
         temporary = [link.name for link in state.links if is_temporary(link)]
         server.perform(statements.detaching(state.dialect, temporary))
-        links = [link for link in state.links if link.name not in temporary]
-        relayed = [link for link in links if leads_to(link, relay.own)]
-        source = relay.upstream if replaces else frozenset({relay.source})
-        direct = [link for link in links if leads_to(link, source) and link not in relayed]
-        kept = next(iter(relayed + direct), None)
-        self.tls, self._replaces = {**((kept and kept.tls) or recorded), **tls}, replaces
-        if replaces:
-            others = [link.name for link in direct if link is not kept]
-            server.perform(statements.detaching(state.dialect, others))
-        if kept is None:
-            is_taken = any(not link.name and not leads_to(link, relay.upstream) for link in links)
-            name = CHANNEL if is_taken else ""
-            stale = [link.name for link in links if link.name == name]
-            server.perform(statements.detaching(state.dialect, stale))
+        channels = channels_at(server, state, self._account, history_of(relay, relay.executed))
+        kept, duplicates = pick(state, channels)
+        server.perform(statements.detaching(state.dialect, [e.link.name for e in duplicates]))
+        self.tls, self._replaces = {**((kept and kept.link.tls) or recorded), **tls}, replaces
+        stays = {Origin.RELAY} if replaces else {Origin.RELAY, Origin.SOURCE}
+        name = kept.link.name if kept else free_name(state, channels)
+        if kept is None or kept.origin not in stays or tls:
             self._set_up(server, name)
-        elif tls or (replaces and not relayed):
-            self._set_up(server, name := kept.name)
         else:
-            if all(link.is_stopped for link in links):
-                _take_position(server, state)
-            server.ask(statements.start(state.dialect, name := kept.name))
+            if all(each.link.is_stopped for each in channels):
+                self._take_position(server, state)
+            server.ask(statements.start(state.dialect, name))
         turn = partial(self._replicates, server, name, state, relay.executed)
         try:
             Loop(self._member, WAIT_SECONDS, self._report, quiet=5.0).run(turn)
         except TimeIsOverError as error:
             raise KingbusError(f"{server.address} does not replicate yet: {error}") from error
 
-    def catch_up(self, server: Server, gtids: GtidSet) -> None:
-        """Wait until it has these, for as long as it makes progress. Raises KingbusErrors."""
-        loop, applied = Loop(self._member, STALL_SECONDS, self._report, quiet=5.0), GtidSet()
-
-        def turn() -> str | None:
-            nonlocal applied
-            now = look(server)
-            if error := next((link.apply_error for link in now.links if link.apply_error), None):
-                raise KingbusError(f"{server.address} does not replicate: {error}")
-            if now.executed != applied:
-                applied = now.executed
-                loop.grant(STALL_SECONDS)
-            return f"{server.address} has not caught up yet" if now.lacks(gtids) else None
-
-        loop.run(turn)
-
     def _replicates(self, server: Server, name: str, before: Facts, relayed: GtidSet) -> str | None:
         """None once it has applied something or has all; otherwise what to wait for."""
         now = look(server)
         link = next((each for each in now.links if each.name == name), ReplicaStatus())
-        is_ours = self._replaces or link.user == f"{USER_PREFIX}{now.server_id}"
+        is_ours = self._replaces or relay_users.is_created(link.user, now.server_id)
         is_broken = link.receive_error if self._replaces else link.is_login_refused
         if link.lacks_tls and not self.tls and (is_ours or self._is_set_up):
             self.tls = {"SSL": "1"}  # it has never had a channel whose settings could be recorded
@@ -145,13 +119,14 @@ class Replication:
         if self._user is not None:
             user, password = self._user[0], self._user[1].reveal()
         else:
-            user, otherwise = f"{USER_PREFIX}{state.server_id}", "name one with --replica-user"
-            password = self._relay.create_user(user, otherwise=otherwise)
+            user, password = self._relay.create_user(
+                relay_users.REPLICA, state.server_id, otherwise=relay_users.NAME_ONE
+            )
         existing = [link for link in state.links if link.name == name]
         server.perform(statements.stopping(dialect, existing))
         if dialect.has_source_lists:
             server.attempt(statements.unlisting(name, self._relay.group_name))
-        _take_position(server, look(server))
+        self._take_position(server, look(server))
         server.perform(
             attachment.attaching(
                 sources,
@@ -171,8 +146,33 @@ class Replication:
                 "--listener attaches servers to a load balancer"
             )
 
+    def _take_position(self, server: Server, state: Facts) -> None:
+        """Set MariaDB's position as a replica, which would lack what the server wrote as a source.
 
-def _take_position(server: Server, state: Facts) -> None:
-    """Set MariaDB's position as a replica, which would lack what the server wrote itself."""
-    if state.dialect.is_mariadb:
-        server.ask(f"SET GLOBAL gtid_slave_pos = '{Position.of(state.executed)}'")
+        Other local transactions must not count, or the replica would skip as many of the source's.
+        """
+        if state.dialect.is_mariadb:
+            known = self._relay.state().executed
+            applied, position = mariadb_positions(server, known)
+            if position != applied:
+                server.ask(f"SET GLOBAL gtid_slave_pos = '{position}'")
+
+
+def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[str], None]) -> None:
+    """Wait until a replica has these transactions, for as long as it makes progress.
+
+    Raises KingbusErrors.
+    """
+    loop, applied = Loop(member, STALL_SECONDS, report, quiet=5.0), GtidSet()
+
+    def turn() -> str | None:
+        nonlocal applied
+        now = look(server)
+        if error := next((link.apply_error for link in now.links if link.apply_error), None):
+            raise KingbusError(f"{server.address} does not replicate: {error}")
+        if now.executed != applied:
+            applied = now.executed
+            loop.grant(STALL_SECONDS)
+        return f"{server.address} has not caught up yet" if now.lacks(gtids) else None
+
+    loop.run(turn)

@@ -5,8 +5,8 @@ read-only, take back, semi-sync off, attach.
 """
 
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from http import HTTPStatus
@@ -17,7 +17,7 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import EditInstance, SyncerStatusData
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
-from kingbus.procedures import contents, roles
+from kingbus.procedures import roles
 from kingbus.procedures.member import Member
 from kingbus.procedures.rejoin import confirmation, own_log, rewind, rights
 from kingbus.procedures.rejoin.comparison import Comparison
@@ -31,7 +31,6 @@ from kingbus.procedures.rejoin.errors import (
 from kingbus.procedures.rejoin.own_log import OwnLog
 from kingbus.procedures.rejoin.replication import Replication
 from kingbus.procedures.rejoin.sets import Split
-from kingbus.procedures.semi_sync import source_of
 from kingbus.procedures.shared import events, statements
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import TakenError
@@ -40,12 +39,13 @@ from kingbus.procedures.shared.rights import check
 from kingbus.procedures.shared.sets import short
 from kingbus.procedures.undo.reports import rows_text
 from kingbus.security.secrets import Secret
+from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Account, Server
 from kingbus.state.choice import written_by_others
-from kingbus.state.instances import SEEDING, Instance
+from kingbus.state.instances import REPLICA, SEEDING, Instance
 from kingbus.texts import add_command, counted, plain, seed_command, shell_word
 
 __all__ = ["RebuildError", "Rejoin", "RejoinOptions", "fence", "isolate"]
@@ -75,7 +75,7 @@ class RejoinOptions:
     replica_user: tuple[str, Secret] | None = None
     listeners: Sequence[Address] = ()
     adds: bool = False
-    """Record it whatever its identity, and move a direct replica of the source to the relay."""
+    """Record it whatever its identity, as `instance add` and `instance seed` do."""
     is_seeded: bool = False
     may_promote: bool | None = None
     tls: Mapping[str, str] = field(default_factory=dict)
@@ -93,7 +93,7 @@ def fence(
     with closing(OldSource(account.at(address, login_seconds=3.0), report=report)) as old:
         state = _identified(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=channel), state)
-        _take(old.server)
+        lock(old.server)
         _shut(old)
         for note in _retire_events(old.server, state):
             report(f"note: {note}")
@@ -106,7 +106,7 @@ def isolate(
     with closing(OldSource(options.account.at(options.address), report=report)) as old:
         server, state = old.server, _identified(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), state)
-        _take(server, waits=True)
+        lock(server, waits=True)
         server.perform(statements.switching_off(_shut(old)))  # or its applier would not stop
         rewind.let_sessions_write(old)
         names = [link.name for link in state.links]
@@ -126,7 +126,7 @@ def _identified(server: Server, identity: str) -> Facts:
     return state
 
 
-def _take(server: Server, *, waits: bool = False) -> None:
+def lock(server: Server, *, waits: bool = False) -> None:
     """Lock out other commands and guards, since two would end each other's sessions."""
     if not server.holds(LOCK, seconds=LOCK_SECONDS_MAX if waits else 0):
         raise TakenError(f"another command or a guard is at work at {server.address}")
@@ -149,6 +149,25 @@ def _retire_events(server: Server, before: Facts) -> list[str]:
     return list(events.retire(server, look(server), was_on=before.runs_events))
 
 
+def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> RebuildError:
+    """Say that only a new copy makes the server a replica, and give the command for that."""
+    why = f"{options.address} has to be rebuilt: {reason}"
+    command = seed_command(options.address, options.account.user)
+    if not dialect.can_clone:
+        command += " --with COMMAND"
+        why += ". It needs a COMMAND that copies, such as conf/seed-mariadb.sh"
+    return RebuildError(why, hint=command)
+
+
+def configuration_notes(state: Facts) -> list[str]:
+    """Tell what a replica without SET PERSIST needs in its configuration file."""
+    if state.dialect.can_persist:
+        return []
+    variable = "read_only" if state.dialect.is_mariadb else "super_read_only"
+    note = f"for its next start, put {variable} = ON into the configuration of {state.address}"
+    return [f"{note}, and switch semi-sync off there"]
+
+
 class Rejoin:
     """One run. All methods block. `report` receives a line for each step."""
 
@@ -164,9 +183,16 @@ class Rejoin:
         request = Request(to=options.address, channel=options.channel)
         self._comparison = Comparison(member, request, options.account)
         self._replication = Replication(
-            member, request, user=options.replica_user, listeners=options.listeners, report=report
+            member,
+            request,
+            account=options.account,
+            user=options.replica_user,
+            listeners=options.listeners,
+            report=report,
         )
         self._old = OldSource(options.account.at(options.address), report=report)
+        self._keeps_own = False
+        """Whether the server was added with --no-promote, and so may have other transactions."""
 
     @property
     def _server(self) -> Server:
@@ -182,7 +208,9 @@ class Rejoin:
         with closing(self._old):
             identity = "" if options.adds else options.identity or entry.identity
             state = _identified(self._server, identity)
-            _take(self._server, waits=options.adds)
+            is_replica = bool(identity) and entry.role == REPLICA and not entry.awaits_rejoin
+            self._keeps_own = is_replica and not (entry.may_promote or options.rewinds)
+            lock(self._server, waits=options.adds)
             status = api.get_binlog_syncer_status(channel=options.channel)
             roles.check_not_source(status, state)
             roles.check_not_in_group(state)
@@ -194,15 +222,9 @@ class Rejoin:
             try:
                 self._check_whole(entry, state)  # before the fence, which would break off a load
                 self._make_equal(state)
-                with self._checking_tables(entry, state, source_of(status)):
-                    self._attach(entry, state)
+                self._attach(entry, state)
             except InexactRewindError as error:
-                why = f"{self._address} has to be rebuilt: {error}"
-                command = seed_command(self._address, options.account.user)
-                if not state.dialect.can_clone:
-                    command += " --with COMMAND"
-                    why += ". It needs a COMMAND that copies, such as conf/seed-mariadb.sh"
-                raise RebuildError(why, hint=command) from error
+                raise rebuild_error(options, state.dialect, str(error)) from error
             self.notes += _doubts(self._server, status, state)
             if options.adds or entry.identity:
                 self._record(entry, state)
@@ -221,28 +243,6 @@ class Rejoin:
             if state.executed and state.purged.contains(state.executed) and not is_ours:
                 raise InexactRewindError("its binary log was reset, as for loading a dump")
             self._edit({"address": self._address, "started": state.started, "if_role": entry.role})
-
-    @contextmanager
-    def _checking_tables(self, entry: Instance, state: Facts, address: str) -> Iterator[None]:
-        """Refuse a partial restore as a candidate. Replication may yet bring what it lacks."""
-        is_unfit = state.filters or any(link.filters or link.delay for link in state.links)
-        with closing(self._options.account.at(address, login_seconds=3.0)) as source:
-            found = {}
-            if self._options.may_promote and not is_unfit:
-                try:
-                    found = contents.suspects(self._server, source)
-                except ServerError as error:
-                    self.notes.append(f"its tables were not compared with the source's: {error}")
-            yield
-            if not found:
-                return
-            self._replication.catch_up(self._server, look(source).executed)
-            source.close()  # that may have outlasted its wait_timeout
-            if lacking := contents.still_lacking(self._server, source, found):
-                if entry.identity:
-                    self._edit({"address": self._address, "is_wiped": True})
-                names = plain(", ".join(map(str, lacking)), 300)
-                raise InexactRewindError(f"it lacks tables of the source, or their rows: {names}")
 
     def _record(self, entry: Instance, state: Facts) -> None:
         edit: EditInstance = {
@@ -268,7 +268,7 @@ class Rejoin:
 
     def _make_equal(self, before: Facts) -> None:
         """Leave it read-only, and with nothing that the others lack."""
-        if not self._options.rewinds:
+        if not (self._options.rewinds or self._keeps_own):
             self._refuse_own(before)
         state = _shut(self._old)
         if "tx_read_only" in state.guards - before.guards:
@@ -299,12 +299,7 @@ class Rejoin:
         )
         self._check_none_own(state)
         self._report(f"{self._address} is a read-only replica")
-        if not state.dialect.can_persist:
-            variable = "read_only" if state.dialect.is_mariadb else "super_read_only"
-            self.notes.append(
-                f"for its next start, put {variable} = ON into the configuration of "
-                f"{self._address}, and switch semi-sync off there"
-            )
+        self.notes += configuration_notes(state)
 
     def _disable_events(self, state: Facts) -> None:
         """Disable the scheduled events of a MySQL server.
@@ -327,7 +322,7 @@ class Rejoin:
         return split
 
     def _check_none_own(self, state: Facts) -> None:
-        if own := self._comparison.split(self._server, state).own:
+        if not self._keeps_own and (own := self._comparison.split(self._server, state).own):
             raise OwnTransactionsError(
                 f"{self._address} is read-only now, but has just been written to: {short(own)}",
                 hint=f"take that back there: {self._again} --rewind",

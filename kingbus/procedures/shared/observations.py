@@ -7,12 +7,13 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
+from kingbus.procedures.shared import relay_users
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import Table
 
-USER_PREFIX: Final = "promotion_"
-"""With the candidate's server id, the name of the relay's user with which it catches up."""
+PROBE_CHANNEL: Final = "kingbus_probe"
+"""The replication channel with which `instance add` tries a server's login at the relay."""
 
 
 class PromotionError(KingbusError):
@@ -24,8 +25,8 @@ class TakenError(PromotionError):
 
 
 def is_temporary(link: ReplicaStatus) -> bool:
-    """Whether a promotion has set up this channel."""
-    return link.user.startswith(USER_PREFIX)
+    """Tell whether a promotion or a trial login has set up this channel, and will remove it."""
+    return link.user.startswith(relay_users.PROMOTION) or link.name == PROBE_CHANNEL
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,6 +102,8 @@ class RelayState:
     status: str = "running"
     error: str = ""
     executed: GtidSet = field(default_factory=GtidSet)
+    purged: GtidSet = field(default_factory=GtidSet)
+    given_up: GtidSet = field(default_factory=GtidSet)
     asks_for_semi_sync: bool = False
     is_semi_sync_active: bool = False
     former: str = ""
@@ -111,6 +114,7 @@ class RelayState:
     retired: frozenset[str] = frozenset()
     """The uuids of its former sources."""
     source: str = ""
+    source_uuid: str = ""
     user: str = ""
     """The user with which the relay logs in at its source."""
     known_loss: str = ""

@@ -14,12 +14,14 @@ from kingbus.api_types import (
     RetiredData,
     SourceNodeData,
     SyncerStatusData,
+    UserData,
 )
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.loop import Loop
 from kingbus.procedures.member import Member
+from kingbus.procedures.shared import relay_users
 from kingbus.procedures.shared.next_source import CONFLICT, Request
 from kingbus.procedures.shared.observations import PromotionError, RelayState
 from kingbus.procedures.shared.record import record_of
@@ -29,6 +31,7 @@ from kingbus.state.identity import identity_of
 ASK_SECONDS_MAX: Final = 10.0
 HEAR_SECONDS_MAX: Final = 0.8
 _FORBIDDEN: Final = 403
+_NOT_FOUND: Final = 404
 _NO_SOURCE: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_sync": None}
 
 
@@ -90,45 +93,66 @@ class Relay:
         nodes = sorted(self.sources["nodes"], key=lambda node: (not node["up"], not node["leader"]))
         return [Address(host=node["host"], port=node["port"]) for node in nodes]
 
-    def create_user(self, name: str, *, otherwise: str) -> str:
-        """Create a replication user, and return its password.
+    def user_name(self, prefix: str, server_id: int, *, otherwise: str) -> str:
+        """Choose the name of this channel's replication user for a server; see `relay_users`.
 
-        An interrupted run may have left the user. `otherwise` is the advice for an account that may
-        not create it.
+        `otherwise` is the advice for an account that may not manage users.
         """
+        try:
+            users = self._member.api.get_users(seconds=ASK_SECONDS_MAX)
+        except AdminApiError as error:
+            if error.status != _FORBIDDEN:
+                raise
+            if not self._channel:
+                raise self._lacks_role(otherwise) from error
+            users = self._users_of_channel(otherwise)  # an account that is bound to the channel
+        return relay_users.choose(prefix, server_id, self._channel, users)
+
+    def _users_of_channel(self, otherwise: str) -> list[UserData]:
+        try:
+            return self._member.api.get_users(channel=self._channel, seconds=ASK_SECONDS_MAX)
+        except AdminApiError as error:
+            if error.status != _FORBIDDEN:
+                raise
+            raise self._lacks_role(otherwise) from error
+
+    def _lacks_role(self, otherwise: str) -> PromotionError:
+        return PromotionError(
+            f"{self._request.to} must be attached to the relay, and creating a user for "
+            "that needs the role admin",
+            hint=otherwise,
+        )
+
+    def create_user(self, prefix: str, server_id: int, *, otherwise: str) -> tuple[str, str]:
+        """Create this channel's replication user for a server, and return its name and password.
+
+        If an earlier run has left the user, it gets a new password. See `user_name` for
+        `otherwise`.
+        """
+        name = self.user_name(prefix, server_id, otherwise=otherwise)
         password = secrets.token_hex(16)  # MySQL takes at most 32 characters
         body: CreateUser = {"name": name, "role": "replication", "password": password}
         try:
             self._member.api.post_users(body, channel=self._channel)
         except AdminApiError as error:
-            if error.status == _FORBIDDEN:
-                raise PromotionError(
-                    f"{self._request.to} must be attached to the relay, and creating a user for "
-                    "that needs the role admin",
-                    hint=otherwise,
-                ) from error
             if error.status != CONFLICT:
                 raise
-            self._member.api.put_users(
-                {"name": name, "role": body["role"], "password": password}, channel=self._channel
-            )
-        return password
+            self._member.api.put_users({"name": name, "password": password}, channel=self._channel)
+        return name, password
 
-    def drop_user(self, name: str) -> bool:
-        """Drop the user, and return whether it existed.
-
-        An account that may not list users cannot have created it.
-        """
+    def drop_user(self, prefix: str, server_id: int) -> str:
+        """Drop the user that `create_user` has made. Return its name, or "" if there is none."""
         try:
-            users = self._member.api.get_users(channel=self._channel, seconds=ASK_SECONDS_MAX)
+            name = self.user_name(prefix, server_id, otherwise="")
+        except PromotionError:
+            return ""  # an account that may not list users cannot have created it
+        try:
+            self._member.api.delete_users({"name": name}, channel=self._channel)
         except AdminApiError as error:
-            if error.status != _FORBIDDEN:
+            if error.status != _NOT_FOUND:
                 raise
-            return False
-        if not any(each["name"] == name for each in users):
-            return False
-        self._member.api.delete_users({"name": name}, channel=self._channel)
-        return True
+            return ""
+        return name
 
 
 def is_safety_pending(status: SyncerStatusData) -> bool:
@@ -182,6 +206,8 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         status=status["status"],
         error=status["error"],
         executed=GtidSet.parse(status["executed_gtid_set"]),
+        purged=GtidSet.parse(status.get("purged_gtid_set", "")),
+        given_up=GtidSet.parse(status.get("given_up_gtid_set", "")),
         asks_for_semi_sync=status["semi_sync"],
         is_semi_sync_active=status["semi_sync_active"],
         former=former["mysql_addr"] or "",
@@ -199,6 +225,7 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         upstream=frozenset(filter(None, (*upstream, *status["mysql_addrs"]))) - {to},
         retired=frozenset(each.get("server_uuid") or "" for each in retired),
         source=present,
+        source_uuid=own["server_uuid"].lower(),
         user=status.get("mysql_user", ""),
         known_loss=status.get("known_loss", ""),
         is_rolled_back=former.get("server_uuid") in status.get("differing", ()),

@@ -29,12 +29,14 @@ from kingbus.mysql.commands import (
     UnknownCommand,
 )
 from kingbus.mysql.constants import (
+    PROBE_FILE,
     SESSION_CAPABILITIES,
 )
 from kingbus.mysql.errors import (
     MySQLError,
     ProtocolError,
     access_denied,
+    fatal_dump_error,
     server_shutdown,
     unknown_command,
 )
@@ -308,6 +310,10 @@ class Client:
             await self._refuse_dump(error)
             return
         self._login.note_attempt(is_refused=False)
+        if request.file_name == PROBE_FILE:
+            # Such a dump is no replica's: it must not end the server's real dump, nor be recorded.
+            await self._farewell(fatal_dump_error("The trial login of kingbus has succeeded"))
+            return
         self._protocol.begin_dump(command)
         dump = ClientDump(self.server, self._connection, self._wire.stream, request)
         try:

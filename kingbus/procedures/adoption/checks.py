@@ -1,0 +1,286 @@
+"""The reasons for which a server is not moved under the relay. Pure.
+
+No advice here erases a replica that works. Only a server without a channel for the source's
+transactions is told to take a new copy.
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from kingbus.binlog.gtid import GTID_NUMBER_MAX, GtidSet
+from kingbus.binlog.mariadb_gtid import Position, key_of
+from kingbus.errors import KingbusError
+from kingbus.procedures.adoption.survey import Survey
+from kingbus.procedures.rejoin.errors import InexactRewindError
+from kingbus.procedures.shared.channels import Channel, Origin
+from kingbus.procedures.shared.sets import beyond, short
+from kingbus.procedures.shared.upstreams import feeding_links
+from kingbus.state.choice import written_by
+from kingbus.statements.statement import Table
+from kingbus.texts import plain, shell_word
+
+_NAMES_MAX: Final = 300
+_LEAVE_IT: Final = "leave it where it is"
+
+
+class NotYetError(KingbusError):
+    """The server cannot be moved now, but running replication may change that within seconds."""
+
+
+def check_all(survey: Survey, channel: Channel | None, *, again: str, may_promote: bool) -> None:
+    """Raise KingbusError unless the server can safely get the source's transactions from the relay.
+
+    `channel` is the one that brings them now. `again` is the operator's command, for advice. A
+    server that needs a new copy raises InexactRewindError.
+    """
+    if channel is None:
+        _check_restored(survey)
+    else:
+        _check_channel(survey, channel)
+    if channel is None or channel.origin is not Origin.RELAY:
+        _check_domains(survey)
+        _check_relay_is_current(survey, channel)
+    if channel is not None and channel.origin is Origin.INDIRECT:
+        _check_intermediates(survey, channel)
+    if channel is None or channel.origin is not Origin.RELAY or channel.link.receives != "Yes":
+        _check_relay_has_the_rest(survey, channel)
+    if survey.foreign and may_promote:
+        raise KingbusError(
+            f"{survey.facts.address} has transactions that the source lacks, as from a second "
+            f"source or a local statement, so it must never be promoted: {short(survey.foreign)}",
+            hint=f"attach it with its data as it is: {again} --no-promote",
+        )
+
+
+def _check_restored(survey: Survey) -> None:
+    """Check a server that has no channel for the source's transactions."""
+    facts, known = survey.facts, survey.history.gtids
+    had = _applied(survey)
+    if known and not had.overlaps(known):
+        if survey.channels or survey.foreign:
+            raise KingbusError(
+                f"{facts.address} has no transaction in common with the source of this relay",
+                hint="check the address and --channel. To give it this source as well, load a dump "
+                "of the source there first",
+            )
+        raise InexactRewindError("it has no transaction in common with the source")
+    if survey.is_strict and not facts.unlogged and (ahead := _ahead_in_log(survey)):
+        raise KingbusError(
+            f"{facts.address} has logged {ahead} itself, so with gtid_strict_mode its applier "
+            "would stop at the source's next transaction",
+            hint="run there, and repeat the command: SET GLOBAL gtid_strict_mode = OFF",
+        )
+
+
+def _ahead_in_log(survey: Survey) -> str:
+    """Name a MariaDB server's own GTIDs whose numbers the source has yet to use."""
+    domains = Position.of(survey.history.gtids).last
+    ahead = Position.of(survey.foreign).beyond(survey.position or Position({}))
+    return str(Position({each: end for each, end in ahead.last.items() if each in domains}))
+
+
+def _check_channel(survey: Survey, channel: Channel) -> None:
+    facts, link = survey.facts, channel.link
+    start = facts.dialect.on_channel(facts.dialect.start, link.name)
+    if link.apply_error:
+        raise KingbusError(
+            f"{facts.address} does not replicate: {link.apply_error}",
+            hint=f"fix the cause, and run there before you repeat the command: {start}",
+        )
+    if link.is_by_gtid:
+        return
+    if not facts.dialect.is_mariadb:
+        _check_gtids_are_complete(survey, channel)
+    if must_drain(survey, channel) and (link.delay or link.receives != "Yes" or not link.applies):
+        option = (
+            "MASTER_USE_GTID=slave_pos" if facts.dialect.is_mariadb else "MASTER_AUTO_POSITION=1"
+        )
+        raise KingbusError(
+            f"the {channel.label} of {facts.address} replicates by file and position, and cannot "
+            "catch up now, so its place in the source's GTIDs is unknown",
+            hint=f"let it catch up and change it to {option}; then repeat the command",
+        )
+
+
+def must_drain(survey: Survey, channel: Channel | None) -> bool:
+    """Tell whether a channel must apply its whole relay log before it can change to GTIDs."""
+    is_by_file = channel is not None and not channel.link.is_by_gtid
+    return is_by_file and survey.facts.dialect.is_mariadb and survey.position is None
+
+
+def _check_gtids_are_complete(survey: Survey, channel: Channel) -> None:
+    """Refuse a MySQL replica by file and position whose GTID set has holes.
+
+    That happens if it was loaded without `gtid_purged`. With auto-positioning it would ask for old
+    transactions that are already in its tables.
+    """
+    had = survey.facts.executed.union(channel.seen)
+    holes = survey.history.gtids.subtract(had)
+    for key, tag, _, last in written_by(survey.relay.source_uuid, had).runs():
+        tail = GtidSet()
+        tail.add(key, tag, last + 1, GTID_NUMBER_MAX)
+        if not had.overlaps(tail):
+            holes = holes.subtract(tail)
+    if holes:
+        error = (
+            NotYetError if _is_catching_up(channel) and channel.link.has_backlog else KingbusError
+        )
+        raise error(
+            f"{survey.facts.address} replicates by file and position, and its gtid_executed lacks "
+            f"{short(holes)}, which it would get again",
+            hint="if it lags, let it catch up. If its tables already have these transactions, add "
+            "them to its gtid_purged. Then repeat the command",
+        )
+
+
+def _check_domains(survey: Survey) -> None:
+    """Refuse a MariaDB server whose sources share a domain, which has only one position."""
+    domains = Position.of(survey.history.gtids).last.keys()
+    for other in (each for each in survey.channels if each.origin is Origin.OTHER):
+        gtids = other.upstreams[0].gtids if other.upstreams else other.seen
+        if shared := sorted(domains & Position.of(gtids).last.keys()):
+            raise KingbusError(
+                f"the {other.label} of {survey.facts.address} has another source in the same GTID "
+                f"domain {shared[0]}, so the server cannot replicate from the relay by GTID",
+                hint="check --channel. Otherwise give each source a gtid_domain_id of its own",
+            )
+
+
+def _check_relay_is_current(survey: Survey, channel: Channel | None) -> None:
+    """Refuse to trade a working channel for a relay that would send nothing."""
+    relay, address = survey.relay, survey.facts.address
+    if channel is not None and channel.link.receives == "Yes" and relay.status != "running":
+        why = f": {relay.error}" if relay.error else ""
+        error = NotYetError if relay.status == "connecting" else KingbusError
+        raise error(
+            f"{address} is replicating, but the relay's receiver is {relay.status}{why}",
+            hint="kingbus source status",
+        )
+    had = _applied(survey).union(channel.seen) if channel else _applied(survey)
+    if ahead := beyond(survey.facts, had.intersect(survey.history.gtids), relay.executed):
+        raise NotYetError(
+            f"the relay has not yet received what {address} has: {short(ahead)}",
+            hint="kingbus source status",
+        )
+
+
+def _check_intermediates(survey: Survey, channel: Channel) -> None:
+    """Refuse a replica whose intermediate primary filters, delays or adds transactions."""
+    address, link = survey.facts.address, channel.link
+    between = [each for each in channel.upstreams if each.facts.uuid not in survey.history.source]
+    own_filters = _normalized([*link.filters, *survey.facts.filters])
+    for upstream in between:
+        facts, feeding = upstream.facts, feeding_links(upstream.facts, survey.history)
+        filters = [each for one in feeding for each in one.filters] or list(facts.filters)
+        filters += [f"{name}={value}" for name, value in (facts.binlog_filters or {}).items()]
+        if filters and not _normalized(filters) <= own_filters:
+            raise KingbusError(
+                f"{address} replicates through {facts.address}, which leaves changes out: "
+                f"{plain(', '.join(filters), _NAMES_MAX)}. The relay would send them all",
+                hint=f"give {address} the same replication filters first, or {_LEAVE_IT}",
+            )
+        if (delay := max((each.delay for each in feeding), default=0)) > link.delay:
+            raise KingbusError(
+                f"{address} replicates through {facts.address}, which applies with a delay of "
+                f"{delay} s. The relay would send everything at once",
+                hint=f"give {address} that delay first, or {_LEAVE_IT}",
+            )
+    if survey.tables is None or survey.source_tables is None:
+        return
+    if not between and not own_filters and (missing := survey.source_tables - survey.tables):
+        error = NotYetError if _is_catching_up(channel) else KingbusError
+        raise error(
+            f"{address} lacks tables of the source, and {link.address} cannot be asked whether it "
+            f"filters them out: {_named(missing)}",
+            hint=f"let this user log in at {link.address}, or let {address} catch up",
+        )
+    _check_nothing_is_cut_off(survey, channel)
+
+
+def _check_nothing_is_cut_off(survey: Survey, channel: Channel) -> None:
+    """Refuse a replica whose channel also feeds tables that the relay's source does not have."""
+    assert survey.tables is not None, "the caller has checked that"
+    assert survey.source_tables is not None, "the caller has checked that"
+    gtids, tables = channel.seen, survey.tables
+    if channel.upstreams:
+        gtids, tables = channel.upstreams[0].gtids, tables & channel.upstreams[0].tables
+    elif len(survey.channels) == 1:
+        gtids = survey.foreign.subtract(written_by(survey.facts.uuid, survey.foreign))
+    writers = gtids.uuids() - survey.history.gtids.uuids()
+    if writers and channel.link.receives == "Yes" and (extra := tables - survey.source_tables):
+        name = f" --for-channel {shell_word(channel.link.name)}" if channel.link.name else ""
+        raise KingbusError(
+            f"the {channel.label} of {survey.facts.address} also brings transactions that the "
+            f"relay lacks, and these tables would no longer be updated: {_named(extra)}",
+            hint=f"{_LEAVE_IT}. If it does not need them, stop the channel, and run there what "
+            f"`kingbus replica sql --user USER{name}` prints; then repeat the command",
+        )
+
+
+def _check_relay_has_the_rest(survey: Survey, channel: Channel | None) -> None:
+    """Refuse unless the relay can send everything that the server has not applied.
+
+    Its relay log does not count: a change of the source, or a restart, may discard it.
+    """
+    facts, applied = survey.facts, _applied(survey)
+    if must_drain(survey, channel):
+        return  # the move checks again, once the position is known
+    if lost := beyond(facts, written_by(facts.uuid, survey.relay.executed), applied):
+        # A replica skips events with its own server id, so it would never get these.
+        raise InexactRewindError(f"it has lost transactions that it wrote: {short(lost)}")
+    missing = beyond(facts, survey.purged, applied)
+    if channel is None:
+        if missing:
+            raise InexactRewindError(f"the relay no longer has {short(missing)}, which it lacks")
+    else:
+        if not facts.dialect.is_mariadb:
+            missing.update(channel.seen.subtract(applied).subtract(survey.history.gtids))
+        if missing:
+            error = NotYetError if _is_catching_up(channel) else KingbusError
+            raise error(
+                f"{facts.address} has not yet applied {short(missing)}, which the relay "
+                "cannot send",
+                hint="repeat the command once it has applied them",
+            )
+    if stray := _unknown_position(survey):
+        error = NotYetError if channel is not None and _is_catching_up(channel) else KingbusError
+        raise error(
+            f"{facts.address} would continue after {stray}, which is no transaction of the source",
+            hint="repeat the command once it has applied another transaction of the source",
+        )
+
+
+def _unknown_position(survey: Survey) -> str:
+    """Name the part of a MariaDB position that the relay would not find in its log."""
+    known = survey.history.gtids.union(survey.relay.executed)
+    domains, ends = Position.of(known).last, survey.position.last if survey.position else {}
+    return ",".join(
+        f"{domain}-{writer}-{number}"
+        for domain, (writer, number) in ends.items()
+        if domain in domains and not known.contains_gtid(key_of(domain, writer), "", number)
+    )
+
+
+def _applied(survey: Survey) -> GtidSet:
+    """Return the transactions after which the server would continue."""
+    if survey.position is None:
+        return survey.facts.executed
+    return GtidSet.parse(str(survey.position))
+
+
+def _is_catching_up(channel: Channel) -> bool:
+    return channel.link.applies and not channel.link.delay
+
+
+def _normalized(filters: Collection[str]) -> set[tuple[str, str]]:
+    """Split filters into pairs of kind and name, so that two servers' filters can be compared."""
+    pairs = (each.lower().partition("=") for each in filters)
+    return {
+        (kind.replace("binlog_", "replicate_"), name)
+        for kind, _, names in pairs
+        for name in names.split(",")
+    }
+
+
+def _named(tables: Collection[Table]) -> str:
+    return plain(", ".join(sorted(map(str, tables))), _NAMES_MAX)

@@ -1,0 +1,200 @@
+"""Points a server's channel at the relay, and back again if a later step fails.
+
+The channel is changed in place, because its filters, its delay and the monitoring of the server are
+tied to its name.
+"""
+
+import time
+from contextlib import ExitStack, suppress
+from typing import Final
+
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.errors import KingbusError
+from kingbus.procedures import attachment
+from kingbus.procedures.adoption import settings
+from kingbus.procedures.adoption.plan import Plan
+from kingbus.procedures.adoption.probe import Route
+from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX
+from kingbus.procedures.shared import statements
+from kingbus.servers.dialect import quoted
+from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.server import Server
+
+DRAIN_SECONDS_MAX: Final = 30.0
+_POLL_SECONDS: Final = 0.03
+_LISTED: Final = (
+    "SELECT host, port, network_namespace, weight"
+    " FROM performance_schema.replication_asynchronous_connection_failover"
+    " WHERE channel_name = %s AND managed_name = ''"
+)
+_MANAGED: Final = (
+    "SELECT managed_name"
+    " FROM performance_schema.replication_asynchronous_connection_failover_managed"
+    " WHERE channel_name = %s"
+)
+
+
+class Move:
+    """Changes one server's channels. Each method adds to `undo` what takes its change back."""
+
+    def __init__(self, server: Server, undo: ExitStack) -> None:
+        self.is_final = False
+        """Whether the channel stays at the relay whatever fails, because its password is gone."""
+        self._server = server
+        self._dialect = server.dialect()
+        self._undo = undo
+        self._postponed: settings.Options = {}
+
+    def status(self, name: str) -> ReplicaStatus:
+        found = (each for each in self._server.replica_status() if each.name == name)
+        return next(found, ReplicaStatus(name=name))
+
+    def stop(self, link: ReplicaStatus, thread: str = "") -> None:
+        """Stop a channel, or one of its threads."""
+        self._undo.callback(self._restore_threads, link)
+        self._on(self._dialect.stop, link.name, thread)
+
+    def start(self, link: ReplicaStatus) -> None:
+        self._undo.callback(self._restore_threads, link)
+        self._on(self._dialect.start, link.name)
+
+    def halt(self, plan: Plan) -> None:
+        """Stop as little of the planned channel as a change of its source needs."""
+        if plan.channel is None:
+            return
+        link = plan.channel.link
+        self.stop(link, "IO_THREAD")
+        if plan.drains:
+            self._drain(link.name)
+        # MySQL keeps the relay log, and with it a delayed backlog, while the applier runs.
+        if self._dialect.is_mariadb or not link.is_by_gtid:
+            self._on(self._dialect.stop, link.name)
+
+    def _drain(self, name: str) -> None:
+        deadline = time.monotonic() + DRAIN_SECONDS_MAX
+        while (link := self.status(name)).read_until != link.executed_until and link.has_backlog:
+            if time.monotonic() > deadline or not link.applies:
+                raise KingbusError(
+                    f"{self._server.address} has not applied its relay log within "
+                    f"{DRAIN_SECONDS_MAX:g} s, which a change from file positions to GTIDs needs",
+                    hint="repeat the command once it has caught up",
+                )
+            time.sleep(_POLL_SECONDS)
+
+    def set_position(self, wanted: Position, domains: frozenset[int]) -> None:
+        """Make a MariaDB server continue at this position in the `domains` of the relay."""
+
+        def present() -> Position:
+            return Position.parse(self._server.rows("SELECT @@GLOBAL.gtid_slave_pos")[0][0])
+
+        ours = {domain: end for domain, end in wanted.last.items() if domain in domains}
+        if ours.items() <= present().last.items():
+            return
+        # MariaDB sets the position only while no channel runs.
+        with ExitStack() as resume:
+            for link in (each for each in self._server.replica_status() if not each.is_stopped):
+                if link.delay or link.seconds_behind > DRAIN_SECONDS_MAX:
+                    raise KingbusError(
+                        f"the position of {self._server.address} must be set, but stopping its "
+                        f"channel from {link.address} for that would discard its relay log",
+                        hint="repeat the command while that channel is stopped or has caught up",
+                    )
+                resume.callback(self._restore_threads, link)
+                self._on(self._dialect.stop, link.name)
+            position = Position({**present().last, **ours})
+            self._server.ask(f"SET GLOBAL gtid_slave_pos = {quoted(str(position))}")
+
+    def point(
+        self, name: str, route: Route, login: tuple[str, str] | None, *, group_name: str
+    ) -> None:
+        """Point a halted or new channel at the relay, and start it.
+
+        With the relay's `group_name`, a server that has source lists also follows the other nodes.
+        """
+        server, dialect = self._server, self._dialect
+        moves = bool(group_name) and dialect.has_source_lists
+        old, halted = settings.options_of(server, name), self.status(name)
+        new = settings.to_relay(dialect, old, route.node, login, tls=route.tls, moves=moves)
+        if halted.applies and settings.FAILOVER in new:
+            self._postponed = {settings.FAILOVER: new.pop(settings.FAILOVER)}
+        password = settings.password_of(server, name) if old and login else None
+        if moves:
+            self._replace_source_list(name, route, group_name)
+        server.ask(settings.changing(dialect, name, new), seconds=STOP_SECONDS_MAX)
+        if not old:
+            self._undo.callback(self._perform, statements.detaching(dialect, [name]))
+        elif login and password is None:
+            self.is_final = True
+        else:
+            back = settings.restoring(dialect, old, new, halted.executed_until)
+            self._undo.callback(
+                self._point_back, halted, back | ({"PASSWORD": password} if password else {})
+            )
+        self._on(dialect.start, name)
+
+    def finish(self, name: str) -> bool:
+        """Switch the channel's failover between nodes on or off; False if `point` has done so.
+
+        MySQL discards the relay log for that. So it comes last, when the move can no longer fail
+        and the relay is known to send those transactions again.
+        """
+        if not self._postponed:
+            return False
+        try:
+            self._on(self._dialect.stop, name)
+            self._perform([settings.changing(self._dialect, name, self._postponed)])
+        finally:
+            self._on(self._dialect.start, name)
+        return True
+
+    def _point_back(self, halted: ReplicaStatus, options: settings.Options) -> None:
+        dialect, name = self._dialect, halted.name
+        keeps_applier = halted.applies and halted.is_by_gtid
+        self._on(dialect.stop, name, "IO_THREAD" if keeps_applier else "")
+        self._server.ask(settings.changing(dialect, name, options), seconds=STOP_SECONDS_MAX)
+
+    def _replace_source_list(self, name: str, route: Route, group_name: str) -> None:
+        """List the relay as the channel's only source. An old entry would lead away from it."""
+        server, channel = self._server, quoted(name)
+        listed: list[tuple[object, ...]] = []
+        groups: list[tuple[object, ...]] = []
+        with suppress(ServerRefusedError):  # the user may not see the lists
+            listed, groups = server.rows(_LISTED, (name,)), server.rows(_MANAGED, (name,))
+        for host, port, namespace, weight in listed:
+            source = f"{channel}, {quoted(str(host))}, {port}, {quoted(str(namespace))}"
+            server.ask(f"SELECT asynchronous_connection_failover_delete_source({source})")
+            self._undo.callback(
+                server.ask,
+                f"SELECT asynchronous_connection_failover_add_source({source}, {weight})",
+            )
+        for (other,) in (each for each in groups if each != (group_name,)):
+            raise KingbusError(
+                f"the channel of {server.address} follows the replication group {other}",
+                hint=f"run there, and repeat the command: {statements.unlisting(name, str(other))}",
+            )
+        server.attempt(statements.unlisting(name, group_name))
+        server.ask(attachment.listing(name, group_name, route.node))
+        if not groups:
+            self._undo.callback(server.attempt, statements.unlisting(name, group_name))
+
+    def _restore_threads(self, before: ReplicaStatus) -> None:
+        """Start and stop a channel's threads, so that the same ones run as `before`."""
+        dialect, now = self._dialect, self.status(before.name)
+        receives = before.receives != "No" or self.is_final
+        applies = before.applies or self.is_final
+        if receives and applies:
+            self._on(dialect.start, before.name)
+            return
+        for thread, wanted, runs in (
+            ("SQL_THREAD", applies, now.applies),
+            ("IO_THREAD", receives, now.receives != "No"),
+        ):
+            if wanted != runs:
+                self._on(dialect.start if wanted else dialect.stop, before.name, thread)
+
+    def _on(self, verb: str, name: str, thread: str = "") -> None:
+        self._perform([self._dialect.on_channel(verb, name, thread)])
+
+    def _perform(self, sql: list[str]) -> None:
+        self._server.perform(sql, seconds=STOP_SECONDS_MAX)

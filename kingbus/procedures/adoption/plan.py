@@ -1,0 +1,176 @@
+"""Turns the facts about a server into the list of changes that attach it to the relay. Pure."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from kingbus.inputs.addresses import Address
+from kingbus.procedures.adoption.checks import check_all, must_drain
+from kingbus.procedures.adoption.survey import Survey
+from kingbus.procedures.rejoin.errors import OwnTransactionsError
+from kingbus.procedures.shared.channels import Channel, Origin, free_name, pick
+from kingbus.procedures.shared.sets import short
+from kingbus.servers.facts import Facts
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.state.choice import written_by
+from kingbus.state.instances import FORMER_SOURCE, Instance
+
+
+class Step(Enum):
+    """The kinds of changes, in the order in which they are made."""
+
+    REJOIN = auto()
+    """Treat the server as `source rejoin` does, because clients may still write there."""
+    SEMI_SYNC_OFF = auto()
+    READ_ONLY = auto()
+    STOP_DUPLICATES = auto()
+    POINT = auto()
+    """Point the channel at the relay, or create it, and start it."""
+    START = auto()
+    RECORD = auto()
+    REMOVE_DUPLICATES = auto()
+    DISABLE_EVENTS = auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wish:
+    """What the operator has asked for. `command` is the command line, for advice."""
+
+    command: str
+    may_promote: bool = True
+    listeners: Sequence[Address] = ()
+    tls: Mapping[str, str] = field(default_factory=dict)
+    names_user: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """The changes, each with a description that continues "would".
+
+    `channel` brings the source's transactions now; without one, a channel `name` is created.
+    `tls` are the settings to add to the channel's own.
+    """
+
+    changes: Mapping[Step, str]
+    name: str
+    channel: Channel | None = None
+    duplicates: Sequence[Channel] = ()
+    tls: Mapping[str, str] = field(default_factory=dict)
+    keeps_login: bool = False
+    drains: bool = False
+    notes: Sequence[str] = ()
+
+    @property
+    def link(self) -> ReplicaStatus | None:
+        return self.channel.link if self.channel else None
+
+
+def plan(survey: Survey, entry: Instance, wish: Wish, *, has_events: bool = False) -> Plan:
+    """Plan the move of a server, or raise KingbusError to refuse it.
+
+    `entry` is the server's record, and `has_events` says whether it has enabled scheduled events.
+    """
+    facts = survey.facts
+    channel, duplicates = pick(facts, survey.channels)
+    is_former = _is_former_source(survey, entry, channel)
+    if is_former and (stranded := written_by(facts.uuid, survey.foreign)):
+        raise OwnTransactionsError(
+            f"{facts.address} was the source, and has transactions that no replica has: "
+            f"{short(stranded)}",
+            hint=f"to see and save them: kingbus source rejoin {facts.address} --as USER",
+        )
+    check_all(survey, channel, again=wish.command, may_promote=wish.may_promote)
+    name = channel.link.name if channel else free_name(facts, survey.channels)
+    # The user of a channel to the relay may have a list of tables, which a new one would lack.
+    keeps_login = (
+        channel is not None
+        and channel.origin is Origin.RELAY
+        and not (wish.names_user or channel.link.is_login_refused)
+    )
+    if is_former:
+        changes = {Step.REJOIN: "fence it as a former source, and attach it to the relay"}
+    else:
+        changes = dict(_changes(facts, channel, duplicates, name, wish))
+    standing = "as a candidate" if wish.may_promote else "as a replica that is never promoted"
+    changes[Step.RECORD] = f"record it {standing}"
+    if duplicates and not is_former:
+        changes[Step.REMOVE_DUPLICATES] = f"remove {_labels(duplicates)}"
+    # A replica that is never promoted may run events of its own, for example for reports.
+    if has_events and not is_former and (wish.may_promote or channel is None):
+        changes[Step.DISABLE_EVENTS] = "disable its scheduled events, which belong at the source"
+    return Plan(
+        changes=changes,
+        name=name,
+        channel=channel,
+        duplicates=duplicates,
+        tls=wish.tls if channel else {**entry.tls, **wish.tls},
+        keeps_login=keeps_login,
+        drains=must_drain(survey, channel),
+        notes=tuple(_notes(survey, channel)),
+    )
+
+
+def _is_former_source(survey: Survey, entry: Instance, channel: Channel | None) -> bool:
+    """Tell whether the server has been the source, and has not been a replica since."""
+    facts = survey.facts
+    if entry.identity == facts.uuid and (entry.awaits_rejoin or entry.role == FORMER_SOURCE):
+        return True
+    return channel is None and facts.uuid in survey.relay.retired
+
+
+def _changes(
+    facts: Facts, channel: Channel | None, duplicates: Sequence[Channel], name: str, wish: Wish
+) -> Iterator[tuple[Step, str]]:
+    if facts.semi_sync is not None and (facts.semi_sync.is_enabled or facts.persisted_semi_sync):
+        yield Step.SEMI_SYNC_OFF, "switch semi-sync off there, so that its applier never waits"
+    if not _stays_read_only(facts):
+        yield Step.READ_ONLY, "make it read-only"
+    if any(not each.link.is_stopped for each in duplicates):
+        yield (
+            Step.STOP_DUPLICATES,
+            f"stop {_labels(duplicates)}, which brings the same transactions",
+        )
+    if channel is None:
+        yield Step.POINT, f"create {f'the channel {name!r}' if name else 'a channel'} to the relay"
+    elif channel.origin is not Origin.RELAY or _needs_other_settings(channel, wish):
+        link = channel.link
+        kept = [f"its delay of {link.delay} s"] if link.delay else []
+        kept += ["its filters"] if link.filters else []
+        keeping = f", and keep {' and '.join(kept)}" if kept else ""
+        yield Step.POINT, f"point its {channel.label} at the relay{keeping}"
+    elif channel.link.receives == "No" or not channel.link.applies:
+        yield Step.START, f"start its {channel.label}"
+
+
+def _stays_read_only(facts: Facts) -> bool:
+    if facts.dialect.is_mariadb:
+        return "read_only" in facts.guards
+    is_lasting = facts.persisted_guard == "ON" or not facts.dialect.can_persist
+    return "super_read_only" in facts.guards and is_lasting
+
+
+def _needs_other_settings(channel: Channel, wish: Wish) -> bool:
+    """Tell whether a channel that already leads to the relay must be changed."""
+    link = channel.link
+    is_broken = link.receives != "Yes" and bool(link.receive_error)
+    is_elsewhere = bool(wish.listeners) and link.address not in map(str, wish.listeners)
+    has_other_tls = not wish.tls.items() <= link.tls.items()
+    return is_broken or is_elsewhere or has_other_tls or not link.is_by_gtid
+
+
+def _labels(channels: Sequence[Channel]) -> str:
+    return " and ".join(f"its {each.label}" for each in channels)
+
+
+def _notes(survey: Survey, channel: Channel | None) -> Iterator[str]:
+    address = survey.facts.address
+    for other in (each for each in survey.channels if each.origin is Origin.UNKNOWN):
+        yield (
+            f"the {other.label} of {address} has received nothing, and stays as it is. Remove it "
+            "if it leads to a server that has the source's transactions"
+        )
+    if channel is not None and channel.origin is Origin.INDIRECT and not channel.upstreams:
+        yield (
+            f"{channel.link.address} could not be asked. If it has a delay or filters, {address} "
+            "needs the same from now on"
+        )

@@ -1,0 +1,211 @@
+"""Proves that a server can reach the relay, verify it and log in, before its channel is moved.
+
+Only the server itself can show that, so it connects through a temporary channel. That channel asks
+for a file that does not exist. It therefore never gets a transaction, even if a killed command
+leaves it behind and the server starts it after a restart.
+"""
+
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus.errors import KingbusError
+from kingbus.inputs.addresses import Address
+from kingbus.mysql.constants import PROBE_FILE
+from kingbus.procedures import attachment
+from kingbus.procedures.adoption import settings
+from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX
+from kingbus.procedures.shared import relay_users, statements
+from kingbus.procedures.shared.channels import peer_of
+from kingbus.procedures.shared.observations import PROBE_CHANNEL
+from kingbus.procedures.shared.relay import Relay
+from kingbus.security.secrets import Secret
+from kingbus.servers.dialect import quoted
+from kingbus.servers.facts import Facts
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.server import Server
+
+CONNECT_SECONDS_MAX: Final = 10.0
+NEW_USER_SECONDS: Final = 2.5
+"""How long a refused login is retried, because a follower may not know a new user yet."""
+ACCEPTED_SECONDS: Final = 1.5
+"""A login that stays this long without an error has the right to replicate."""
+_NO_FILE: Final = {"LOG_FILE": quoted(PROBE_FILE), "LOG_POS": "4"}
+_POLL_SECONDS: Final = 0.03
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Route:
+    """A way to the relay: the node, and the TLS settings to add to those of the channel."""
+
+    node: Address
+    tls: Mapping[str, str]
+
+
+class Probe:
+    """Tries a server's login at the relay. All methods block, and raise KingbusErrors.
+
+    `user` is the login to try; without one, a temporary user is created. `listeners` are the
+    addresses to try instead of those of the members.
+    """
+
+    def __init__(
+        self, relay: Relay, *, user: tuple[str, Secret] | None, listeners: Sequence[Address]
+    ) -> None:
+        self._relay = relay
+        self._user = user
+        self._listeners = listeners
+
+    def nodes(self) -> list[Address]:
+        """List the addresses at which a replica may reach the relay, the best first."""
+        members = attachment.best_first(self._relay.sources)
+        nodes = [Address(host=each["host"], port=each["port"]) for each in members]
+        if not nodes:
+            raise KingbusError("no member listens for replicas", hint="kingbus server start")
+        return list(self._listeners) or nodes
+
+    def prove(
+        self, server: Server, facts: Facts, link: ReplicaStatus | None, tls: Mapping[str, str]
+    ) -> Route:
+        """Find a node at which the server can log in with the options of `link`, plus `tls`.
+
+        MySQL 5.7 with only one possible channel has to lend that channel's receiver for a moment.
+        """
+        failures: list[str] = []
+        nodes = self.nodes()
+        with self._login(facts) as login:
+            for node in nodes:
+                route = Route(node=node, tls=tls)
+                if facts.dialect.is_mariadb and link is not None and link.address == str(node):
+                    if link.cannot_connect and not link.tls and len(nodes) > len(failures) + 1:
+                        failures.append(f"{node}: {link.receive_error}")
+                        continue
+                    # MariaDB allows one channel for an address. This change can be undone.
+                    return Route(node=node, tls={"SSL": "1", **tls} if link.lacks_tls else tls)
+                status = self._try(server, facts, link, route, login)
+                if status.lacks_tls and not tls:
+                    route = Route(node=node, tls={"SSL": "1"})
+                    status = self._try(server, facts, link, route, login)
+                if not (failure := self._failure(facts, status)):
+                    return route
+                failures.append(f"{node}: {failure}")
+        raise KingbusError(
+            f"{facts.address} cannot replicate from the relay at {'; nor at '.join(failures)}",
+            hint=_advice(" ".join(failures)),
+        )
+
+    @contextmanager
+    def _login(self, facts: Facts) -> Iterator[tuple[str, str]]:
+        if self._user is not None:
+            yield self._user[0], self._user[1].reveal()
+            return
+        prefix, advice = relay_users.PROBE, relay_users.NAME_ONE
+        login = self._relay.create_user(prefix, facts.server_id, otherwise=advice)
+        try:
+            yield login
+        finally:
+            with suppress(KingbusError):  # the next run takes it over
+                self._relay.drop_user(prefix, facts.server_id)
+
+    def _try(
+        self,
+        server: Server,
+        facts: Facts,
+        link: ReplicaStatus | None,
+        route: Route,
+        login: tuple[str, str],
+    ) -> ReplicaStatus:
+        """Connect once, and return the state that the connection has reached."""
+        if facts.has_one_channel and link is not None:
+            return self._try_in_place(server, facts, link, route, login)
+        dialect, name = facts.dialect, "" if facts.has_one_channel else PROBE_CHANNEL
+        old = settings.options_of(server, link.name) if link else {}
+        options = old | settings.to_relay(
+            dialect, old, route.node, login, tls=route.tls, moves=False
+        )
+        options |= {"USE_GTID": "no"} if dialect.is_mariadb else {"AUTO_POSITION": "0"}
+        options = {name: value for name, value in options.items() if value != "''"}
+        remove_leftover(server)
+        try:
+            server.ask(settings.changing(dialect, name, options | _NO_FILE))
+            server.ask(dialect.on_channel(dialect.start, name, "IO_THREAD"))
+            return self._watch(server, facts, name)
+        finally:
+            if any(each.name == name for each in server.replica_status()):
+                server.perform(statements.detaching(dialect, [name]), seconds=STOP_SECONDS_MAX)
+
+    def _try_in_place(
+        self,
+        server: Server,
+        facts: Facts,
+        link: ReplicaStatus,
+        route: Route,
+        login: tuple[str, str],
+    ) -> ReplicaStatus:
+        """Try the login with the server's only channel, and point that channel back afterwards.
+
+        START SLAVE takes a login without storing it, so the stored password survives.
+        """
+        dialect = facts.dialect
+        old = settings.options_of(server, "")
+        new = settings.to_relay(dialect, old, route.node, None, tls=route.tls, moves=False)
+        new.pop("AUTO_POSITION", None)
+        stop, start = f"{dialect.stop} IO_THREAD", f"{dialect.start} IO_THREAD"
+        try:
+            server.ask(stop, seconds=STOP_SECONDS_MAX)
+            (stopped,) = server.replica_status()
+            # MySQL keeps the relay log only while the applier runs.
+            position = stopped.read_until if stopped.applies else stopped.executed_until
+            server.ask(dialect.change_source(new if link.is_by_gtid else new | _NO_FILE))
+            try:
+                server.ask(f"{start} USER={quoted(login[0])} PASSWORD={quoted(login[1])}")
+                return self._watch(server, facts, "")
+            finally:
+                server.ask(stop, seconds=STOP_SECONDS_MAX)
+                server.ask(dialect.change_source(settings.restoring(dialect, old, new, position)))
+        finally:
+            if link.receives != "No":
+                server.ask(start)
+
+    def _watch(self, server: Server, facts: Facts, name: str) -> ReplicaStatus:
+        """Wait until the channel has logged in or has failed, and return its status."""
+        began, logged_in_at = time.monotonic(), None
+        while True:
+            link = next(each for each in server.replica_status() if each.name == name)
+            now = time.monotonic()
+            if link.receives == "Yes" and peer_of(link, is_mariadb=facts.dialect.is_mariadb):
+                logged_in_at = logged_in_at or now
+            is_retried = link.is_login_refused and self._user is None
+            has_failed = link.receive_error and not (is_retried and now < began + NEW_USER_SECONDS)
+            is_accepted = logged_in_at is not None and now > logged_in_at + ACCEPTED_SECONDS
+            if has_failed or is_accepted or now > began + CONNECT_SECONDS_MAX:
+                return link
+            time.sleep(_POLL_SECONDS)
+
+    def _failure(self, facts: Facts, link: ReplicaStatus) -> str:
+        """Say why a probe's status does not prove a login at this relay; "" if it does."""
+        peer = peer_of(link, is_mariadb=facts.dialect.is_mariadb)
+        if peer and peer not in self._relay.state().own:
+            return f"another server or another channel of the relay answers there ({peer})"
+        if link.receive_error and not link.is_dump_refused:
+            return str(link.receive_error)
+        return "" if peer else f"no answer within {CONNECT_SECONDS_MAX:g} s"
+
+
+def remove_leftover(server: Server) -> None:
+    """Remove the temporary channel of a command that was killed."""
+    names = [link.name for link in server.replica_status() if link.name == PROBE_CHANNEL]
+    server.perform(statements.detaching(server.dialect(), names), seconds=STOP_SECONDS_MAX)
+
+
+def _advice(failures: str) -> str:
+    if "(error 2026)" in failures or "SSL" in failures or "TLS" in failures:
+        return (
+            "its channel keeps its TLS settings, so the listener needs a certificate (tls.server) "
+            "that they accept. --relay-ca names the file on that server with the relay's CA"
+        )
+    if "(error 1045)" in failures or "denied" in failures:
+        return "check --replica-user and KINGBUS_SERVER_PASSWORD: kingbus user list"
+    return "name an address at which that server reaches the relay with --listener HOST:PORT"

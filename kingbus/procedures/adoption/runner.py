@@ -1,0 +1,449 @@
+"""Runs `kingbus instance add`: checks, proves the login, and only then changes the server.
+
+Every change registers how it is taken back. If a step fails or the command is interrupted, those
+are run in reverse. A repeated run finishes the work of a command that was killed.
+"""
+
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from dataclasses import replace
+from typing import Final
+
+from kingbus.api_types import EditInstance
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.errors import KingbusError
+from kingbus.procedures import contents, roles
+from kingbus.procedures.adoption.checks import NotYetError, check_all
+from kingbus.procedures.adoption.move import Move
+from kingbus.procedures.adoption.plan import Plan, Step, Wish, plan
+from kingbus.procedures.adoption.probe import Probe, Route, remove_leftover
+from kingbus.procedures.adoption.survey import Survey, Surveyor
+from kingbus.procedures.loop import Loop, TimeIsOverError
+from kingbus.procedures.member import Member
+from kingbus.procedures.rejoin import rewind, rights
+from kingbus.procedures.rejoin.comparison import Comparison
+from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
+from kingbus.procedures.rejoin.replication import catch_up
+from kingbus.procedures.rejoin.runner import (
+    STOP_SECONDS_MAX,
+    Rejoin,
+    RejoinOptions,
+    configuration_notes,
+    lock,
+    rebuild_error,
+)
+from kingbus.procedures.shared import events, relay_users, statements
+from kingbus.procedures.shared.channels import Origin, peer_of
+from kingbus.procedures.shared.next_source import Request
+from kingbus.procedures.shared.observations import Before, is_temporary
+from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.rights import check
+from kingbus.servers.errors import ServerError, ServerRefusedError
+from kingbus.servers.facts import Facts
+from kingbus.servers.look import look
+from kingbus.servers.server import Server
+from kingbus.state.instances import INSTANCES_MAX, SEEDING, Instance
+from kingbus.statements.statement import Table
+from kingbus.texts import plain, shell_word
+
+CHECK_SECONDS_MAX: Final = 20.0
+"""How long a refusal is put off while running replication may still remove its cause."""
+CONNECT_SECONDS_MAX: Final = 30.0
+APPLY_SECONDS: Final = 3.0
+"""How long the applier is watched for an error if it finishes no transaction, as with a delay."""
+READ_ONLY_TRIES: Final = 5
+TOOLS: Final = (
+    "pt-online-schema-change, pt-table-checksum and gh-ost must be told where replicas of the "
+    "relay are: see docs/operating/tools.md"
+)
+_LOCK_WAIT_TIMEOUT: Final = 1205
+
+
+class Adoption:
+    """One run. All methods block, and raise KingbusErrors. `report` gets a line for each step."""
+
+    def __init__(
+        self, member: Member, options: RejoinOptions, report: Callable[[str], None]
+    ) -> None:
+        self.notes: list[str] = []
+        self._member = member
+        self._options = options
+        self._report = report
+        self._address = options.address
+        self._request = Request(to=options.address, channel=options.channel)
+        self._relay = Relay(member, self._request)
+        self._surveyor = Surveyor(member, self._relay, options.account, options.channel)
+        self._probe = Probe(self._relay, user=options.replica_user, listeners=options.listeners)
+        self._server = options.account.at(options.address)
+        self._wish = Wish(
+            command=f"kingbus instance add {shell_word(options.address)} "
+            f"--as {shell_word(options.account.user)}",
+            may_promote=bool(options.may_promote),
+            listeners=options.listeners,
+            tls=options.tls,
+            names_user=options.replica_user is not None,
+        )
+        self._suspects: Mapping[Table, object] = {}
+        """Tables that the server seems to lack, but that replication may still bring."""
+
+    def prove_login(self) -> None:
+        """Prove that a server whose channels are about to be removed can log in at the relay."""
+        with closing(self._server):
+            facts, entry = look(self._server), self._entry()
+            if not (facts.has_one_channel and facts.links):
+                own = self._relay.state().own
+                tls = next((e.tls for e in facts.links if e.address in own), None) or entry.tls
+                self._probe.prove(self._server, facts, None, {**tls, **self._options.tls})
+
+    def run(self, *, is_dry: bool = False) -> None:
+        """Attach and record the server. A dry run only reports the changes that it would make."""
+        with closing(self._server):
+            entry = self._entry()
+            with self._refusing():
+                survey, planned = self._check(entry, is_dry=is_dry)
+                route = self._prove(survey.facts, planned, is_dry=is_dry)
+            self.notes += planned.notes
+            if is_dry:
+                for change in planned.changes.values():
+                    self._report(f"{self._address}: would {change}")
+                self._report("the checks have passed, and nothing was changed")
+            elif Step.REJOIN in planned.changes:
+                self._rejoin(route)
+            else:
+                self._change(survey, planned, route)
+
+    def _entry(self) -> Instance:
+        return roles.entry_at(self._member, self._options.channel, self._address)
+
+    # -- the checks -------------------------------------------------------------------------
+
+    @contextmanager
+    def _refusing(self) -> Iterator[None]:
+        """Add to a refusal that nothing was changed, and to a lost cause the way to rebuild."""
+        try:
+            yield
+        except InexactRewindError as error:
+            dialect = self._server.dialect()
+            raise rebuild_error(self._options, dialect, str(error)) from error
+        except KingbusError as error:
+            if not isinstance(error, ServerError):
+                error.args = (f"{error}. Nothing was changed",)
+            raise
+
+    def _check(self, entry: Instance, *, is_dry: bool) -> tuple[Survey, Plan]:
+        """Plan the move, and wait a little if running replication may remove an obstacle."""
+        self._check_server(entry)
+        deadline = time.monotonic() + CHECK_SECONDS_MAX
+        while True:
+            survey = self._surveyor.survey(self._server)
+            schedule = events.schedule_at(self._server, survey.facts)
+            try:
+                planned = plan(
+                    survey, entry, self._wish, has_events=bool(schedule and schedule.events)
+                )
+                break
+            except NotYetError:
+                if time.monotonic() >= deadline:
+                    raise
+                time.sleep(0.5)
+        # The leader answers this only for a role that may also record the server later. Foreign
+        # transactions on MariaDB would pass for a different history.
+        with suppress(InexactRewindError) if survey.foreign else nullcontext():
+            Comparison(self._member, self._request, self._options.account).check_rows_agree()
+        if self._wish.may_promote:
+            with nullcontext() if is_dry else self._marking():
+                self._check_tables(survey, planned)
+        return survey, planned
+
+    def _check_server(self, entry: Instance) -> None:
+        """Refuse a server that must not become a replica, whatever its channels are."""
+        member, options, server = self._member, self._options, self._server
+        facts = look(server)
+        lock(server, waits=True)
+        roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), facts)
+        roles.check_not_in_group(facts)
+        if not facts.dialect.has_channels:
+            raise KingbusError(
+                f"{self._address} is older than MySQL 5.7",
+                hint="attach it by hand: kingbus replica sql --user USER --replica-version 5.6",
+            )
+        check(facts, rights.ALWAYS)
+        roles.check_newcomer(member, options.channel, options.account, server, facts)
+        if not entry.identity and len(roles.entries(member, options.channel)) > INSTANCES_MAX:
+            hint = "kingbus instance list"
+            raise KingbusError(f"{INSTANCES_MAX} instances are recorded already", hint=hint)
+        if entry.role == SEEDING:
+            raise InexactRewindError("a copy to it has begun, and has not ended")
+        if facts.loading:
+            raise KingbusError(f"{self._address}: {facts.loading}", hint="wait until it has ended")
+        if rewind.is_pending(server):
+            again = options.account.command("rejoin", self._address)
+            raise OwnTransactionsError(
+                f"a rewind of {self._address} was interrupted", hint=f"finish it: {again} --rewind"
+            )
+
+    def _check_tables(self, survey: Survey, planned: Plan) -> None:
+        """Refuse a partial copy as a candidate, as far as that can be told before the move."""
+        facts, link = survey.facts, planned.link
+        if facts.filters or (link and (link.filters or link.delay)):
+            return  # no promotion takes such a server in any case
+        with self._source() as source:
+            try:
+                self._suspects = contents.suspects(self._server, source)
+            except ServerError as error:
+                self.notes.append(f"its tables were not compared with the source's: {error}")
+            is_running = link and link.applies and link.receives == "Yes"
+            if self._suspects and (is_running or not facts.lacks(look(source).executed)):
+                self._check_suspects()
+
+    def _check_suspects(self) -> None:
+        """Let the server catch up, and refuse it if it still lacks the suspected tables."""
+        with self._source() as source:
+            catch_up(self._member, self._server, look(source).executed, self._report)
+            source.close()  # that may have outlasted its wait_timeout
+            lacking = contents.still_lacking(self._server, source, self._suspects)
+        self._suspects = {}
+        if lacking:
+            raise _LacksTablesError(
+                f"{self._address} must never be promoted, because it lacks tables of the source, "
+                f"or their rows: {plain(', '.join(map(str, lacking)), 300)}",
+                hint=f"attach it with its data as it is: {self._wish.command} --no-promote",
+            )
+
+    def _source(self) -> "closing[Server]":
+        return closing(self._options.account.at(self._relay.state().source, login_seconds=3.0))
+
+    def _prove(self, facts: Facts, planned: Plan, *, is_dry: bool) -> Route | None:
+        """Prove the login at the relay; None if the channel stays as it is."""
+        if planned.changes.keys().isdisjoint({Step.POINT, Step.REJOIN}):
+            return None
+        if self._options.replica_user is None and not planned.keeps_login:
+            advice = relay_users.NAME_ONE
+            self._relay.user_name(relay_users.REPLICA, facts.server_id, otherwise=advice)
+        link = planned.link
+        if is_dry and link and facts.has_one_channel:
+            self._probe.nodes()
+            self.notes.append(
+                f"{self._address} can have only one channel, so only the real run tries its login"
+            )
+            return None
+        route = self._probe.prove(self._server, facts, link, planned.tls)
+        self._report(f"{self._address} can log in at the relay at {route.node}")
+        return route
+
+    # -- the changes ------------------------------------------------------------------------
+
+    def _rejoin(self, route: Route | None) -> None:
+        self._server.close()  # this frees the lock
+        options = replace(self._options, tls=route.tls if route else self._options.tls)
+        rejoin = Rejoin(self._member, options, self._report)
+        rejoin.run()
+        self.notes += rejoin.notes
+        if self._suspects:
+            with self._marking():
+                self._check_suspects()
+
+    def _change(self, survey: Survey, planned: Plan, route: Route | None) -> None:
+        facts, steps, undo = survey.facts, planned.changes, ExitStack()
+        move = Move(self._server, undo)
+        try:
+            remove_leftover(self._server)
+            if Step.SEMI_SYNC_OFF in steps:
+                self._switch_semi_sync_off(facts, undo)
+            if Step.READ_ONLY in steps:
+                self._make_read_only(facts, undo)
+            for duplicate in planned.duplicates:
+                move.stop(duplicate.link)
+            if route is not None:
+                self._point(survey, planned, route, move, undo)
+            elif planned.channel is not None and Step.START in steps:
+                move.start(planned.channel.link)
+            self._await_replication(planned.name, facts)
+            if self._suspects:
+                with self._marking():
+                    self._check_suspects()
+            self._record(facts, move.status(planned.name).tls)
+        except BaseException as error:
+            outcome = self._take_back(undo, move)
+            if isinstance(error, KingbusError):
+                error.args = (f"{error}. {outcome}",)
+            else:
+                self._report(outcome)
+            raise
+        if move.finish(planned.name):
+            self._await_replication(planned.name, facts)
+        self._finish(facts, planned)
+
+    def _take_back(self, undo: ExitStack, move: Move) -> str:
+        """Undo the changes, and say in which state that leaves the server."""
+        self._server.close()  # the failure may have interrupted a statement
+        try:
+            undo.close()
+        except KingbusError as error:
+            return f"{self._address} could not be put back either ({error}); repeat the command"
+        if move.is_final:
+            return f"{self._address} stays attached to the relay, but is not recorded"
+        return f"{self._address} is as it was before"
+
+    @contextmanager
+    def _marking(self) -> Iterator[None]:
+        """Keep guards from promoting a recorded server that turns out to lack tables."""
+        try:
+            yield
+        except _LacksTablesError:
+            if self._entry().identity:
+                self._edit({"address": self._address, "is_wiped": True})
+            raise
+
+    def _switch_semi_sync_off(self, facts: Facts, undo: ExitStack) -> None:
+        """Switch it off until the next start; `_finish` makes that last."""
+        if facts.semi_sync is not None and facts.semi_sync.is_enabled:
+            undo.callback(self._server.ask, statements.switch(facts.semi_sync, "ON"))
+            self._server.ask(statements.switch(facts.semi_sync, "OFF"))
+            self._report(f"switched semi-sync off at {self._address}")
+
+    def _make_read_only(self, facts: Facts, undo: ExitStack) -> None:
+        """Make it read-only without ending a session, and hold up others for a second at most."""
+        server = self._server
+        undo.callback(lambda: server.perform(statements.restoring(look(server), Before.of(facts))))
+        for _ in range(READ_ONLY_TRIES):
+            try:
+                server.perform(
+                    ["SET SESSION lock_wait_timeout = 1", statements.fence(facts.dialect)]
+                )
+            except ServerRefusedError as error:
+                if error.code != _LOCK_WAIT_TIMEOUT:
+                    raise
+                time.sleep(1)  # the applier and other writers go on meanwhile
+            else:
+                server.ask("SET SESSION lock_wait_timeout = 60")
+                return
+        raise KingbusError(
+            f"a long write or a table lock keeps {self._address} from becoming read-only",
+            hint="see SHOW PROCESSLIST there, and repeat the command once that has ended",
+        )
+
+    def _point(
+        self, survey: Survey, planned: Plan, route: Route, move: Move, undo: ExitStack
+    ) -> None:
+        facts = survey.facts
+        login = None if planned.keeps_login else self._login(facts, move, undo)
+        move.halt(planned)
+        if facts.dialect.is_mariadb:
+            self._take_position(survey, planned, move)
+        group_name = "" if self._options.listeners else self._relay.group_name
+        move.point(planned.name, route, login, group_name=group_name)
+        user = f", as {login[0]}" if login else ""
+        self._report(f"attached {self._address} to the relay at {route.node}{user}")
+        if group_name and len(self._probe.nodes()) > 1 and not facts.dialect.has_source_lists:
+            self.notes.append(
+                f"{self._address} moves to another node only while a guard runs; "
+                "--listener attaches servers to a load balancer"
+            )
+        if planned.channel is not None and planned.channel.origin is not Origin.RELAY:
+            self.notes.append(TOOLS)
+
+    def _login(self, facts: Facts, move: Move, undo: ExitStack) -> tuple[str, str]:
+        if (named := self._options.replica_user) is not None:
+            return named[0], named[1].reveal()
+        prefix, relay = relay_users.REPLICA, self._relay
+        login = relay.create_user(prefix, facts.server_id, otherwise=relay_users.NAME_ONE)
+
+        def drop() -> None:
+            with suppress(KingbusError):  # the relay may be the cause of the failure
+                if not move.is_final:
+                    relay.drop_user(prefix, facts.server_id)
+
+        undo.callback(drop)
+        return login
+
+    def _take_position(self, survey: Survey, planned: Plan, move: Move) -> None:
+        """Check and set a MariaDB position, which is exact only once the channel has halted."""
+        channel, known = planned.channel, survey.history.gtids
+        link = move.status(planned.name) if channel else None
+        if planned.drains:
+            applied = self._server.rows("SELECT @@GLOBAL.gtid_slave_pos")[0][0]
+            position: Position | None = Position.parse(applied)
+        else:
+            position = self._surveyor.position(self._server, link, known)
+        if position is None:
+            raise KingbusError(f"the upstream of {self._address} no longer tells its position")
+        now = self._surveyor.at_position(survey, position)
+        check_all(now, channel, again=self._wish.command, may_promote=False)
+        move.set_position(position, frozenset(Position.of(known).last))
+
+    def _await_replication(self, name: str, before: Facts) -> None:
+        """Wait until the channel receives from the relay, and its applier works."""
+        relay, connected_at = self._relay.state(), None
+
+        def turn() -> str | None:
+            nonlocal connected_at
+            now = look(self._server)
+            link = next(each for each in now.links if each.name == name)
+            if error := link.apply_error or (link.receives == "No" and link.receive_error):
+                raise KingbusError(f"{self._address} does not replicate from the relay: {error}")
+            is_at_relay = peer_of(link, is_mariadb=now.dialect.is_mariadb) in relay.own
+            if not (link.receives == "Yes" and is_at_relay and link.read_until[0] and link.applies):
+                return str(link.receive_error) or "it connects"
+            connected_at = connected_at or time.monotonic()
+            has_applied = not now.lacks(relay.executed) or now.executed != before.executed
+            is_working = link.delay or time.monotonic() > connected_at + APPLY_SECONDS
+            return None if has_applied or is_working else "it has applied nothing yet"
+
+        try:
+            Loop(self._member, CONNECT_SECONDS_MAX, self._report, quiet=5.0).run(turn)
+        except TimeIsOverError as error:
+            why = f"{self._address} does not replicate from the relay: {error}"
+            raise KingbusError(why, hint="repeat the command") from error
+
+    def _record(self, facts: Facts, tls: Mapping[str, str]) -> None:
+        self._edit(
+            {
+                "address": self._address,
+                "identity": facts.uuid,
+                "role": "replica",
+                "started": facts.started,
+                "tls": dict(tls),
+                "may_promote": self._wish.may_promote,
+            }
+        )
+
+    def _edit(self, edit: EditInstance) -> None:
+        self._member.api.put_instances(edit, channel=self._options.channel)
+
+    def _finish(self, before: Facts, planned: Plan) -> None:
+        """Make the changes that cannot be undone, now that the server is attached and recorded."""
+        server, dialect = self._server, before.dialect
+        names = [each.link.name for each in planned.duplicates]
+        names += [
+            e.name for e in server.replica_status() if is_temporary(e) and e.name != planned.name
+        ]
+        server.perform(statements.detaching(dialect, names), seconds=STOP_SECONDS_MAX)
+        for duplicate in planned.duplicates:
+            self._report(f"removed the {duplicate.label}, which brought the same transactions")
+        if Step.SEMI_SYNC_OFF in planned.changes:
+            server.perform(statements.switching_off(before))
+        if Step.DISABLE_EVENTS in planned.changes:
+            self._disable_events(before)
+        self.notes += configuration_notes(before)
+        self._report(f"{self._address} is a read-only replica")
+
+    def _disable_events(self, facts: Facts) -> None:
+        """Disable the scheduled events, which MySQL allows only without `super_read_only`."""
+        server = self._server
+        with ExitStack() as restore:
+            if not facts.dialect.is_mariadb:
+                if facts.runs_events:
+                    restore.callback(server.attempt, statements.scheduler("ON"))
+                    server.ask(statements.scheduler("OFF"))
+                restore.callback(server.ask, "SET GLOBAL super_read_only = ON")
+                server.ask("SET GLOBAL super_read_only = OFF")
+            failures = list(events.disable(server, facts))
+        self.notes += failures
+        if not failures:
+            self._report(f"disabled the scheduled events of {self._address}")
+
+
+class _LacksTablesError(KingbusError):
+    """A server that was to be a candidate lacks tables of the source."""

@@ -1,0 +1,136 @@
+"""Reads a channel's connection options, so that a probe can copy them and a move can restore them.
+
+Options are in the form of `Dialect.change_source`. The delay, the filters and all other settings of
+the applier are never written, so they stay as they are.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from kingbus.inputs.addresses import Address
+from kingbus.servers.dialect import Dialect, quoted, tls_options
+from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.server import Server
+
+Options = dict[str, str]
+
+FAILOVER: Final = "CONNECTION_AUTO_FAILOVER"
+"""The option with which a channel moves between the nodes of its source list."""
+
+_TEXTS: Final = {
+    "HOST": "source_host",
+    "USER": "source_user",
+    "BIND": "source_bind",
+    "NETWORK_NAMESPACE": "network_namespace",
+    "PUBLIC_KEY_PATH": "source_public_key_path",
+    "SSL_CA": "source_ssl_ca_file",
+}
+_NUMBERS: Final = {
+    "PORT": "source_port",
+    "CONNECT_RETRY": "connect_retry",
+    "RETRY_COUNT": "source_retry_count",
+    "GET_PUBLIC_KEY": "get_source_public_key",
+    "AUTO_POSITION": "auto_position",
+    "USE_GTID": "using_gtid",
+    "HEARTBEAT_PERIOD": "replica_heartbeat_period",
+}
+"""With `_TEXTS`, the options and their columns in SHOW REPLICA STATUS."""
+_CONFIGURATION: Final = (
+    "SELECT * FROM performance_schema.replication_connection_configuration WHERE channel_name = {}"
+)
+_OF_CONFIGURATION: Final = {
+    "HEARTBEAT_PERIOD": "HEARTBEAT_INTERVAL",
+    FAILOVER: "SOURCE_CONNECTION_AUTO_FAILOVER",
+}
+_OF_TEXT_CONFIGURATION: Final = {
+    "COMPRESSION_ALGORITHMS": "COMPRESSION_ALGORITHM",
+}
+
+
+def options_of(server: Server, name: str) -> Options:
+    """Read the options of a channel, without its password. Empty if there is no such channel."""
+    dialect = server.dialect()
+    for row in server.ask(dialect.status):
+        link = ReplicaStatus.of(row)
+        if link.name == name:
+            break
+    else:
+        return {}
+    shown = {
+        column.lower().replace("master", "source").replace("slave", "replica"): str(value)
+        for column, value in row.items()
+        if value is not None
+    }
+    # The files count even while TLS is off, because the move may switch it on.
+    allowed = {column: "Yes" for column in row if column.endswith("_SSL_Allowed")}
+    options = tls_options(ReplicaStatus.of(row | allowed).tls) | {"SSL": str(int(bool(link.tls)))}
+    options |= {
+        option: quoted(shown[column]) for option, column in _TEXTS.items() if column in shown
+    }
+    options |= {option: shown[column] for option, column in _NUMBERS.items() if column in shown}
+    if dialect.is_mariadb:
+        options.pop("RETRY_COUNT", None)
+        return options
+    for found in server.first_allowed(_CONFIGURATION.format(quoted(name))) or ():
+        options |= {o: str(found[c]) for o, c in _OF_CONFIGURATION.items() if c in found}
+        options |= {o: quoted(found[c]) for o, c in _OF_TEXT_CONFIGURATION.items() if found.get(c)}
+    return options
+
+
+def password_of(server: Server, name: str) -> str | None:
+    """Read a channel's password as SQL, where the server keeps it in a table; otherwise None."""
+    query = "SELECT user_password FROM mysql.slave_master_info WHERE channel_name = %s"
+    with suppress(ServerRefusedError):  # MariaDB has no such table
+        for (password,) in server.rows(query, (name,)):
+            return quoted(password or "")
+    return None
+
+
+def to_relay(
+    dialect: Dialect,
+    old: Mapping[str, str],
+    node: Address,
+    login: tuple[str, str] | None,
+    *,
+    tls: Mapping[str, str],
+    moves: bool,
+) -> Options:
+    """Return the options that point a channel with the `old` options at a node of the relay.
+
+    Without a `login`, the channel keeps its user and password. `tls` is added to its TLS settings.
+    If it `moves`, it follows the relay's other nodes too.
+    """
+    user, password = login or ("", "")
+    options = dialect.attach_options(node.host, node.port, user, password, tls=tls, moves=moves)
+    if login is None:
+        del options["USER"], options["PASSWORD"]
+    if old and dialect.has_source_lists:
+        options.setdefault(FAILOVER, "0")
+    for name in ("AUTO_POSITION", FAILOVER):
+        if name in old and old[name] == options.get(name):
+            del options[name]  # MySQL would demand that the applier is stopped too
+    if old.get("PUBLIC_KEY_PATH", "''") != "''":
+        options["PUBLIC_KEY_PATH"] = "''"  # that file has the key of the former upstream
+    if float(old.get("HEARTBEAT_PERIOD", 0)):
+        options["HEARTBEAT_PERIOD"] = old["HEARTBEAT_PERIOD"]  # a new host would reset it
+    return options
+
+
+def restoring(
+    dialect: Dialect, old: Mapping[str, str], new: Mapping[str, str], position: tuple[str, int]
+) -> Options:
+    """Return the options that undo the `new` ones. A channel by file continues at `position`."""
+    options = {name: old[name] for name in (*new, "HEARTBEAT_PERIOD") if name in old}
+    if FAILOVER in new:
+        options.setdefault(FAILOVER, "0")
+    is_by_file = old.get("USE_GTID") == "No" if dialect.is_mariadb else old["AUTO_POSITION"] == "0"
+    if is_by_file and position[0]:
+        options |= {"LOG_FILE": quoted(position[0]), "LOG_POS": str(position[1])}
+    return options
+
+
+def changing(dialect: Dialect, name: str, options: Mapping[str, str]) -> str:
+    """Write the statement that sets these options of a channel."""
+    return dialect.for_channel(dialect.change_source(options), name)

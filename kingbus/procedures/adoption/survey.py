@@ -1,0 +1,171 @@
+"""Reads everything on which the move of a server depends. Changes nothing."""
+
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.procedures.contents import tables_at
+from kingbus.procedures.member import Member
+from kingbus.procedures.rejoin.sets import split_mariadb
+from kingbus.procedures.shared.channels import Channel, History, Origin, pick
+from kingbus.procedures.shared.observations import RelayState
+from kingbus.procedures.shared.relay import Relay
+from kingbus.procedures.shared.sets import beyond
+from kingbus.procedures.shared.upstreams import (
+    LOGIN_SECONDS,
+    channels_at,
+    executed_at,
+    history_of,
+    mariadb_positions,
+    place_of,
+)
+from kingbus.servers.errors import ServerError
+from kingbus.servers.facts import Facts
+from kingbus.servers.look import look
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.server import Account, Server
+from kingbus.statements.statement import Table
+
+RELAY_SECONDS_MAX: Final = 5.0
+"""How long the relay gets to receive what a direct replica has received a moment earlier."""
+_POLL_SECONDS: Final = 0.05
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Survey:
+    """A server, its channels and the relay, read in this order.
+
+    `foreign` are the server's transactions that neither the relay nor its source has. `purged` are
+    those that the relay can no longer send. The sets of tables are None where they were not needed,
+    or could not be read.
+    """
+
+    facts: Facts
+    relay: RelayState
+    history: History
+    channels: tuple[Channel, ...] = ()
+    foreign: GtidSet = field(default_factory=GtidSet)
+    purged: GtidSet = field(default_factory=GtidSet)
+    position: Position | None = None
+    """MariaDB: where the server would continue. None if only draining its relay log can tell."""
+    is_strict: bool = False
+    """MariaDB: whether `gtid_strict_mode` is on."""
+    tables: frozenset[Table] | None = None
+    source_tables: frozenset[Table] | None = None
+
+
+class Surveyor:
+    """Makes surveys of one server. All methods block, and raise KingbusErrors."""
+
+    def __init__(self, member: Member, relay: Relay, account: Account, channel: str) -> None:
+        self._member = member
+        self._relay = relay
+        self._account = account
+        self._channel = channel
+
+    def survey(self, server: Server) -> Survey:
+        facts, executed = look(server), executed_at(server)
+        received = [link.received for link in facts.links if link.received]
+        relay = self._relay.state()
+        with closing(self._account.at(relay.source, seconds=LOGIN_SECONDS)) as source:
+            has_source, known, place = self._ask_source(source, relay)
+            history = history_of(relay, known, place)
+            channels = tuple(channels_at(server, facts, self._account, history))
+            is_indirect = any(each.origin is Origin.INDIRECT for each in channels)
+            source_tables = None
+            if has_source and is_indirect:
+                with suppress(ServerError):
+                    source_tables = frozenset(tables_at(source))
+        had = facts.executed.copy()
+        for gtids in received:
+            had.update(gtids)
+        relay = self._await_relay(facts, had.intersect(known), relay)
+        status = self._member.api.get_binlog_server_nodes(channel=self._channel)
+        purged = GtidSet.parse(status.get("purged_gtid_set", str(relay.purged)))
+        known.update(relay.executed.subtract(relay.given_up))
+        is_mariadb = facts.dialect.is_mariadb
+        foreign = executed.subtract(known)
+        if is_mariadb:
+            server_id = facts.server_id
+            foreign = split_mariadb(executed, known, purged=relay.purged, server_id=server_id).own
+        kept, _ = pick(facts, channels)
+        return Survey(
+            facts=facts,
+            relay=relay,
+            history=history,
+            channels=channels,
+            foreign=foreign,
+            purged=purged,
+            position=self.position(server, kept.link if kept else None, known)
+            if is_mariadb
+            else None,
+            is_strict=is_mariadb and bool(server.rows("SELECT @@GLOBAL.gtid_strict_mode")[0][0]),
+            tables=frozenset(tables_at(server)) if source_tables is not None else None,
+            source_tables=source_tables,
+        )
+
+    def at_position(self, survey: Survey, position: Position) -> Survey:
+        """Bring a survey up to the position at which a MariaDB replica has halted since."""
+        relay = self._await_relay(
+            survey.facts,
+            GtidSet.parse(str(position)).only(survey.history.gtids.uuids()),
+            self._relay.state(),
+        )
+        history = replace(survey.history, gtids=survey.history.gtids.union(relay.executed))
+        return replace(survey, position=position, relay=relay, history=history)
+
+    def _ask_source(self, source: Server, relay: RelayState) -> tuple[bool, GtidSet, str]:
+        """Return whether the source answers, its GTIDs with those of the relay, and its place."""
+        known = relay.executed.subtract(relay.given_up)
+        try:
+            return True, known.union(executed_at(source)), place_of(source)
+        except ServerError:
+            # Without the source, the relay gets a moment for what the replica has had first.
+            time.sleep(RELAY_SECONDS_MAX / 5 if relay.status == "running" else 0)
+            later = self._relay.state()
+            return False, later.executed.subtract(later.given_up), ""
+
+    def _await_relay(self, facts: Facts, gtids: GtidSet, relay: RelayState) -> RelayState:
+        """Wait a moment until the relay has these transactions of its source."""
+        deadline = time.monotonic() + RELAY_SECONDS_MAX
+        while beyond(facts, gtids, relay.executed) and time.monotonic() < deadline:
+            if relay.status != "running":
+                break
+            time.sleep(_POLL_SECONDS)
+            relay = self._relay.state()
+        return relay
+
+    def position(
+        self, server: Server, link: ReplicaStatus | None, known: GtidSet
+    ) -> Position | None:
+        """Find the GTID position from which a MariaDB server must continue; see `Survey`.
+
+        `link` is its channel for the source's transactions, if it has one.
+        """
+        applied, with_log = mariadb_positions(server, known)
+        if link is not None and not link.is_by_gtid:
+            return self._position_by_file(link, applied, known)
+        return with_log if link is None or link.counts_own_writes else applied
+
+    def _position_by_file(
+        self, link: ReplicaStatus, applied: Position, known: GtidSet
+    ) -> Position | None:
+        """Ask a channel's upstream which GTID position its file position is.
+
+        `gtid_slave_pos` does not tell. Whenever such a channel connects, MariaDB sets that variable
+        to what has been received, although the applier may be far behind.
+        """
+        with (
+            suppress(ServerError),
+            closing(self._account.at(link.address, seconds=LOGIN_SECONDS)) as upstream,
+        ):
+            query = "SELECT BINLOG_GTID_POS(%s, %s), @@GLOBAL.server_id"
+            found, server_id = upstream.rows(query, link.executed_until, seconds=60.0)[0]
+            if found is not None and link.source_id in {0, server_id}:
+                domains = Position.of(known).last
+                others = {d: end for d, end in applied.last.items() if d not in domains}
+                return Position({**Position.parse(found).last, **others})
+        return None

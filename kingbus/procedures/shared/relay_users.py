@@ -1,0 +1,64 @@
+"""Names the replication users that commands create at the relay. Pure.
+
+All channels share one list of users, and a login leads to the channel of its user. Separate shards
+often number their servers alike, so a server id alone does not make a name unique: a command that
+took over another channel's user would lock out that user's replica, and send its own replica the
+other shard's transactions.
+"""
+
+from collections.abc import Collection
+from hashlib import sha256
+from typing import Final
+
+from kingbus.api_types import UserData
+from kingbus.errors import KingbusError
+
+REPLICA: Final = "replica_"
+"""The prefix of the user with which a server replicates from the relay."""
+PROMOTION: Final = "promotion_"
+"""The prefix of the user with which a candidate catches up during its promotion."""
+PROBE: Final = "probe_"
+"""The prefix of the user with which a server tries to log in before it is attached."""
+NAME_ONE: Final = "name one with --replica-user"
+"""The advice for an operator who may not create users."""
+
+_CHARACTERS_MAX: Final = 32
+"""MySQL's limit for the name of a user."""
+
+
+def choose(prefix: str, server_id: int, channel: str, users: Collection[UserData]) -> str:
+    """Choose the name of a channel's user for a server, given the users that exist.
+
+    The name is `replica_2` in the default channel, and `replica_2_orders` in the channel `orders`.
+    A user that an earlier run has created for the same channel is chosen again. Version 0.4.0 left
+    the channel out of all names, so a short name may belong to any channel. Raises KingbusError if
+    all names are taken.
+    """
+    short = f"{prefix}{server_id}"
+    hashed = f"{short}_{sha256(channel.encode()).hexdigest()[:8]}"
+    usual = f"{short}_{channel}" if channel else short
+    names = [name for name in (usual, hashed) if len(name) <= _CHARACTERS_MAX]
+    for name in (*names, short):
+        accounts = [user for user in users if user["name"] == name]
+        if accounts and all(_is_reusable(user, channel) for user in accounts):
+            return name
+    taken = {user["name"] for user in users}
+    if free := [name for name in names if name not in taken]:
+        return free[0]
+    raise KingbusError(
+        f"the relay's users {' and '.join(names)} exist already, and serve another purpose",
+        hint=NAME_ONE,
+    )
+
+
+def _is_reusable(user: UserData, channel: str) -> bool:
+    """Tell whether a user is exactly what a command would have created for this channel."""
+    has_options = user.get("tables") or user.get("queries_as") or user.get("listener_of")
+    kind = user["channel"], user["role"], user.get("host", "%")
+    return kind == (channel, "replication", "%") and not has_options
+
+
+def is_created(name: str, server_id: int) -> bool:
+    """Tell whether a command has chosen this name for the replica with this server id."""
+    short = f"{REPLICA}{server_id}"
+    return name == short or name.startswith(f"{short}_")

@@ -1,0 +1,165 @@
+"""Collects the evidence with which `channels` classifies a server's channels. Changes nothing."""
+
+import re
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position, key_of, parse_gtid
+from kingbus.errors import KingbusError
+from kingbus.procedures.contents import tables_at
+from kingbus.procedures.shared.channels import (
+    Channel,
+    History,
+    Origin,
+    Upstream,
+    is_only_possible_origin,
+    origin_of,
+    peer_of,
+)
+from kingbus.procedures.shared.observations import RelayState, is_temporary
+from kingbus.servers.dialect import quoted
+from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.facts import Facts
+from kingbus.servers.look import look
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.server import Account, Server
+from kingbus.servers.server_info import owned_set
+from kingbus.state.choice import written_by
+
+LOGIN_SECONDS: Final = 3.0
+_TIERS_MAX: Final = 5
+"""The longest chain of intermediate primaries that is followed."""
+_EVENTS_MAX: Final = 200
+_MARIADB_GTID: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
+
+
+def executed_at(server: Server) -> GtidSet:
+    """Read a server's executed GTIDs, including commits that wait for semi-sync."""
+    if not server.dialect().is_mariadb:
+        owned = owned_set(server.rows("SELECT @@GLOBAL.gtid_owned")[0][0])
+        return owned.union(GtidSet.parse(server.rows("SELECT @@GLOBAL.gtid_executed")[0][0]))
+    both = "SELECT @@GLOBAL.gtid_binlog_state, @@GLOBAL.gtid_slave_pos"
+    return GtidSet.parse(",".join(filter(None, server.rows(both)[0])))
+
+
+def mariadb_positions(server: Server, known: GtidSet) -> tuple[Position, Position]:
+    """Read a MariaDB server's position as a replica, and that position advanced by its binary log.
+
+    A former primary or a restored backup has more in its binary log than it has applied. Only the
+    `known` transactions of the source's history count, unlike in `gtid_current_pos`.
+    """
+    applied, state = server.rows("SELECT @@GLOBAL.gtid_slave_pos, @@GLOBAL.gtid_binlog_state")[0]
+    logged = [
+        text
+        for text in state.split(",")
+        if (gtid := parse_gtid(text)) and known.contains_gtid(key_of(*gtid[:2]), "", gtid[2])
+    ]
+    return Position.parse(applied), Position.parse(",".join([applied, *logged]))
+
+
+def place_of(server: Server) -> str:
+    """Read what tells a server from another with the same server id; see `Upstream`."""
+    return "{}:{}".format(*server.rows("SELECT @@GLOBAL.hostname, @@GLOBAL.port")[0])
+
+
+def history_of(relay: RelayState, gtids: GtidSet, source_place: str = "") -> History:
+    """Describe the relay's source for `channels`. `gtids` are the source's and the relay's."""
+    source = frozenset({relay.source, relay.source_uuid}) - {""}
+    return History(
+        gtids=gtids,
+        relay=relay.own,
+        source=source,
+        former_sources=(relay.retired | relay.upstream) - source - {""},
+        source_place=source_place,
+    )
+
+
+def channels_at(server: Server, facts: Facts, account: Account, history: History) -> list[Channel]:
+    """Classify a server's channels, apart from the temporary ones of kingbus.
+
+    The operator's login is tried at a channel's other end only if its answer is needed.
+    """
+
+    def classified(channel: Channel) -> Channel:
+        origin = origin_of(channel, history, is_mariadb=facts.dialect.is_mariadb)
+        return replace(channel, origin=origin)
+
+    links = [link for link in facts.links if not is_temporary(link)]
+    found = [classified(Channel(link=link, seen=_seen(server, link))) for link in links]
+    has_source = any(each.brings_source for each in found)
+    for number, channel in enumerate(found):
+        # An intermediate primary may lately have sent only transactions of its own.
+        is_settled = channel.origin is Origin.OTHER and has_source
+        is_direct = channel.origin is Origin.SOURCE and not facts.dialect.is_mariadb
+        if not (is_settled or is_direct or channel.origin is Origin.RELAY):
+            upstreams = tuple(_upstreams(channel.link, account, history))
+            found[number] = classified(replace(channel, upstreams=upstreams))
+    foreign = facts.executed.subtract(history.gtids)
+    if is_only_possible_origin(found, foreign.subtract(written_by(facts.uuid, foreign))):
+        return [replace(found[0], origin=Origin.INDIRECT)]
+    return found
+
+
+def _seen(server: Server, link: ReplicaStatus) -> GtidSet:
+    """Read GTIDs that a channel has received.
+
+    MariaDB shows one position for all channels, so there they come from the relay log itself.
+    """
+    if not server.dialect().is_mariadb:
+        return link.received or GtidSet()
+    seen, file = GtidSet(), link.applied_until[0]
+    query = f"SHOW RELAYLOG {quoted(link.name)} EVENTS IN {quoted(file)} LIMIT {_EVENTS_MAX}"
+    with suppress(ServerRefusedError):  # the applier may just have deleted the file
+        for event in server.ask(query) if file else ():
+            if event["Event_type"] in {"Gtid", "Gtid_list"}:
+                for gtid in _MARIADB_GTID.findall(str(event["Info"])):
+                    domain, writer, number = map(int, gtid)
+                    seen.add(key_of(domain, writer), "", number, number)
+    return seen
+
+
+def _upstreams(link: ReplicaStatus, account: Account, history: History) -> Iterator[Upstream]:
+    """Ask the servers from a channel's other end up to the source, as far as they answer."""
+    for _ in range(_TIERS_MAX):
+        upstream = _ask(link, account, history)
+        if upstream is None:
+            return
+        yield upstream
+        feeding = feeding_links(upstream.facts, history)
+        if upstream.facts.uuid in history.source or not upstream.gtids.overlaps(history.gtids):
+            return
+        is_mariadb = upstream.facts.dialect.is_mariadb
+        if len(feeding) != 1 or _leads_home(feeding[0], history, is_mariadb=is_mariadb):
+            return
+        (link,) = feeding
+
+
+def feeding_links(facts: Facts, history: History) -> list[ReplicaStatus]:
+    """List the channels through which an intermediate primary may get the source's transactions."""
+    is_mariadb = facts.dialect.is_mariadb
+    home = [each for each in facts.links if _leads_home(each, history, is_mariadb=is_mariadb)]
+    return home or [
+        each for each in facts.links if not each.received or each.received.overlaps(history.gtids)
+    ]
+
+
+def _leads_home(link: ReplicaStatus, history: History, *, is_mariadb: bool) -> bool:
+    name = peer_of(link, is_mariadb=is_mariadb) or link.address
+    return name in history.source | history.relay
+
+
+def _ask(link: ReplicaStatus, account: Account, history: History) -> Upstream | None:
+    """Describe the server at a channel's other end; None if it cannot be asked."""
+    with suppress(KingbusError), closing(account.at(link.address, seconds=LOGIN_SECONDS)) as other:
+        facts = look(other)
+        # Seen from this machine, the address may lead to another server than from the replica.
+        if peer_of(link, is_mariadb=facts.dialect.is_mariadb) not in {"", facts.uuid}:
+            return None
+        gtids = executed_at(other)
+        is_between = facts.uuid not in history.source and gtids.overlaps(history.gtids)
+        tables = frozenset(tables_at(other)) if is_between else frozenset()
+        return Upstream(facts=facts, gtids=gtids, place=place_of(other), tables=tables)
+    return None
