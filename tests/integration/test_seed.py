@@ -111,7 +111,7 @@ def test_a_killed_seed_is_repeated(world: World) -> None:
         )
         assert done.returncode == -signal.SIGKILL, done
 
-    dies("RESET REPLICA", "--erase")
+    dies("SET GLOBAL super_read_only = OFF", "--erase")
     server.restart()  # with its old data, which must not pass for the copy
     dies("RESET BINARY")
     dies("SET GLOBAL clone")
