@@ -9,7 +9,7 @@ from kingbus.servers.dialect import Dialect, quoted
 
 GROUP_TYPE: Final = "GroupReplication"
 """The only type that MySQL supports."""
-WEIGHTS: Final = "60, 80"
+WEIGHTS: Final = (60, 80)
 """The weights of nodes that a replica should leave, and of the others: it moves to a larger
 weight."""
 
@@ -73,12 +73,14 @@ def attaching(
     return [*settings, attach, listing(channel, sources["group_name"], node), start]
 
 
-def listing(channel: str, group_name: str, node: Address) -> str:
+def listing(
+    channel: str, group_name: str, node: Address, *, weights: tuple[int, int] = WEIGHTS
+) -> str:
     """Write the statement with which a channel learns all nodes of the relay from this one."""
     return (
         "SELECT asynchronous_connection_failover_add_managed("
         f"{quoted(channel)}, '{GROUP_TYPE}', {quoted(group_name)}, "
-        f"{quoted(node.host)}, {node.port}, '', {WEIGHTS})"
+        f"{quoted(node.host)}, {node.port}, '', {weights[0]}, {weights[1]})"
     )
 
 

@@ -4,12 +4,14 @@ The channel is changed in place, because its filters, its delay and the monitori
 tied to its name.
 """
 
+import json
 import time
 from contextlib import ExitStack, suppress
 from typing import Final
 
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
+from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
 from kingbus.procedures.adoption.plan import Plan
@@ -29,7 +31,7 @@ _LISTED: Final = (
     " WHERE channel_name = %s AND managed_name = ''"
 )
 _MANAGED: Final = (
-    "SELECT managed_name"
+    "SELECT managed_name, configuration"
     " FROM performance_schema.replication_asynchronous_connection_failover_managed"
     " WHERE channel_name = %s"
 )
@@ -120,7 +122,7 @@ class Move:
             self._postponed = {settings.FAILOVER: new.pop(settings.FAILOVER)}
         password = settings.password_of(server, name) if old and login else None
         if moves:
-            self._replace_source_list(name, route, group_name)
+            self._replace_source_list(halted, route, group_name)
         server.ask(settings.changing(dialect, name, new), seconds=STOP_SECONDS_MAX)
         if not old:
             self._undo.callback(self._perform, statements.detaching(dialect, [name]))
@@ -154,13 +156,15 @@ class Move:
         self._on(dialect.stop, name, "IO_THREAD" if keeps_applier else "")
         self._server.ask(settings.changing(dialect, name, options), seconds=STOP_SECONDS_MAX)
 
-    def _replace_source_list(self, name: str, route: Route, group_name: str) -> None:
+    def _replace_source_list(self, halted: ReplicaStatus, route: Route, group_name: str) -> None:
         """List the relay as the channel's only source. An old entry would lead away from it."""
-        server, channel = self._server, quoted(name)
+        server, name = self._server, halted.name
+        channel = quoted(name)
         listed: list[tuple[object, ...]] = []
         groups: list[tuple[object, ...]] = []
         with suppress(ServerRefusedError):  # the user may not see the lists
-            listed, groups = server.rows(_LISTED, (name,)), server.rows(_MANAGED, (name,))
+            listed = server.rows(_LISTED, (name,))
+            groups = server.rows(_MANAGED, (name,)) if halted.address else []
         for host, port, namespace, weight in listed:
             source = f"{channel}, {quoted(str(host))}, {port}, {quoted(str(namespace))}"
             server.ask(f"SELECT asynchronous_connection_failover_delete_source({source})")
@@ -168,15 +172,19 @@ class Move:
                 server.ask,
                 f"SELECT asynchronous_connection_failover_add_source({source}, {weight})",
             )
-        for (other,) in (each for each in groups if each != (group_name,)):
-            raise KingbusError(
-                f"the channel of {server.address} follows the replication group {other}",
-                hint=f"run there, and repeat the command: {statements.unlisting(name, str(other))}",
-            )
         server.attempt(statements.unlisting(name, group_name))
+        for group, configuration in groups:
+            server.attempt(statements.unlisting(name, str(group)))
+            weights = json.loads(str(configuration))
+            listing = attachment.listing(
+                name,
+                str(group),
+                Address.parse(halted.address),
+                weights=(weights["Primary_weight"], weights["Secondary_weight"]),
+            )
+            self._undo.callback(server.ask, listing)
         server.ask(attachment.listing(name, group_name, route.node))
-        if not groups:
-            self._undo.callback(server.attempt, statements.unlisting(name, group_name))
+        self._undo.callback(server.attempt, statements.unlisting(name, group_name))
 
     def _restore_threads(self, before: ReplicaStatus) -> None:
         """Start and stop a channel's threads, so that the same ones run as `before`."""

@@ -8,8 +8,10 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
+from http import HTTPStatus
 from typing import Final
 
+from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import EditInstance
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
@@ -52,6 +54,7 @@ CHECK_SECONDS_MAX: Final = 20.0
 CONNECT_SECONDS_MAX: Final = 30.0
 APPLY_SECONDS: Final = 3.0
 """How long the applier is watched for an error if it finishes no transaction, as with a delay."""
+FORGET_SECONDS_MAX: Final = 10.0
 READ_ONLY_TRIES: Final = 5
 TOOLS: Final = (
     "pt-online-schema-change, pt-table-checksum and gh-ost must be told where replicas of the "
@@ -328,6 +331,8 @@ class Adoption:
         self, survey: Survey, planned: Plan, route: Route, move: Move, undo: ExitStack
     ) -> None:
         facts = survey.facts
+        if planned.channel is None or planned.channel.origin is not Origin.RELAY:
+            undo.callback(self._forget, facts, move)
         login = None if planned.keeps_login else self._login(facts, move, undo)
         move.halt(planned)
         if facts.dialect.is_mariadb:
@@ -343,6 +348,20 @@ class Adoption:
             )
         if planned.channel is not None and planned.channel.origin is not Origin.RELAY:
             self.notes.append(TOOLS)
+
+    def _forget(self, facts: Facts, move: Move) -> None:
+        """Tell the relay not to keep files for a replica that has been pointed back."""
+        deadline = time.monotonic() + FORGET_SECONDS_MAX
+        while not move.is_final and time.monotonic() < deadline:
+            try:
+                self._member.api.delete_replicas(
+                    {"uuid": facts.uuid}, channel=self._options.channel
+                )
+            except AdminApiError as error:
+                if error.status == HTTPStatus.CONFLICT:  # it still counts as attached
+                    time.sleep(0.5)
+                    continue
+            return
 
     def _login(self, facts: Facts, move: Move, undo: ExitStack) -> tuple[str, str]:
         if (named := self._options.replica_user) is not None:

@@ -1,0 +1,145 @@
+"""The plan of `instance add`, for facts that are hard to stage with real servers."""
+
+from dataclasses import replace
+
+import pytest
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.procedures.adoption.checks import NotYetError
+from kingbus.procedures.adoption.plan import Step, Wish, plan
+from kingbus.procedures.adoption.survey import Survey
+from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
+from kingbus.procedures.shared import relay_users
+from kingbus.procedures.shared.channels import Channel, History, Origin, origin_of
+from kingbus.procedures.shared.observations import RelayState
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.facts import Facts
+from kingbus.servers.replica_status import ReplicaStatus, ThreadError
+from kingbus.state.instances import Instance
+
+SOURCE, MIDDLE, OTHER, RELAY, OWN = (f"{n * 8}-0000-0000-0000-{n * 12}" for n in "12345")
+LOG = GtidSet.parse(f"{SOURCE}:1-20")
+HISTORY = History(
+    gtids=LOG,
+    relay=frozenset({RELAY, "n1:3390"}),
+    source=frozenset({SOURCE, "db1:3306"}),
+    former_sources=frozenset(),
+)
+WISH = Wish(command="kingbus instance add db2:3306 --as ana")
+
+
+def channel(uuid: str, seen: str = "", **fields) -> Channel:
+    running = {"address": "up:3306", "receives": "Yes", "applies": True, "is_by_gtid": True}
+    link = ReplicaStatus(source_uuid=uuid, **(running | fields))
+    found = Channel(link=link, seen=GtidSet.parse(seen))
+    return replace(found, origin=origin_of(found, HISTORY, is_mariadb=False))
+
+
+def planned(*channels: Channel, applied=20, purged=0, wish=WISH, relay=None, **fields):
+    facts = Facts(
+        address="db2:3306",
+        dialect=Dialect.of("mysql", "8.4.0"),
+        uuid=OWN,
+        server_id=2,
+        executed=GtidSet.parse(f"{SOURCE}:1-{applied}"),
+    )
+    survey = Survey(
+        facts=facts,
+        relay=RelayState(is_changed=False, executed=LOG, source_uuid=SOURCE, **(relay or {})),
+        history=HISTORY,
+        channels=channels,
+        purged=GtidSet.parse(f"{SOURCE}:1-{purged}" if purged else ""),
+        **fields,
+    )
+    return plan(survey, Instance(address="db2:3306"), wish)
+
+
+@pytest.mark.parametrize(
+    ("found", "origin"),
+    [
+        (channel(SOURCE, address="proxy:6033"), Origin.SOURCE),
+        (channel("", address="db1:3306"), Origin.SOURCE),
+        (channel(MIDDLE, f"{SOURCE}:7-9"), Origin.INDIRECT),
+        (channel(OTHER, f"{OTHER}:1-3"), Origin.OTHER),
+        (channel(RELAY, address="balancer:3390"), Origin.RELAY),
+        (channel(OTHER, f"{OTHER}:1", address="n1:3390"), Origin.OTHER),
+        (channel(MIDDLE), Origin.UNKNOWN),
+    ],
+)
+def test_a_channel_is_known_by_its_transactions_and_not_by_its_address(found, origin):
+    assert found.origin is origin
+
+
+def test_a_channel_of_unknown_origin_prevents_only_a_new_channel():
+    leftover = channel("", name="old", receives="No", applies=False)
+    with pytest.raises(KingbusError, match="may or may not bring"):
+        planned(leftover)
+    assert planned(channel(SOURCE), leftover).name == ""
+
+
+def test_a_new_channel_leaves_the_default_channel_of_another_source_alone():
+    assert planned(channel(OTHER, f"{OTHER}:1-3")).name == "kingbus"
+
+
+def test_a_second_channel_for_the_same_transactions_is_removed_unless_it_differs():
+    relayed, old = channel(RELAY, name="kingbus"), channel(MIDDLE, f"{SOURCE}:1-20")
+    assert planned(relayed, old).duplicates == [old]
+    with pytest.raises(KingbusError, match="differ in delay or filters"):
+        planned(relayed, replace(old, link=replace(old.link, delay=3600)))
+
+
+def test_a_working_replica_is_not_moved_under_a_relay_that_has_stopped():
+    with pytest.raises(KingbusError, match="receiver is stopped"):
+        planned(channel(SOURCE), relay={"status": "stopped"})
+    stranded = channel(SOURCE, receives="Connecting")
+    assert Step.POINT in planned(stranded, relay={"status": "connecting"}).changes
+
+
+def test_purged_transactions_mean_waiting_for_a_replica_and_a_new_copy_for_a_backup():
+    with pytest.raises(NotYetError, match=f"{SOURCE}:6-10"):
+        planned(channel(SOURCE), applied=5, purged=10)
+    with pytest.raises(InexactRewindError, match=f"{SOURCE}:6-10"):
+        planned(applied=5, purged=10)
+
+
+def test_a_channel_to_the_relay_keeps_its_user_unless_the_login_is_refused():
+    lost = channel(RELAY, receives="Connecting", receive_error=ThreadError(2003, "no route"))
+    refused = channel(RELAY, receives="Connecting", receive_error=ThreadError(1045, "denied"))
+    assert Step.POINT not in planned(channel(RELAY)).changes
+    assert (Step.POINT in planned(lost).changes, planned(lost).keeps_login) == (True, True)
+    assert not planned(refused).keeps_login
+
+
+def test_a_former_source_is_fenced_and_must_have_no_stranded_transactions():
+    former = {"retired": frozenset({OWN})}
+    assert Step.REJOIN in planned(relay=former).changes
+    with pytest.raises(OwnTransactionsError):
+        planned(relay=former, foreign=GtidSet.parse(f"{OWN}:5"))
+
+
+def user(name: str, channel: str = "", **fields):
+    return {"name": name, "channel": channel, "role": "replication"} | fields
+
+
+@pytest.mark.parametrize(
+    ("channel", "users", "name"),
+    [
+        ("", [], "replica_2"),
+        ("orders", [], "replica_2_orders"),
+        ("orders", [user("replica_2")], "replica_2_orders"),
+        ("orders", [user("replica_2", "orders")], "replica_2"),
+        ("", [user("replica_2")], "replica_2"),
+        ("", [user("replica_2", "orders")], "replica_2_e3b0c442"),
+        ("", [user("replica_2", role="admin")], "replica_2_e3b0c442"),
+        ("", [user("replica_2", tables=["shop.*"])], "replica_2_e3b0c442"),
+    ],
+)
+def test_a_created_user_never_takes_over_another_channels_account(channel, users, name):
+    assert relay_users.choose(relay_users.REPLICA, 2, channel, users) == name
+    assert relay_users.is_created(name, 2)
+    assert not relay_users.is_created(name, 20)
+
+
+def test_the_user_of_a_long_channel_name_fits_mysqls_limit():
+    assert len(relay_users.choose(relay_users.PROMOTION, 2**32 - 1, "x" * 64, [])) <= 32
