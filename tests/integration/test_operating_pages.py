@@ -71,6 +71,7 @@ ELSEWHERE = {
     "seed": "test_seed.py",
     "quickstart": "test_quickstart.py",
     "table-filters": "test_filter_drills.py",
+    "tools": "test_tools.py",
     "undo": "test_undo_drills.py",
 }
 EXAMPLE = "3e11fa47-71ca-11e1-9e33-c80aa9429562"

@@ -33,6 +33,7 @@ SECTIONS = {
     "scaling": ("replicas.md", "Scaling"),
     "cdc": ("cdc.md", "Attaching a connector"),
     "table-filters": ("cdc.md", "Table filters"),
+    "tools": ("tools.md", "Tools that watch replicas"),
     "promotion": ("promotion.md", "Promoting a replica"),
     "rejoin": ("promotion.md", "Rejoining a former source"),
     "seed": ("promotion.md", "Making a replica"),

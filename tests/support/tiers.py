@@ -47,6 +47,7 @@ CHAPTERS = {
     "replicas": ("test_filtered_dumps.py::test_a_replica_keeps_its_place_and_gets_past_a_refusal",),
     "security": ("test_users.py::test_a_new_user_of_the_listener_locks_nobody_out",),
     "sources": ("test_semi_sync.py::test_who_acknowledged_what_is_shown_both_ways[mariadb]",),
+    "tools": ("test_tools.py::test_only_replicas_get_the_heartbeats_of_their_tables",),
     "undo-and-restore": ("test_undo_drills.py::test_mistakes_are_undone_or_refused[mariadb]",),
 }
 
