@@ -423,3 +423,21 @@ def test_a_cascade_that_is_added_after_the_backup_needs_its_tables(world: World)
     for _ in range(2):
         assert "holds exactly" in scene.recover(options)
         assert scene.restored.checksums() == scene.source.checksums()
+
+
+def test_wildcards_and_exclusions_choose_the_recovered_tables(world: World) -> None:
+    scene = Scene(world, "modern")
+    create = "CREATE TABLE shop.{} (id INT PRIMARY KEY)"
+    scene.write(create.format("order_1"), create.format("order_drafts"))
+    backup, at_backup = scene.restore(), shop_of(scene.source)
+    scene.write(create.format("order_2"))
+    for name in ("order_1", "order_2", "order_drafts", "t"):
+        scene.write(f"INSERT INTO shop.{name} (id) VALUES (7)")
+    at_end = shop_of(scene.source)
+    mistake = scene.write("DROP TABLE shop.order_1")
+
+    only = "--only 'shop.order_*' --only '!shop.order_drafts'"
+    said = scene.recover(f"{backup} --before {mistake} {only}")
+    recovered = {name: at_end[name] for name in ("shop.order_1", "shop.order_2")}
+    assert shop_of(scene.restored) == at_backup | recovered
+    assert " shop order_1 order_2 > " in said, "only these are copied back"

@@ -43,12 +43,16 @@ def _create_user(site: Site, *options: str) -> dict[str, str]:
     )
 
 
-def tables(site: Site) -> str:
-    user = _create_user(site, "--tables=shop.*")
+def tables(site: Site, patterns: str = "shop.*") -> str:
+    user = _create_user(site, f"--tables={patterns}")
     try:
         return _check_payroll_is_left_out(site, user, site.asked.get("/binlog/files")[0]["name"])
     finally:
         site.asked.ask("DELETE", "/users", {"name": "cdc"})
+
+
+def wildcards(site: Site) -> str:
+    return tables(site, "sh*.*,!shop.drafts")
 
 
 def queries_as(site: Site) -> str:
@@ -234,6 +238,7 @@ def instance_add(site: Site) -> str:
 
 FEATURES: dict[str, Callable[[Site], str]] = {
     "user --tables": tables,
+    "user --tables with * and !": wildcards,
     "user --queries-as": queries_as,
     "recover begin --only": recovery_only,
     "recover begin --without, MariaDB": recovery_empties,
