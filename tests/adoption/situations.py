@@ -1,6 +1,5 @@
 """What a seed of the adoption drill means: a server, its topology, and perhaps an obstacle."""
 
-import dataclasses
 import enum
 import random
 from dataclasses import dataclass
@@ -101,15 +100,17 @@ class Situation:
         has_foreign_gtids = bool(traits & {Trait.TWO_SOURCES, Trait.STRAY_WRITE})
         no_promote = chance.random() < 0.3 or has_foreign_gtids
         relay_ca = chance.random() < (0.5 if configuration.verifies_tls else 0.15) and has_tls
-        drawn = cls(
+        if obstacle in (*_TLS_OBSTACLES, Obstacle.FOREIGN_LISTENER):
+            relay_ca = False  # The option would hide the obstacle, or be refused in its place.
+        return cls(
             server=server,
             configuration=configuration,
             traits=frozenset(traits),
             obstacle=obstacle,
             no_promote=no_promote and obstacle is not Obstacle.PROMOTABLE,
+            relay_ca=relay_ca,
             relay_channel=chance.choice(("", "", "orders")),
         )
-        return dataclasses.replace(drawn, relay_ca=relay_ca and obstacle not in _TLS_OBSTACLES)
 
     def __str__(self) -> str:
         words = [trait.value for trait in Trait if trait in self.traits] or ["direct"]
