@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+from kingbus.binlog.gtid import GtidSet
+from kingbus.recovery.plan import lacking
 from tests.support import servers
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -46,7 +48,11 @@ def test_a_replica_gets_the_matching_tables_and_no_excluded_one(world: World, fl
     source.execute("SET sql_log_bin = 1")
     source.execute("DROP DATABASE tenant_unseeded")
     source.execute("INSERT INTO shop.order_2 VALUES (3)")
-    cluster.wait_for_gtids(source.gtid_executed(), source)
+    written = GtidSet.parse(source.gtid_executed())
+    wait_for(
+        lambda: not lacking(GtidSet.parse(node.status()["executed_gtid_set"]), written),
+        what="the relay to have everything",
+    )
 
     def warnings(verb: str, *options: str) -> str:
         done = node.command("user", verb, "orders", *options)
