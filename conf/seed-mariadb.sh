@@ -139,7 +139,8 @@ check_backup
 
 at "$SEED_HOST" touch "$mark"
 at "$SEED_HOST" "$SYSTEMCTL" stop "$UNIT"
-at "$SEED_HOST" find "$data/" -mindepth 1 ! -name "${mark##*/}" ! -name '*.pem' -delete
+at "$SEED_HOST" find "$data/" -mindepth 1 ! -name "${mark##*/}" ! -name '*.pem' \
+  '(' ! -type d -o -empty ')' -delete
 back_up | at "$SEED_HOST" mbstream -x -C "$data"
 at "$SEED_HOST" mariadb-backup --prepare --target-dir="$data"
 position=$(at "$SEED_HOST" sh -c 'cut -f3 "$0"/*backup_binlog_info' "$data")

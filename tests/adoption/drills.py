@@ -52,7 +52,9 @@ def perform(situation: Situation, world: World, pool: Pool) -> Outcome:
 
         assert not refusal or situation.may_be_refused, f"needless refusal: {refusal}"
         assert refusal or not situation.obstacle, "the replica was moved in spite of the obstacle"
-        assert dry_run.returncode == real_run.returncode, (
+        # A dry run must not pause a receiver, so it cannot try the login of every replica.
+        is_untried = "Only the real run" in dry_run.stderr and "cannot replicate from" in refusal
+        assert dry_run.returncode == real_run.returncode or is_untried, (
             f"the dry run exits {dry_run.returncode} and the real run {real_run.returncode}:"
             f" {dry_run.stderr}{real_run.stderr}"
         )

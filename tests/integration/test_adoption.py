@@ -215,3 +215,19 @@ def test_two_channels_of_the_relay_have_replicas_with_the_same_server_id(world: 
     assert (users["replica_2"], users[channels(replica)[0]["Source_User"]]) == ("orders", "")
     scene.deposit()
     scene.await_balance(replica)
+
+
+@both
+def test_the_trial_login_does_not_break_the_channel_of_a_semi_sync_replica(world: World, name: str):
+    plugins = ["plugin_load_add=semisync_source.so;semisync_replica.so"]
+    scene = Scene(world, name, extra=[] if name == MARIADB else plugins)
+    word = "slave" if scene.is_mariadb else "replica"
+    replica = scene.replica_of(scene.source, f"rpl_semi_sync_{word}_enabled=ON")
+    scene.start_relay()
+    not_the_relay = f"127.0.0.1:{scene.source.port}"
+    scene.refuses(replica, "--listener", not_the_relay, because="cannot replicate")
+    scene.deposit()
+    scene.await_balance(replica)
+    scene.moves(replica)
+    scene.deposit()
+    scene.await_balance(replica)

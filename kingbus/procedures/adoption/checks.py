@@ -27,11 +27,13 @@ class NotYetError(KingbusError):
     """The server cannot be moved now, but running replication may change that within seconds."""
 
 
-def check_all(survey: Survey, channel: Channel | None, *, again: str, may_promote: bool) -> None:
+def check_all(
+    survey: Survey, channel: Channel | None, *, again: str, may_promote: bool, stays: bool = False
+) -> None:
     """Raise KingbusError unless the server can safely get the source's transactions from the relay.
 
-    `channel` is the one that brings them now. `again` is the operator's command, for advice. A
-    server that needs a new copy raises InexactRewindError.
+    `channel` is the one that brings them now, and it `stays` if it needs no change. `again` is the
+    operator's command, for advice. A server that needs a new copy raises InexactRewindError.
     """
     if channel is None:
         _check_restored(survey)
@@ -42,7 +44,7 @@ def check_all(survey: Survey, channel: Channel | None, *, again: str, may_promot
         _check_relay_is_current(survey, channel)
     if channel is not None and channel.origin is Origin.INDIRECT:
         _check_intermediates(survey, channel)
-    if channel is None or channel.origin is not Origin.RELAY or channel.link.receives != "Yes":
+    if not (stays and channel is not None and channel.link.receives == "Yes"):
         _check_relay_has_the_rest(survey, channel)
     if survey.foreign and may_promote:
         raise KingbusError(
@@ -64,6 +66,12 @@ def _check_restored(survey: Survey) -> None:
                 "of the source there first",
             )
         raise InexactRewindError("it has no transaction in common with the source")
+    for other in (each for each in survey.channels if each.gtids.overlaps(known)):
+        raise KingbusError(
+            f"the {other.label} of {facts.address} leads to another primary that was copied from "
+            "the source, and has gone its own way since",
+            hint="check --channel, which must name the relay's channel for that primary",
+        )
     if survey.is_strict and not facts.unlogged and (ahead := _ahead_in_log(survey)):
         raise KingbusError(
             f"{facts.address} has logged {ahead} itself, so with gtid_strict_mode its applier "
@@ -137,8 +145,7 @@ def _check_domains(survey: Survey) -> None:
     """Refuse a MariaDB server whose sources share a domain, which has only one position."""
     domains = Position.of(survey.history.gtids).last.keys()
     for other in (each for each in survey.channels if each.origin is Origin.OTHER):
-        gtids = other.upstreams[0].gtids if other.upstreams else other.seen
-        if shared := sorted(domains & Position.of(gtids).last.keys()):
+        if shared := sorted(domains & Position.of(other.gtids).last.keys()):
             raise KingbusError(
                 f"the {other.label} of {survey.facts.address} has another source in the same GTID "
                 f"domain {shared[0]}, so the server cannot replicate from the relay by GTID",
@@ -169,6 +176,13 @@ def _check_intermediates(survey: Survey, channel: Channel) -> None:
     address, link = survey.facts.address, channel.link
     between = [each for each in channel.upstreams if each.facts.uuid not in survey.history.source]
     own_filters = _normalized([*link.filters, *survey.facts.filters])
+    semi_sync = between[0].facts.semi_sync if between else None
+    is_awaited = semi_sync and semi_sync.is_enabled and semi_sync.clients == semi_sync.needed
+    if is_awaited and survey.acknowledges and link.receives == "Yes":
+        raise KingbusError(
+            f"the applier of {link.address} waits for the semi-sync acknowledgements of {address}",
+            hint=f"switch semi-sync off at {link.address} first",
+        )
     for upstream in between:
         facts, feeding = upstream.facts, feeding_links(upstream.facts, survey.history)
         filters = [each for one in feeding for each in one.filters] or list(facts.filters)
@@ -201,13 +215,13 @@ def _check_nothing_is_cut_off(survey: Survey, channel: Channel) -> None:
     """Refuse a replica whose channel also feeds tables that the relay's source does not have."""
     assert survey.tables is not None, "the caller has checked that"
     assert survey.source_tables is not None, "the caller has checked that"
-    gtids, tables = channel.seen, survey.tables
+    gtids, tables = channel.gtids, survey.tables
     if channel.upstreams:
-        gtids, tables = channel.upstreams[0].gtids, tables & channel.upstreams[0].tables
+        tables &= channel.upstreams[0].tables
     elif len(survey.channels) == 1:
         gtids = survey.foreign.subtract(written_by(survey.facts.uuid, survey.foreign))
-    writers = gtids.uuids() - survey.history.gtids.uuids()
-    if writers and channel.link.receives == "Yes" and (extra := tables - survey.source_tables):
+    is_fed = survey.history.has_other_writers(gtids) and channel.link.receives == "Yes"
+    if is_fed and (extra := tables - survey.source_tables):
         name = f" --for-channel {shell_word(channel.link.name)}" if channel.link.name else ""
         raise KingbusError(
             f"the {channel.label} of {survey.facts.address} also brings transactions that the "

@@ -119,7 +119,8 @@ class Move:
         old, halted = settings.options_of(server, name), self.status(name)
         new = settings.to_relay(dialect, old, route.node, login, tls=route.tls, moves=moves)
         if halted.applies and settings.FAILOVER in new:
-            self._postponed = {settings.FAILOVER: new.pop(settings.FAILOVER)}
+            self._postponed = {each: new.pop(each) for each in (settings.FAILOVER, "RETRY_COUNT")}
+            new["RETRY_COUNT"] = "86400"  # until then it has no other node to go to
         password = settings.password_of(server, name) if old and login else None
         if moves:
             self._replace_source_list(halted, route, group_name)

@@ -8,7 +8,13 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures.adoption.checks import check_all, must_drain
 from kingbus.procedures.adoption.survey import Survey
 from kingbus.procedures.rejoin.errors import OwnTransactionsError
-from kingbus.procedures.shared.channels import Channel, Origin, free_name, pick
+from kingbus.procedures.shared.channels import (
+    Channel,
+    Origin,
+    duplicates_of,
+    free_name,
+    main_channel,
+)
 from kingbus.procedures.shared.sets import short
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
@@ -71,7 +77,8 @@ def plan(survey: Survey, entry: Instance, wish: Wish, *, has_events: bool = Fals
     `entry` is the server's record, and `has_events` says whether it has enabled scheduled events.
     """
     facts = survey.facts
-    channel, duplicates = pick(facts, survey.channels)
+    channel = main_channel(facts, survey.channels)
+    duplicates = duplicates_of(channel, facts, survey.channels, survey.history)
     is_former = _is_former_source(survey, entry, channel)
     if is_former and (stranded := written_by(facts.uuid, survey.foreign)):
         raise OwnTransactionsError(
@@ -79,7 +86,8 @@ def plan(survey: Survey, entry: Instance, wish: Wish, *, has_events: bool = Fals
             f"{short(stranded)}",
             hint=f"to see and save them: kingbus source rejoin {facts.address} --as USER",
         )
-    check_all(survey, channel, again=wish.command, may_promote=wish.may_promote)
+    stays = channel is not None and not _must_be_pointed(channel, wish)
+    check_all(survey, channel, again=wish.command, may_promote=wish.may_promote, stays=stays)
     name = channel.link.name if channel else free_name(facts, survey.channels)
     # The user of a channel to the relay may have a list of tables, which a new one would lack.
     keeps_login = (
@@ -132,7 +140,7 @@ def _changes(
         )
     if channel is None:
         yield Step.POINT, f"create {f'the channel {name!r}' if name else 'a channel'} to the relay"
-    elif channel.origin is not Origin.RELAY or _needs_other_settings(channel, wish):
+    elif _must_be_pointed(channel, wish):
         link = channel.link
         kept = [f"its delay of {link.delay} s"] if link.delay else []
         kept += ["its filters"] if link.filters else []
@@ -149,8 +157,10 @@ def _stays_read_only(facts: Facts) -> bool:
     return "super_read_only" in facts.guards and is_lasting
 
 
-def _needs_other_settings(channel: Channel, wish: Wish) -> bool:
-    """Tell whether a channel that already leads to the relay must be changed."""
+def _must_be_pointed(channel: Channel, wish: Wish) -> bool:
+    """Tell whether a channel leads elsewhere, or reaches the relay in a way that must change."""
+    if channel.origin is not Origin.RELAY:
+        return True
     link = channel.link
     is_broken = link.receives != "Yes" and bool(link.receive_error)
     is_elsewhere = bool(wish.listeners) and link.address not in map(str, wish.listeners)

@@ -16,6 +16,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.mysql.constants import PROBE_FILE
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
+from kingbus.procedures.adoption.semi_sync_replicas import receivers_paused
 from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX
 from kingbus.procedures.shared import relay_users, statements
 from kingbus.procedures.shared.channels import peer_of
@@ -26,6 +27,7 @@ from kingbus.servers.dialect import quoted
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Server
+from kingbus.source.choice.fitness import leads_to
 
 CONNECT_SECONDS_MAX: Final = 10.0
 NEW_USER_SECONDS: Final = 2.5
@@ -74,16 +76,20 @@ class Probe:
         MySQL 5.7 with only one possible channel has to lend that channel's receiver for a moment.
         """
         failures: list[str] = []
-        nodes = self.nodes()
-        with self._login(facts) as login:
-            for node in nodes:
+        # MariaDB allows only one channel for an address, so the probe must take another node.
+        taken = {each.address: each for each in facts.links if each.name != PROBE_CHANNEL}
+        taken = taken if facts.dialect.is_mariadb else {}
+        borrowed = "" if facts.has_one_channel else None
+        with self._login(facts) as login, receivers_paused(server, but=borrowed):
+            for node in self.nodes():
                 route = Route(node=node, tls=tls)
-                if facts.dialect.is_mariadb and link is not None and link.address == str(node):
-                    if link.cannot_connect and not link.tls and len(nodes) > len(failures) + 1:
-                        failures.append(f"{node}: {link.receive_error}")
-                        continue
-                    # MariaDB allows one channel for an address. This change can be undone.
-                    return Route(node=node, tls={"SSL": "1", **tls} if link.lacks_tls else tls)
+                if (other := taken.get(str(node))) is not None:
+                    if link is not None and other.name == link.name and self._is_at_relay(link):
+                        # This channel is at the relay already, and the change can be undone.
+                        return Route(node=node, tls={"SSL": "1", **tls} if link.lacks_tls else tls)
+                    why = other.receive_error or "one of its channels uses that address already"
+                    failures.append(f"{node}: {why}")
+                    continue
                 status = self._try(server, facts, link, route, login)
                 if status.lacks_tls and not tls:
                     route = Route(node=node, tls={"SSL": "1"})
@@ -95,6 +101,9 @@ class Probe:
             f"{facts.address} cannot replicate from the relay at {'; nor at '.join(failures)}",
             hint=_advice(" ".join(failures)),
         )
+
+    def _is_at_relay(self, link: ReplicaStatus) -> bool:
+        return leads_to(link, self._relay.state().own) and not link.cannot_connect
 
     @contextmanager
     def _login(self, facts: Facts) -> Iterator[tuple[str, str]]:
@@ -207,5 +216,8 @@ def _advice(failures: str) -> str:
             "that they accept. --relay-ca names the file on that server with the relay's CA"
         )
     if "(error 1045)" in failures or "denied" in failures:
-        return "check --replica-user and KINGBUS_SERVER_PASSWORD: kingbus user list"
+        return (
+            "check that this is the address of a listener (--listener), and the login of "
+            "--replica-user if you have named one"
+        )
     return "name an address at which that server reaches the relay with --listener HOST:PORT"

@@ -20,6 +20,7 @@ from kingbus.procedures.adoption.checks import NotYetError, check_all
 from kingbus.procedures.adoption.move import Move
 from kingbus.procedures.adoption.plan import Plan, Step, Wish, plan
 from kingbus.procedures.adoption.probe import Probe, Route, remove_leftover
+from kingbus.procedures.adoption.semi_sync_replicas import receivers_paused
 from kingbus.procedures.adoption.survey import Survey, Surveyor
 from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
@@ -45,6 +46,7 @@ from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Server
+from kingbus.source.choice.fitness import leads_to
 from kingbus.state.instances import INSTANCES_MAX, SEEDING, Instance
 from kingbus.statements.statement import Table
 from kingbus.texts import plain, shell_word
@@ -94,10 +96,11 @@ class Adoption:
         """Prove that a server whose channels are about to be removed can log in at the relay."""
         with closing(self._server):
             facts, entry = look(self._server), self._entry()
-            if not (facts.has_one_channel and facts.links):
-                own = self._relay.state().own
-                tls = next((e.tls for e in facts.links if e.address in own), None) or entry.tls
-                self._probe.prove(self._server, facts, None, {**tls, **self._options.tls})
+            own = self._relay.state().own
+            link = next((each for each in facts.links if leads_to(each, own)), None)
+            if link is not None or not (facts.has_one_channel and facts.links):
+                tls = self._options.tls if link else {**entry.tls, **self._options.tls}
+                self._probe.prove(self._server, facts, link, tls)
 
     def run(self, *, is_dry: bool = False) -> None:
         """Attach and record the server. A dry run only reports the changes that it would make."""
@@ -105,7 +108,7 @@ class Adoption:
             entry = self._entry()
             with self._refusing():
                 survey, planned = self._check(entry, is_dry=is_dry)
-                route = self._prove(survey.facts, planned, is_dry=is_dry)
+                route = self._prove(survey, planned, is_dry=is_dry)
             self.notes += planned.notes
             if is_dry:
                 for change in planned.changes.values():
@@ -114,7 +117,9 @@ class Adoption:
             elif Step.REJOIN in planned.changes:
                 self._rejoin(route)
             else:
-                self._change(survey, planned, route)
+                stops = route is not None or planned.duplicates or Step.START in planned.changes
+                with receivers_paused(self._server, but=planned.name) if stops else nullcontext():
+                    self._change(survey, planned, route)
 
     def _entry(self) -> Instance:
         return roles.entry_at(self._member, self._options.channel, self._address)
@@ -152,7 +157,8 @@ class Adoption:
                 time.sleep(0.5)
         # The leader answers this only for a role that may also record the server later. Foreign
         # transactions on MariaDB would pass for a different history.
-        with suppress(InexactRewindError) if survey.foreign else nullcontext():
+        may_differ = survey.foreign and survey.facts.dialect.is_mariadb
+        with suppress(InexactRewindError) if may_differ else nullcontext():
             Comparison(self._member, self._request, self._options.account).check_rows_agree()
         if self._wish.may_promote:
             with nullcontext() if is_dry else self._marking():
@@ -217,18 +223,22 @@ class Adoption:
     def _source(self) -> "closing[Server]":
         return closing(self._options.account.at(self._relay.state().source, login_seconds=3.0))
 
-    def _prove(self, facts: Facts, planned: Plan, *, is_dry: bool) -> Route | None:
+    def _prove(self, survey: Survey, planned: Plan, *, is_dry: bool) -> Route | None:
         """Prove the login at the relay; None if the channel stays as it is."""
         if planned.changes.keys().isdisjoint({Step.POINT, Step.REJOIN}):
             return None
+        facts = survey.facts
         if self._options.replica_user is None and not planned.keeps_login:
             advice = relay_users.NAME_ONE
             self._relay.user_name(relay_users.REPLICA, facts.server_id, otherwise=advice)
         link = planned.link
-        if is_dry and link and facts.has_one_channel:
+        is_receiving = any(each.receives != "No" for each in facts.links)
+        if is_dry and ((link and facts.has_one_channel) or (survey.acknowledges and is_receiving)):
             self._probe.nodes()
+            kind = "can have only one channel" if facts.has_one_channel else "uses semi-sync"
             self.notes.append(
-                f"{self._address} can have only one channel, so only the real run tries its login"
+                f"{self._address} {kind}, so trying its login at the relay pauses its receiver. "
+                "Only the real run does that"
             )
             return None
         route = self._probe.prove(self._server, facts, link, planned.tls)

@@ -6,11 +6,12 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position
+from kingbus.binlog.mariadb_gtid import Position, key_of, parse_gtid
+from kingbus.procedures.adoption.semi_sync_replicas import acknowledges
 from kingbus.procedures.contents import tables_at
 from kingbus.procedures.member import Member
 from kingbus.procedures.rejoin.sets import split_mariadb
-from kingbus.procedures.shared.channels import Channel, History, Origin, pick
+from kingbus.procedures.shared.channels import Channel, History, Origin, main_channel
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import Relay
 from kingbus.procedures.shared.sets import beyond
@@ -19,7 +20,6 @@ from kingbus.procedures.shared.upstreams import (
     channels_at,
     executed_at,
     history_of,
-    mariadb_positions,
     place_of,
 )
 from kingbus.servers.errors import ServerError
@@ -51,6 +51,8 @@ class Survey:
     purged: GtidSet = field(default_factory=GtidSet)
     position: Position | None = None
     """MariaDB: where the server would continue. None if only draining its relay log can tell."""
+    acknowledges: bool = False
+    """Whether the server is a semi-sync replica."""
     is_strict: bool = False
     """MariaDB: whether `gtid_strict_mode` is on."""
     tables: frozenset[Table] | None = None
@@ -68,7 +70,6 @@ class Surveyor:
 
     def survey(self, server: Server) -> Survey:
         facts, executed = look(server), executed_at(server)
-        received = [link.received for link in facts.links if link.received]
         relay = self._relay.state()
         with closing(self._account.at(relay.source, seconds=LOGIN_SECONDS)) as source:
             has_source, known, place = self._ask_source(source, relay)
@@ -79,29 +80,30 @@ class Surveyor:
             if has_source and is_indirect:
                 with suppress(ServerError):
                     source_tables = frozenset(tables_at(source))
-        had = facts.executed.copy()
-        for gtids in received:
-            had.update(gtids)
-        relay = self._await_relay(facts, had.intersect(known), relay)
+        kept, position = main_channel(facts, channels), None
+        had = facts.executed.union(kept.seen) if kept else facts.executed.copy()
+        if facts.dialect.is_mariadb:
+            position = self.position(server, kept.link if kept else None, known)
+            had.update(GtidSet.parse(str(position or "")))
+        # The relay may be about to get what the server has had from the source a moment earlier.
+        relay = self._await_relay(facts, had.only(known.uuids()), relay)
         status = self._member.api.get_binlog_server_nodes(channel=self._channel)
         purged = GtidSet.parse(status.get("purged_gtid_set", str(relay.purged)))
-        known.update(relay.executed.subtract(relay.given_up))
+        known = known.union(relay.executed.subtract(relay.given_up))
         is_mariadb = facts.dialect.is_mariadb
         foreign = executed.subtract(known)
         if is_mariadb:
             server_id = facts.server_id
             foreign = split_mariadb(executed, known, purged=relay.purged, server_id=server_id).own
-        kept, _ = pick(facts, channels)
         return Survey(
             facts=facts,
             relay=relay,
-            history=history,
+            history=replace(history, gtids=known),
             channels=channels,
             foreign=foreign,
             purged=purged,
-            position=self.position(server, kept.link if kept else None, known)
-            if is_mariadb
-            else None,
+            position=position,
+            acknowledges=acknowledges(server),
             is_strict=is_mariadb and bool(server.rows("SELECT @@GLOBAL.gtid_strict_mode")[0][0]),
             tables=frozenset(tables_at(server)) if source_tables is not None else None,
             source_tables=source_tables,
@@ -123,10 +125,7 @@ class Surveyor:
         try:
             return True, known.union(executed_at(source)), place_of(source)
         except ServerError:
-            # Without the source, the relay gets a moment for what the replica has had first.
-            time.sleep(RELAY_SECONDS_MAX / 5 if relay.status == "running" else 0)
-            later = self._relay.state()
-            return False, later.executed.subtract(later.given_up), ""
+            return False, known, ""
 
     def _await_relay(self, facts: Facts, gtids: GtidSet, relay: RelayState) -> RelayState:
         """Wait a moment until the relay has these transactions of its source."""
@@ -145,7 +144,7 @@ class Surveyor:
 
         `link` is its channel for the source's transactions, if it has one.
         """
-        applied, with_log = mariadb_positions(server, known)
+        applied, with_log = _mariadb_positions(server, known)
         if link is not None and not link.is_by_gtid:
             return self._position_by_file(link, applied, known)
         return with_log if link is None or link.counts_own_writes else applied
@@ -169,3 +168,18 @@ class Surveyor:
                 others = {d: end for d, end in applied.last.items() if d not in domains}
                 return Position({**Position.parse(found).last, **others})
         return None
+
+
+def _mariadb_positions(server: Server, known: GtidSet) -> tuple[Position, Position]:
+    """Read a MariaDB server's position as a replica, and that position advanced by its binary log.
+
+    A former primary or a restored backup has more in its binary log than it has applied. Only the
+    `known` transactions of the source's history count, unlike in `gtid_current_pos`.
+    """
+    applied, state = server.rows("SELECT @@GLOBAL.gtid_slave_pos, @@GLOBAL.gtid_binlog_state")[0]
+    logged = [
+        text
+        for text in state.split(",")
+        if (gtid := parse_gtid(text)) and known.contains_gtid(key_of(*gtid[:2]), "", gtid[2])
+    ]
+    return Position.parse(applied), Position.parse(",".join([applied, *logged]))

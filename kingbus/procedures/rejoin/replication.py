@@ -6,6 +6,7 @@ from functools import partial
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
@@ -13,11 +14,11 @@ from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.shared import relay_users, statements
-from kingbus.procedures.shared.channels import Origin, free_name, pick
+from kingbus.procedures.shared.channels import Origin, duplicates_of, free_name, main_channel
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import is_temporary
 from kingbus.procedures.shared.relay import Relay
-from kingbus.procedures.shared.upstreams import channels_at, history_of, mariadb_positions
+from kingbus.procedures.shared.upstreams import channels_at, history_of
 from kingbus.security.secrets import Secret
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
@@ -53,6 +54,7 @@ class Replication:
         self._replaces = False
         self.tls: Mapping[str, str] = {}
         """The TLS settings of the channel."""
+        self.keeps_position = False
 
     def start(
         self, server: Server, *, recorded: Mapping[str, str], tls: Mapping[str, str], replaces: bool
@@ -67,9 +69,14 @@ class Replication:
         relay, state = self._relay.state(), look(server)
         temporary = [link.name for link in state.links if is_temporary(link)]
         server.perform(statements.detaching(state.dialect, temporary))
-        channels = channels_at(server, state, self._account, history_of(relay, relay.executed))
-        kept, duplicates = pick(state, channels)
-        server.perform(statements.detaching(state.dialect, [e.link.name for e in duplicates]))
+        history = history_of(relay, relay.executed)
+        channels = channels_at(server, state, self._account, history)
+        # A former source's stopped leftovers must not keep a guard from rejoining it.
+        counted = [e for e in channels if e.origin is not Origin.UNKNOWN or not e.link.is_stopped]
+        kept = main_channel(state, counted)
+        if replaces:
+            duplicates = duplicates_of(kept, state, channels, history)
+            server.perform(statements.detaching(state.dialect, [e.link.name for e in duplicates]))
         self.tls, self._replaces = {**((kept and kept.link.tls) or recorded), **tls}, replaces
         stays = {Origin.RELAY} if replaces else {Origin.RELAY, Origin.SOURCE}
         name = kept.link.name if kept else free_name(state, channels)
@@ -129,7 +136,7 @@ class Replication:
         self._take_position(server, look(server))
         server.perform(
             attachment.attaching(
-                sources,
+                sources | {"primary_ids": []},  # the position is set already
                 nodes[0],
                 dialect,
                 user=user,
@@ -149,13 +156,11 @@ class Replication:
     def _take_position(self, server: Server, state: Facts) -> None:
         """Set MariaDB's position as a replica, which would lack what the server wrote as a source.
 
-        Other local transactions must not count, or the replica would skip as many of the source's.
+        A server that `keeps_position` has local transactions that were never the source's. If they
+        counted, it would skip as many of the source's.
         """
-        if state.dialect.is_mariadb:
-            known = self._relay.state().executed
-            applied, position = mariadb_positions(server, known)
-            if position != applied:
-                server.ask(f"SET GLOBAL gtid_slave_pos = '{position}'")
+        if state.dialect.is_mariadb and not self.keeps_position:
+            server.ask(f"SET GLOBAL gtid_slave_pos = '{Position.of(state.executed)}'")
 
 
 def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[str], None]) -> None:

@@ -210,6 +210,7 @@ class Rejoin:
             state = _identified(self._server, identity)
             is_replica = bool(identity) and entry.role == REPLICA and not entry.awaits_rejoin
             self._keeps_own = is_replica and not (entry.may_promote or options.rewinds)
+            self._replication.keeps_position = self._keeps_own
             lock(self._server, waits=options.adds)
             status = api.get_binlog_syncer_status(channel=options.channel)
             roles.check_not_source(status, state)

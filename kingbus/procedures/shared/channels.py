@@ -45,6 +45,10 @@ class History:
     former_sources: frozenset[str]
     source_place: str = ""
 
+    def has_other_writers(self, gtids: GtidSet) -> bool:
+        """Tell whether a server that never wrote to this history wrote some of these GTIDs."""
+        return not gtids.uuids() <= self.gtids.uuids()
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
@@ -77,6 +81,11 @@ class Channel:
         return self.origin in {Origin.RELAY, Origin.SOURCE, Origin.INDIRECT}
 
     @property
+    def gtids(self) -> GtidSet:
+        """Return the transactions that the channel has brought, or could bring."""
+        return self.seen.union(self.upstreams[0].gtids) if self.upstreams else self.seen
+
+    @property
     def label(self) -> str:
         """Name the channel for a message."""
         name = f"channel '{self.link.name}'" if self.link.name else "default channel"
@@ -94,7 +103,7 @@ def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin
     """Decide where a channel leads, by the strongest evidence that there is."""
     link, upstream = channel.link, next(iter(channel.upstreams), None)
     peer = upstream.facts.uuid if upstream else peer_of(link, is_mariadb=is_mariadb)
-    gtids = channel.seen.union(upstream.gtids) if upstream else channel.seen
+    gtids = channel.gtids
     # The address counts only without an identity: one listener serves all channels of the relay.
     name = peer or link.address
     if name in history.relay:
@@ -105,7 +114,11 @@ def origin_of(channel: Channel, history: History, *, is_mariadb: bool) -> Origin
         # Two MariaDB shards may have the same server ids, and then also the same GTIDs.
         is_twin = is_mariadb and upstream and history.source_place not in {"", upstream.place}
         return Origin.OTHER if is_twin else Origin.SOURCE
-    if gtids or name in history.former_sources:
+    if name in history.former_sources:
+        return Origin.INDIRECT
+    if upstream and not upstream.facts.links and history.has_other_writers(upstream.gtids):
+        return Origin.OTHER  # a copy of the source that has become a primary of its own
+    if gtids:
         return Origin.INDIRECT
     return Origin.OTHER if upstream and history.gtids else Origin.UNKNOWN
 
@@ -121,37 +134,48 @@ def is_only_possible_origin(channels: Sequence[Channel], foreign: GtidSet) -> bo
     return bool(channels[0].link.executed_until[0]) and not foreign
 
 
-def pick(facts: Facts, channels: Sequence[Channel]) -> tuple[Channel | None, list[Channel]]:
-    """Choose the channel that is to bring the source's transactions, and list its duplicates.
+def main_channel(facts: Facts, channels: Sequence[Channel]) -> Channel | None:
+    """Choose the channel that is to bring the source's transactions; None if a new one is needed.
 
-    The first value is None if the server needs a new channel. Raises KingbusError where that would
-    be a guess.
+    Raises KingbusError if a channel of unknown origin might bring them beside a new one.
     """
-    ours = sorted((each for each in channels if each.brings_source), key=_rank)
-    if not ours:
-        for unknown in (each for each in channels if each.origin is Origin.UNKNOWN):
-            raise KingbusError(
-                f"the {unknown.label} of {facts.address} has received no transaction, and that "
-                "server cannot be asked, so it may or may not bring the source's transactions",
-                hint="let it receive a transaction, and repeat the command. If it is a leftover, "
-                f"remove it there first: {_removal(facts, unknown)}",
-            )
-        return None, []
-    kept, *duplicates = ours
+    if ours := [each for each in channels if each.brings_source]:
+        return min(ours, key=_rank)
+    for unknown in (each for each in channels if each.origin is Origin.UNKNOWN):
+        raise KingbusError(
+            f"the {unknown.label} of {facts.address} has received no transaction, and that "
+            "server cannot be asked, so it may or may not bring the source's transactions",
+            hint="let it receive a transaction, and repeat the command. If it is a leftover, "
+            f"remove it there first: {_removal(facts, unknown)}",
+        )
+    return None
+
+
+def duplicates_of(
+    kept: Channel | None, facts: Facts, channels: Sequence[Channel], history: History
+) -> list[Channel]:
+    """List the channels that only bring what `kept` brings, and so can be removed.
+
+    Raises KingbusError if removing one would change what the server applies.
+    """
+    if kept is None:
+        return []
+    duplicates = [each for each in channels if each.brings_source and each is not kept]
     for other in duplicates:
-        is_alike = (other.link.delay, other.link.filters) == (kept.link.delay, kept.link.filters)
-        # The GTIDs of two MariaDB sources can be equal, so only known addresses are certain there.
-        is_certain = not facts.dialect.is_mariadb or _is_same_history(kept, other)
-        if not (is_alike and is_certain):
-            why = (
-                "seem to bring the same transactions" if is_alike else "differ in delay or filters"
-            )
-            raise KingbusError(
-                f"{facts.address} has two channels for the source's transactions, which {why}: "
-                f"the {kept.label}, and the {other.label}",
-                hint=f"remove the wrong one there, for example with: {_removal(facts, other)}",
-            )
-    return kept, duplicates
+        if (other.link.delay, other.link.filters) != (kept.link.delay, kept.link.filters):
+            why = "They differ in delay or filters"
+        elif other.origin is Origin.INDIRECT and history.has_other_writers(other.gtids):
+            why = "The second also brings other transactions"
+        elif facts.dialect.is_mariadb and not (_is_certain(kept) and _is_certain(other)):
+            why = "They may also lead to two sources with the same GTIDs"
+        else:
+            continue
+        raise KingbusError(
+            f"{facts.address} has two channels for the source's transactions: the {kept.label}, "
+            f"and the {other.label}. {why}",
+            hint=f"remove the wrong one there, for example with: {_removal(facts, other)}",
+        )
+    return duplicates
 
 
 def free_name(facts: Facts, channels: Sequence[Channel]) -> str:
@@ -172,12 +196,10 @@ def _rank(channel: Channel) -> tuple[bool, bool, bool]:
     return link.is_stopped, channel.origin is not Origin.RELAY, link.receives != "Yes"
 
 
-def _is_same_history(one: Channel, other: Channel) -> bool:
-    """Tell whether two MariaDB channels certainly lead to the same source."""
-    return all(
-        each.origin is Origin.RELAY or bool(each.upstreams) or not each.link.executed_until[0]
-        for each in (one, other)
-    )
+def _is_certain(channel: Channel) -> bool:
+    """Tell whether more than its GTIDs shows where a MariaDB channel leads."""
+    is_unused = not channel.link.executed_until[0]
+    return channel.origin is Origin.RELAY or bool(channel.upstreams) or is_unused
 
 
 def _removal(facts: Facts, channel: Channel) -> str:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb_gtid import Position, key_of, parse_gtid
+from kingbus.binlog.mariadb_gtid import key_of
 from kingbus.errors import KingbusError
 from kingbus.procedures.contents import tables_at
 from kingbus.procedures.shared.channels import (
@@ -43,21 +43,6 @@ def executed_at(server: Server) -> GtidSet:
         return owned.union(GtidSet.parse(server.rows("SELECT @@GLOBAL.gtid_executed")[0][0]))
     both = "SELECT @@GLOBAL.gtid_binlog_state, @@GLOBAL.gtid_slave_pos"
     return GtidSet.parse(",".join(filter(None, server.rows(both)[0])))
-
-
-def mariadb_positions(server: Server, known: GtidSet) -> tuple[Position, Position]:
-    """Read a MariaDB server's position as a replica, and that position advanced by its binary log.
-
-    A former primary or a restored backup has more in its binary log than it has applied. Only the
-    `known` transactions of the source's history count, unlike in `gtid_current_pos`.
-    """
-    applied, state = server.rows("SELECT @@GLOBAL.gtid_slave_pos, @@GLOBAL.gtid_binlog_state")[0]
-    logged = [
-        text
-        for text in state.split(",")
-        if (gtid := parse_gtid(text)) and known.contains_gtid(key_of(*gtid[:2]), "", gtid[2])
-    ]
-    return Position.parse(applied), Position.parse(",".join([applied, *logged]))
 
 
 def place_of(server: Server) -> str:

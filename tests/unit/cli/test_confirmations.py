@@ -76,7 +76,7 @@ NEED_MORE = {
     "source maintenance": "maintenance is off; a guard may take some seconds to make a restarted "
     "source writable",
     "source give-up": "gave up",
-    "instance add": "say)",
+    "instance add": "_say_now)",
     "instance seed": "say",
     "replica forget": "is forgotten",
     "archive import": "Imported",

@@ -11,7 +11,7 @@ from kingbus.procedures.adoption.plan import Step, Wish, plan
 from kingbus.procedures.adoption.survey import Survey
 from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
 from kingbus.procedures.shared import relay_users
-from kingbus.procedures.shared.channels import Channel, History, Origin, origin_of
+from kingbus.procedures.shared.channels import Channel, History, Origin, Upstream, origin_of
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.facts import Facts
@@ -87,6 +87,25 @@ def test_a_second_channel_for_the_same_transactions_is_removed_unless_it_differs
     assert planned(relayed, old).duplicates == [old]
     with pytest.raises(KingbusError, match="differ in delay or filters"):
         planned(relayed, replace(old, link=replace(old.link, delay=3600)))
+    with pytest.raises(KingbusError, match="also brings other transactions"):
+        planned(relayed, channel(MIDDLE, f"{SOURCE}:1-20,{MIDDLE}:1"))
+
+
+def test_a_replica_of_a_shard_that_was_split_off_is_not_given_this_source():
+    gtids = GtidSet.parse(f"{SOURCE}:1-10,{OTHER}:1-50")
+    dialect = Dialect.of("mysql", "8.4.0")
+    facts = Facts(address="b1:3306", dialect=dialect, uuid=OTHER, server_id=1, executed=gtids)
+    shard = replace(channel(OTHER), upstreams=(Upstream(facts=facts, gtids=gtids, place="b1"),))
+    shard = replace(shard, origin=origin_of(shard, HISTORY, is_mariadb=False))
+    with pytest.raises(KingbusError, match="gone its own way"):
+        planned(shard, applied=10, wish=replace(WISH, may_promote=False))
+
+
+def test_a_delayed_replica_of_the_relay_keeps_a_backlog_that_the_relay_has_purged():
+    delayed = channel(RELAY, f"{SOURCE}:1-20", delay=3600)
+    assert Step.POINT not in planned(delayed, applied=5, purged=10).changes
+    with pytest.raises(KingbusError, match="cannot send"):
+        planned(delayed, applied=5, purged=10, wish=replace(WISH, tls={"SSL": "1"}))
 
 
 def test_a_working_replica_is_not_moved_under_a_relay_that_has_stopped():

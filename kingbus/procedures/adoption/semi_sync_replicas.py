@@ -1,0 +1,53 @@
+"""Keeps the channels of a semi-sync replica from breaking each other.
+
+MySQL and MariaDB have one flag for the whole server that says whether events arrive with a
+semi-sync header. Every receiver sets that flag when it starts, and clears it when it stops. Any
+other receiver then misreads its next event, and stops with an error. So while one receiver is
+started or stopped, the others must not run.
+"""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from kingbus.errors import KingbusError
+from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX
+from kingbus.servers.server import Server
+
+
+def acknowledges(server: Server) -> bool:
+    """Tell whether a server's receivers use semi-sync, or will when they start."""
+    values = server.named("VARIABLES LIKE 'rpl_semi_sync_%_enabled'")
+    values |= server.named("STATUS LIKE 'Rpl_semi_sync_%_status'")
+    sides = ("rpl_semi_sync_replica_", "rpl_semi_sync_slave_")
+    return any(name.startswith(sides) and value == "ON" for name, value in values.items())
+
+
+@contextmanager
+def receivers_paused(server: Server, *, but: str | None = None) -> Iterator[None]:
+    """Stop the receivers of a semi-sync replica meanwhile, `but` that of one channel.
+
+    The appliers go on, so the relay logs stay. Other servers are not touched.
+    """
+    dialect = server.dialect()
+    links = server.replica_status() if acknowledges(server) else []
+    running = [link for link in links if link.receives != "No" and link.name != but]
+    for link in running:
+        if dialect.is_mariadb and link.has_backlog and not link.applies:
+            raise KingbusError(
+                f"{server.address} is a semi-sync replica whose applier is stopped, so pausing its "
+                "receiver would discard its relay log",
+                hint=f"run there first: {dialect.on_channel(dialect.start, link.name)}",
+            )
+    with ExitStack() as resume:
+        for link in running:
+            resume.callback(_resume, server, link.name)
+            stop = dialect.on_channel(dialect.stop, link.name, "IO_THREAD")
+            server.ask(stop, seconds=STOP_SECONDS_MAX)
+        yield
+
+
+def _resume(server: Server, name: str) -> None:
+    """Start a paused receiver, unless its channel has been removed meanwhile."""
+    if any(link.name == name for link in server.replica_status()):
+        dialect = server.dialect()
+        server.ask(dialect.on_channel(dialect.start, name, "IO_THREAD"))
