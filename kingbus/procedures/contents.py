@@ -1,7 +1,6 @@
 """Finds tables that a copy lacks, which its GTIDs do not show. It is no comparison of all rows."""
 
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Final
 
 from kingbus.servers.errors import ServerRefusedError
@@ -10,6 +9,9 @@ from kingbus.statements.statement import Table
 from kingbus.texts import sql_name
 
 _SECONDS_MAX: Final = 120.0
+_LOCK_SECONDS_MAX: Final = 1
+_LOCK_WAIT_TIMEOUT: Final = 1205
+_LOCKED: Final = object()
 _TABLES: Final = (
     "SELECT table_schema, table_name, engine FROM information_schema.tables"
     " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
@@ -29,7 +31,7 @@ def suspects(copy: Server, source: Server) -> dict[Table, object]:
     for table, engine in tables_at(source).items():
         if engine in {"", "MEMORY", "FEDERATED"} or (own := _first_row(copy, table)):
             continue
-        if (theirs := _first_row(source, table)) not in (None, own):
+        if (theirs := _first_row(source, table)) not in (None, _LOCKED, own):
             found[table] = theirs
     return found
 
@@ -40,15 +42,21 @@ def still_lacking(copy: Server, source: Server, found: Mapping[Table, object]) -
     for table, row in found.items():
         own = _first_row(copy, table)
         differs = own != row if row else own is None
-        if differs and _first_row(source, table) == row:  # otherwise it has changed meanwhile
+        if (
+            differs and own is not _LOCKED and _first_row(source, table) == row
+        ):  # otherwise it has changed meanwhile
             lacking.append(table)
     return lacking
 
 
 def _first_row(server: Server, table: Table) -> object:
-    """Read a table's first row, as a list of at most one; None if the table cannot be read."""
-    server.ask("SET time_zone = '+00:00'")
-    with suppress(ServerRefusedError):
-        name = f"{sql_name(table.schema)}.{sql_name(table.name)}"
+    """Read a table's first row, as a list of at most one.
+
+    Returns None if the table cannot be read, and `_LOCKED` if another session keeps it locked.
+    """
+    name = f"{sql_name(table.schema)}.{sql_name(table.name)}"
+    server.ask(f"SET SESSION lock_wait_timeout = {_LOCK_SECONDS_MAX}")
+    try:
         return server.rows(f"SELECT * FROM {name} LIMIT 1", seconds=_SECONDS_MAX)  # noqa: S608
-    return None
+    except ServerRefusedError as error:
+        return _LOCKED if error.code == _LOCK_WAIT_TIMEOUT else None

@@ -289,11 +289,15 @@ class Client:
 
     @contextlib.contextmanager
     def _explained(self) -> Iterator[None]:
-        """Map the errors of the connection, and close it if it is lost."""
+        """Map the errors of the connection, and close it if it is lost.
+
+        It is also closed after Ctrl-C, which may leave half an answer unread. The statements with
+        which a command then cleans up get a new connection.
+        """
         try:
             with _mapped(self.address):
                 yield
-        except ServerLostError:
+        except (ServerLostError, KeyboardInterrupt):
             self.close()
             raise
 

@@ -40,10 +40,10 @@ def blocking_lock(server: Client, dialect: Dialect) -> str:
     return "FLUSH TABLES WITH READ LOCK" if is_locked else ""
 
 
-def blocks_applier(server: Client) -> bool:
-    """Whether a replication thread is waiting for a table, and is at least two seconds late."""
+def blocks_applier(server: Client, *, seconds: int = 2) -> bool:
+    """Tell whether a replication thread is waiting for a table, and is that many seconds late."""
     return any(
-        row["User"] == "system user" and row["State"] in _WAITS and (row["Time"] or 0) >= 2
+        row["User"] == "system user" and row["State"] in _WAITS and (row["Time"] or 0) >= seconds
         for row in server.ask("SHOW PROCESSLIST")
     )
 

@@ -82,6 +82,8 @@ class Database:
         if configuration.verifies_tls:
             authority = server_certificates.write(self.server.directory).ca
             options |= {"ssl_ca": str(authority), "ssl_verify_server_cert": 1}
+        else:  # MariaDB remembers these after RESET SLAVE ALL, and servers are reused
+            options |= {"ssl_ca": "", "ssl_verify_server_cert": 0}
         uses_tls = configuration.uses_tls
         self.change(channel, host="127.0.0.1", port=port, ssl=int(uses_tls), **options)
         if not self.server.is_old and not uses_tls:

@@ -231,3 +231,31 @@ def test_the_trial_login_does_not_break_the_channel_of_a_semi_sync_replica(world
     scene.moves(replica)
     scene.deposit()
     scene.await_balance(replica)
+
+
+def test_a_local_transaction_is_refused_where_strict_mode_would_stop_the_applier(world: World):
+    scene = Scene(world, MARIADB)
+    replica = scene.replica_of(scene.source)
+    scene.start_relay()
+    replica.execute("FLUSH PRIVILEGES")
+    scene.refuses(replica, "--no-promote", because="SET GLOBAL gtid_strict_mode = OFF")
+    replica.execute("SET GLOBAL gtid_strict_mode = OFF")
+    scene.moves(replica, "--no-promote")
+    scene.deposit()
+    scene.await_balance(replica)
+
+
+@pytest.mark.thorough
+@both
+def test_a_locked_table_gives_a_refusal_and_no_endless_wait(world: World, name: str):
+    scene = Scene(world, name)
+    replica = scene.replica_of(scene.source)
+    scene.start_relay()
+    with replica.connect() as session:
+        session.query("LOCK TABLES bank.accounts WRITE")
+        scene.refuses(replica, because="read-only")
+        session.query("LOCK TABLES bank.accounts READ")
+        replica.execute(f"SET {'GLOBAL ' if scene.is_mariadb else 'PERSIST super_'}read_only = ON")
+        scene.deposit()
+        scene.refuses(replica, because="waits for a lock")
+    scene.await_balance(replica)

@@ -38,7 +38,7 @@ def check_all(
     if channel is None:
         _check_restored(survey)
     else:
-        _check_channel(survey, channel)
+        _check_channel(survey, channel, stays=stays)
     if channel is None or channel.origin is not Origin.RELAY:
         _check_domains(survey)
         _check_relay_is_current(survey, channel)
@@ -46,6 +46,7 @@ def check_all(
         _check_intermediates(survey, channel)
     if not (stays and channel is not None and channel.link.receives == "Yes"):
         _check_relay_has_the_rest(survey, channel)
+    _check_strict_mode(survey)
     if survey.foreign and may_promote:
         raise KingbusError(
             f"{survey.facts.address} has transactions that the source lacks, as from a second "
@@ -65,18 +66,28 @@ def _check_restored(survey: Survey) -> None:
                 hint="check the address and --channel. To give it this source as well, load a dump "
                 "of the source there first",
             )
-        raise InexactRewindError("it has no transaction in common with the source")
+        variable = "gtid_slave_pos" if facts.dialect.is_mariadb else "gtid_purged"
+        raise InexactRewindError(
+            "it has no transaction in common with the source. If it was restored from a backup of "
+            f"the source, it is enough to set its {variable} to the GTIDs of that backup"
+        )
     for other in (each for each in survey.channels if each.gtids.overlaps(known)):
         raise KingbusError(
             f"the {other.label} of {facts.address} leads to another primary that was copied from "
             "the source, and has gone its own way since",
             hint="check --channel, which must name the relay's channel for that primary",
         )
+
+
+def _check_strict_mode(survey: Survey) -> None:
+    """Refuse a MariaDB server whose applier is bound to stop because of a local transaction."""
+    facts = survey.facts
     if survey.is_strict and not facts.unlogged and (ahead := _ahead_in_log(survey)):
         raise KingbusError(
             f"{facts.address} has logged {ahead} itself, so with gtid_strict_mode its applier "
             "would stop at the source's next transaction",
-            hint="run there, and repeat the command: SET GLOBAL gtid_strict_mode = OFF",
+            hint="run there: SET GLOBAL gtid_strict_mode = OFF. Then repeat the command with "
+            "--no-promote",
         )
 
 
@@ -87,7 +98,7 @@ def _ahead_in_log(survey: Survey) -> str:
     return str(Position({each: end for each, end in ahead.last.items() if each in domains}))
 
 
-def _check_channel(survey: Survey, channel: Channel) -> None:
+def _check_channel(survey: Survey, channel: Channel, *, stays: bool) -> None:
     facts, link = survey.facts, channel.link
     start = facts.dialect.on_channel(facts.dialect.start, link.name)
     if link.apply_error:
@@ -95,6 +106,8 @@ def _check_channel(survey: Survey, channel: Channel) -> None:
             f"{facts.address} does not replicate: {link.apply_error}",
             hint=f"fix the cause, and run there before you repeat the command: {start}",
         )
+    if facts.is_applier_blocked and not stays:
+        raise applier_is_blocked(facts.address)
     if link.is_by_gtid:
         return
     if not facts.dialect.is_mariadb:
@@ -108,6 +121,14 @@ def _check_channel(survey: Survey, channel: Channel) -> None:
             "catch up now, so its place in the source's GTIDs is unknown",
             hint=f"let it catch up and change it to {option}; then repeat the command",
         )
+
+
+def applier_is_blocked(address: str) -> NotYetError:
+    return NotYetError(
+        f"the applier of {address} waits for a lock of another session, so it could not be stopped "
+        "for the move",
+        hint="see SHOW PROCESSLIST there, and repeat the command once that session has ended",
+    )
 
 
 def must_drain(survey: Survey, channel: Channel | None) -> bool:

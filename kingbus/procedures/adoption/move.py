@@ -14,16 +14,19 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import attachment
 from kingbus.procedures.adoption import settings
+from kingbus.procedures.adoption.checks import applier_is_blocked
 from kingbus.procedures.adoption.plan import Plan
 from kingbus.procedures.adoption.probe import Route
 from kingbus.procedures.rejoin.runner import STOP_SECONDS_MAX
 from kingbus.procedures.shared import statements
 from kingbus.servers.dialect import quoted
 from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.locks import blocks_applier
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Server
 
 DRAIN_SECONDS_MAX: Final = 30.0
+LOCK_SECONDS_MAX: Final = 5.0
 _POLL_SECONDS: Final = 0.03
 _LISTED: Final = (
     "SELECT host, port, network_namespace, weight"
@@ -66,6 +69,11 @@ class Move:
         if plan.channel is None:
             return
         link = plan.channel.link
+        deadline = time.monotonic() + LOCK_SECONDS_MAX
+        while blocks_applier(self._server, seconds=0):  # STOP REPLICA would wait for that lock
+            if time.monotonic() > deadline:
+                raise applier_is_blocked(self._server.address)
+            time.sleep(10 * _POLL_SECONDS)
         self.stop(link, "IO_THREAD")
         if plan.drains:
             self._drain(link.name)

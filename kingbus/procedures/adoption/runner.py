@@ -261,6 +261,7 @@ class Adoption:
         facts, steps, undo = survey.facts, planned.changes, ExitStack()
         move = Move(self._server, undo)
         try:
+            self._server.ask("SET SESSION lock_wait_timeout = 60")
             remove_leftover(self._server)
             if Step.SEMI_SYNC_OFF in steps:
                 self._switch_semi_sync_off(facts, undo)

@@ -19,6 +19,7 @@ Options = dict[str, str]
 FAILOVER: Final = "CONNECTION_AUTO_FAILOVER"
 """The option with which a channel moves between the nodes of its source list."""
 
+_VERIFIES_BY_DEFAULT: Final = (11, 4)
 _TEXTS: Final = {
     "HOST": "source_host",
     "USER": "source_user",
@@ -106,6 +107,10 @@ def to_relay(
     options = dialect.attach_options(node.host, node.port, user, password, tls=tls, moves=moves)
     if login is None:
         del options["USER"], options["PASSWORD"]
+    if not old and dialect.is_mariadb:  # it remembers TLS options after RESET SLAVE ALL
+        has_own_defaults = dialect.version >= _VERIFIES_BY_DEFAULT
+        cleared = {} if has_own_defaults else {"SSL": "0", "SSL_VERIFY_SERVER_CERT": "0"}
+        options = cleared | dict.fromkeys(("SSL_CA", "SSL_CERT", "SSL_KEY"), "''") | options
     if old and dialect.has_source_lists:
         options.setdefault(FAILOVER, "0")
     for name in ("AUTO_POSITION", FAILOVER):
