@@ -291,6 +291,7 @@ class EditInstance(TypedDict):
     started: NotRequired[int | None]
     is_wiped: NotRequired[bool | None]
     held: NotRequired[str | None]
+    awaits_opening: NotRequired[bool | None]
     if_role: NotRequired[str]
 
 class EntryData(TypedDict):
@@ -400,6 +401,8 @@ class GuardViewData(TypedDict):
     lost_commits: NotRequired[str]
     keeps_instances: NotRequired[bool]
     maintenance_until: NotRequired[str | None]
+    primary_evidence: NotRequired[str]
+    seconds_since_outage: NotRequired[float | None]
 
 class HashData(TypedDict):
     from_index: int
@@ -422,6 +425,7 @@ class InstanceData(TypedDict):
     started: int
     is_wiped: bool
     held: str
+    awaits_opening: NotRequired[bool]
     awaits_rejoin: bool
     lost_at: int
     lacks: str
@@ -977,6 +981,11 @@ class UnfilterableData(TypedDict):
     gtid: str
     reason: str
     is_lasting: bool
+
+class UnsafeCommits(TypedDict):
+    channel: NotRequired[str]
+    source: str
+    reason: str
 
 class UpdateMember(TypedDict):
     name: str

@@ -815,6 +815,7 @@ class InstanceEntry(_message.Message):
     STARTED_FIELD_NUMBER: _builtins.int
     IS_WIPED_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
+    AWAITS_OPENING_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     identity: _builtins.str
     """its server_uuid; for MariaDB mariadb-server-ID; empty until it was seen"""
@@ -827,6 +828,8 @@ class InstanceEntry(_message.Message):
     """it has lost its data since it was recorded"""
     held: _builtins.str
     """why its own transactions are kept until an operator decides"""
+    awaits_opening: _builtins.bool
+    """a promotion has fenced this source, and the relay has not seen it writable since"""
     @_builtins.property
     def tls(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """of its replication channel: SSL, SSL_CA and so on"""
@@ -842,10 +845,11 @@ class InstanceEntry(_message.Message):
         started: _builtins.int = ...,
         is_wiped: _builtins.bool = ...,
         held: _builtins.str = ...,
+        awaits_opening: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "held", b"held", "identity", b"identity", "is_wiped", b"is_wiped", "may_promote", b"may_promote", "role", b"role", "started", b"started", "tls", b"tls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "awaits_opening", b"awaits_opening", "held", b"held", "identity", b"identity", "is_wiped", b"is_wiped", "may_promote", b"may_promote", "role", b"role", "started", b"started", "tls", b"tls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,12 +5,14 @@ A procedure returns a report; its command parses the options and prints.
 | module | contains |
 |---|---|
 | `promotion/` | makes a replica the source |
-| `rejoin/` | makes a former source, or another server with the data, a replica |
-| `guard/` | does both when the source dies, without an operator |
+| `rejoin/` | makes a former source, or a fresh copy, a replica |
+| `adoption/` | moves a replica or a restored backup under the relay |
+| `guard/` | promotes and rejoins when the source dies, without an operator |
 | `seed/` | copies the data to a server |
 | `contents` | finds tables that a copy lacks |
 | `roles` | reads the record; which servers may become replicas |
-| `semi_sync`, `attachment` | switches semi-sync; the statements that attach a replica |
+| `semi_sync`, `semi_sync_off` | switch semi-sync on, and off in an emergency |
+| `attachment` | the statements that attach a replica |
 | `restore/` | brings a restored server to a chosen end |
 | `undo/` | takes transactions back on the running source |
 | `finding`, `selection`, `summary` | the transactions that these two are asked to take away |

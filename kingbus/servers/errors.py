@@ -35,6 +35,12 @@ class ServerError(KingbusError):
 class ServerLostError(ServerError):
     """A server does not answer."""
 
+    @property
+    def is_down(self) -> bool:
+        """Whether its host has answered that nothing listens at the address."""
+        cause = getattr(self.__cause__, "original_exception", self.__cause__)
+        return isinstance(cause, ConnectionRefusedError | FileNotFoundError)
+
 
 class ServerRefusedError(ServerError):
     """A server answered with an error."""

@@ -14,6 +14,7 @@ from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor import safety
 from kingbus.source.monitor.safety import Safety
 from kingbus.source.status import SessionFacts, lag_of, semi_sync_guarantee
+from kingbus.state.instances import note_writable
 
 
 class Keeper:
@@ -47,6 +48,7 @@ class Keeper:
             if incident != self._incident:
                 choice.incident = incident
             if choice.address == session.address and not session.read_only:
+                note_writable(choice)
                 _store(choice, self._safety(Safety.of(choice), session))
 
         await self._records.amend(change)

@@ -18,7 +18,7 @@ from kingbus.pb.command_pb2 import (
     SourceChoice,
     SourceConfig,
 )
-from kingbus.state.promotion import SWITCHED, after_change
+from kingbus.state.promotion import DONE, SWITCHED, after_change
 
 NAMED: Final = "named"
 """An operator has stored it as the first address."""
@@ -54,6 +54,21 @@ def written_by(source_uuid: str, gtids: GtidSet) -> GtidSet:
 def written_by_others(source_uuid: str, gtids: GtidSet) -> int:
     """How many transactions of a set another server wrote."""
     return gtids.count() - written_by(source_uuid, gtids).count()
+
+
+def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
+    """Say what shows that the source is meant to take writes; see `GuardViewData`.
+
+    A primary that somebody has turned into a replica applies another server's transactions, so the
+    writer of the relay's last transaction tells it from one that has a leftover channel.
+    """
+    if choice.is_replica:
+        return "standby"
+    if (choice.promotion.state, choice.promotion.candidate) == (DONE, choice.address):
+        return "promoted"
+    last = GtidSet.parse(last_gtid)
+    sources = (choice.server_uuid, *(old.server_uuid for old in choice.retired))
+    return "wrote" if not last or any(written_by(each, last) for each in sources) else ""
 
 
 def implied_choice(

@@ -12,6 +12,7 @@ from typing import Any, Final, Self
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import InstanceEntry, RetiredServer, SourceChoice, SourceConfig
 from kingbus.state.filtered_replicas import filtered_as
+from kingbus.state.promotion import open_promotion
 
 SOURCE: Final = "source"
 REPLICA: Final = "replica"
@@ -38,6 +39,7 @@ class Instance:
     started: int = 0
     is_wiped: bool = False
     held: str = ""
+    awaits_opening: bool = False
     awaits_rejoin: bool = False
     lost_at: int = 0
     lacks: str = ""
@@ -81,7 +83,7 @@ def _with_role(entry: Instance, choice: SourceChoice) -> Instance:
         return replace(entry, role=SOURCE)  # another address of the same server
     if entry.role == SOURCE:
         is_replaced = any(old.server_uuid == entry.identity for old in choice.retired)
-        return replace(entry, role=FORMER_SOURCE if is_replaced else REPLICA)
+        return replace(entry, role=FORMER_SOURCE if is_replaced else REPLICA, awaits_opening=False)
     return entry
 
 
@@ -170,6 +172,16 @@ def note_rejoined(choice: SourceChoice, identity: str) -> None:
     for each in choice.instances:
         if each.identity == identity != choice.server_uuid and each.role != SEEDING:
             each.role, each.held, each.is_wiped = REPLICA, "", False
+
+
+def note_writable(choice: SourceChoice) -> None:
+    """Record that the source takes writes, so that a later read-only counts as an operator's.
+
+    During a promotion that says nothing, because the fence may be yet to come.
+    """
+    if open_promotion(choice) is None:
+        for each in choice.instances:
+            each.awaits_opening = False
 
 
 def _stop_awaiting(choice: SourceChoice, identity: str) -> None:

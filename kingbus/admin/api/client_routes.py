@@ -479,6 +479,18 @@ class RouteMethods(BaseClient):
         """Stop pulling."""
         return self.ask("PUT", "/binlog/syncer/stop", with_channel(body, channel), seconds=seconds)
 
+    def put_binlog_syncer_unsafe(
+        self,
+        body: api_types.UnsafeCommits,
+        *,
+        channel: str = "",
+        seconds: float = REPLY_SECONDS_MAX,
+    ) -> str:
+        """Record that the source may confirm commits which the relay lacks."""
+        return self.ask(
+            "PUT", "/binlog/syncer/unsafe", with_channel(body, channel), seconds=seconds
+        )
+
     def delete_channels(
         self, body: api_types.RemoveChannel, *, seconds: float = REPLY_SECONDS_MAX
     ) -> list[api_types.ChannelData]:

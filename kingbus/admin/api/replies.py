@@ -256,6 +256,8 @@ class InstanceData(Data):
     started: int
     is_wiped: bool
     held: str
+    awaits_opening: bool = False
+    """A promotion has made this source read-only, so a guard may make it writable again."""
     awaits_rejoin: bool
     lost_at: int
     lacks: str
@@ -290,6 +292,11 @@ class GuardViewData(Data):
     lost_commits: str = ""
     keeps_instances: bool = False
     maintenance_until: str | None = None
+    primary_evidence: str = ""
+    """What shows that the source is a primary: `promoted`, or `wrote` if the last transaction is
+    from it or from a predecessor. `standby` if it has never been seen to take writes."""
+    seconds_since_outage: float | None = None
+    """How long ago the cluster last got a leader after it had none for long, or after a start."""
 
 
 class SyncerStatusData(Data):

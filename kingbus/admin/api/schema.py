@@ -616,6 +616,13 @@ class ExpectGuard(OfChannel):
     schedule: Schedule | None = None
 
 
+class UnsafeCommits(OfChannel):
+    """Why the server at `source` may confirm commits that the relay lacks."""
+
+    source: Annotated[str, Field(min_length=1, max_length=300)]
+    reason: Annotated[str, Field(min_length=1, max_length=1000)]
+
+
 class GuardReport(OfChannel):
     """The `candidate` that a guard would promote in place of `source`, or its `obstacle`."""
 
@@ -660,6 +667,7 @@ class EditInstance(NameInstance):
     started: Annotated[int, Field(ge=0, lt=1 << 63)] | None = None
     is_wiped: bool | None = None
     held: Annotated[str, Field(max_length=4000)] | None = None
+    awaits_opening: bool | None = None
     if_role: Annotated[str, Field(max_length=20)] = ""
 
 

@@ -12,7 +12,9 @@ import trio
 
 from kingbus.accounts.roles import Role
 from kingbus.admin.api import replies, schema
+from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.channels.instances import Instances
+from kingbus.admin.channels.outages import Outages
 from kingbus.admin.channels.promotions import MAINTENANCE, check_kept, schedule_of
 from kingbus.admin.channels.reach import LOST_COMMITS, SourceReach
 from kingbus.admin.common import views
@@ -25,7 +27,8 @@ from kingbus.servers.group import members_of
 from kingbus.servers.semi_sync import SWITCH_ON
 from kingbus.servers.server_info import POSITION
 from kingbus.source.choice.records import SourceRecords
-from kingbus.source.monitor.safety import guard_obstacle
+from kingbus.source.monitor.safety import guard_obstacle, note_unsafe
+from kingbus.state.choice import primary_evidence
 from kingbus.state.instances import in_maintenance, to_rejoin
 from kingbus.state.promotion import cool_down_in, last_failover, open_promotion
 
@@ -44,8 +47,15 @@ class Guards:
     TAG = "source"
 
     def __init__(
-        self, *, relay: ChannelLog, records: SourceRecords, reach: SourceReach, instances: Instances
+        self,
+        *,
+        relay: ChannelLog,
+        records: SourceRecords,
+        reach: SourceReach,
+        instances: Instances,
+        outages: Outages,
     ) -> None:
+        self._outages = outages
         self._instances = instances
         self._relay = relay
         self._records = records
@@ -95,6 +105,8 @@ class Guards:
             lost_commits=reach.lacks if reach.lacks == LOST_COMMITS else "",
             keeps_instances=self._records.keeps_instances,
             maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
+            primary_evidence=primary_evidence(choice, self._relay.state.last_gtid),
+            seconds_since_outage=self._outages.seconds_since_last(),
         ).model_dump()
 
     async def _wait_for_news(self) -> None:
@@ -122,6 +134,24 @@ class Guards:
                 choice.ClearField("schedule")  # nobody keeps it up to date
             elif request.schedule is not None and request.source == choice.address:
                 choice.schedule.CopyFrom(schedule_of(request.schedule))
+
+        check_kept(self._records)
+        await self._records.amend(change)
+        return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/unsafe",
+        name="note_unsafe",
+        role=Role.OPERATE,
+        summary="Record that the source may confirm commits which the relay lacks",
+        description="No guard promotes until the relay has seen that commits are safe again.",
+    )
+    async def note_unsafe(self, request: schema.UnsafeCommits) -> str:
+        def change(choice: SourceChoice) -> None:
+            if choice.address != request.source:
+                raise ConflictError(f"the source is {choice.address}, not {request.source}")
+            note_unsafe(choice, request.reason)
 
         check_kept(self._records)
         await self._records.amend(change)

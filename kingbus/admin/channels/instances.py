@@ -30,6 +30,7 @@ from kingbus.source.choice.candidates import unnamed, with_advice
 from kingbus.source.choice.fitness import Flaw, Judgement, ranked
 from kingbus.source.choice.records import SourceRecords
 from kingbus.state import instances
+from kingbus.state.command import CANDIDATES_VERSION
 from kingbus.state.instances import (
     REPLICA,
     SEEDING,
@@ -89,6 +90,8 @@ class Instances:
     )
     async def edit(self, request: schema.EditInstance) -> str:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role"})
+        if self._records.lowest_version() < CANDIDATES_VERSION:
+            changes.pop("awaits_opening", None)  # an operator opens such a source meanwhile
 
         def change(choice: SourceChoice) -> None:
             entries = instances_of(choice, self._relay.state.source_config)

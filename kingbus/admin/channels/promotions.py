@@ -268,6 +268,8 @@ def _advance(choice: SourceChoice, request: schema.AdvancePromotion) -> None:
     if request.state != record.state and request.state in {DONE, CALLED_OFF}:
         record.time = int(time.time())
     record.state = request.state
+    if request.state == DONE:
+        choice.is_replica = False  # it has been made writable, even if it dies at once
     if request.state == CALLED_OFF and record.HasField("unfinished"):
         record.CopyFrom(copy_of(record.unfinished))  # its candidate has yet to be opened
     if request.state in {CALLING_OFF, CALLED_OFF}:

@@ -19,6 +19,7 @@ from kingbus.admin.channels.guards import Guards
 from kingbus.admin.channels.instance_watch import InstanceWatch
 from kingbus.admin.channels.instances import Instances
 from kingbus.admin.channels.leader_status import LeaderStatus
+from kingbus.admin.channels.outages import Outages
 from kingbus.admin.channels.probe import Answer
 from kingbus.admin.channels.promotions import Promotions
 from kingbus.admin.channels.reach import SourceReach
@@ -116,8 +117,13 @@ class SourceOperations:
             watch=self.watch,
             failover=self._failover,
         )
+        self.outages = Outages(lambda: bool(node.status().leader_id))
         self.guards = Guards(
-            relay=log, instances=self.instances, records=receiver.records, reach=self.reach
+            relay=log,
+            instances=self.instances,
+            records=receiver.records,
+            reach=self.reach,
+            outages=self.outages,
         )
         self.status = LeaderStatus(
             relay=log,

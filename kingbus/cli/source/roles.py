@@ -122,7 +122,8 @@ def semi_sync(
 
     With off, commits that are stuck get an error; none of them is confirmed.
     """
-    from kingbus.procedures.semi_sync import switch_off, switch_on
+    from kingbus.procedures.semi_sync import switch_on
+    from kingbus.procedures.semi_sync_off import switch_off
 
     try:
         is_on = parse_choice(state, ("on", "off")) == "on"

@@ -6,11 +6,11 @@ guard's promotion unless the source is lost and its commits were safe.
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from datetime import datetime
 from enum import Enum, auto
+from typing import Final
 
-from kingbus.api_types import GuardViewData, PromotionData
-from kingbus.procedures.shared import relay_users
+from kingbus.api_types import GuardViewData
+from kingbus.procedures.shared import read_only, relay_users
 from kingbus.procedures.shared.sets import beyond
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
@@ -18,7 +18,9 @@ from kingbus.servers.semi_sync import loopholes
 from kingbus.source.choice.fitness import Judgement, leads_to, ranked
 from kingbus.state.choice import written_by_others
 from kingbus.state.instances import FORMER_SOURCE, SEEDING, SOURCE, Instance
-from kingbus.state.promotion import BEGUN, CALLING_OFF, DONE, OPEN, SWITCHED, cool_down_text
+from kingbus.state.promotion import BEGUN, CALLING_OFF, OPEN, SWITCHED, cool_down_text
+
+BACKLOG_SECONDS_MAX: Final = 30
 
 
 class Do(Enum):
@@ -95,6 +97,20 @@ def choose(
     return [], "; ".join(map(_reason, others)) or alone
 
 
+def readiness(
+    view: GuardViewData, judgements: Sequence[Judgement], *, cool_down: float
+) -> tuple[str, str]:
+    """Return the candidate that would take over at once, or else "" and the obstacle.
+
+    A candidate with a long backlog is still promoted if the source dies, but it is not ready.
+    """
+    fit, why = choose(view, judgements, cool_down=cool_down)
+    best = next((each for each in judgements if fit and each.address == fit[0]), None)
+    if best is not None and (best.seconds_behind or 0) > BACKLOG_SECONDS_MAX:
+        return "", f"{best.address} would first need over {BACKLOG_SECONDS_MAX} s for its backlog"
+    return fit[0] if fit else "", why
+
+
 def _reason(found: Judgement) -> str:
     reason = found.reason if found.address in found.reason else f"{found.address}: {found.reason}"
     return f"{reason} ({found.hint})" if found.hint else reason
@@ -141,21 +157,29 @@ def _tend_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do:
         is_reloaded = facts.loading or facts.executed == facts.purged
         is_allowed = "read_only" in facts.set_by_hand or not view["semi_sync"]
         return Do.FENCE if facts.is_writable and not (is_reloaded or is_allowed) else Do.WATCH
-    if facts.started == entry.started:
+    is_new_start = facts.started != entry.started
+    if not (is_new_start or entry.awaits_opening) or _is_standby(view, facts):
         return Do.WATCH
-    promoted_at = _promoted_at(view)
-    has_restarted = entry.started or 0 < promoted_at < facts.started
-    is_standby = facts.links and not promoted_at and not facts.is_writable
-    if not has_restarted or is_standby:
-        return Do.NOTE_START if facts.is_writable else Do.WATCH
-    if view.get("semi_sync") and _lacks_protection(facts):
+    # A source that a guard sees for the first time keeps its settings if it is already in use.
+    is_found_in_use = facts.is_writable and not entry.started
+    if view.get("semi_sync") and not is_found_in_use and _lacks_protection(facts):
         return Do.PROTECT
     if view["reach"] != "heard":  # the relay pulls only from a source that has all its commits
         return Do.WATCH
-    if facts.is_writable or (facts.guards & facts.set_by_hand and not _was_fenced(view, facts)):
-        return Do.NOTE_START
+    if facts.is_writable or read_only.is_operators(entry, facts):
+        return Do.NOTE_START if is_new_start else Do.WATCH
     is_told = "semi_sync" in view  # a leader of 0.3.0 does not say whether commits must wait
     return Do.OPEN if is_told and not facts.loading else Do.WATCH
+
+
+def _is_standby(view: GuardViewData, facts: Facts) -> bool:
+    """Tell whether a read-only source is a replica of another server, and must stay read-only."""
+    evidence = view.get("primary_evidence", "")
+    if facts.is_writable or evidence == "promoted":
+        return False
+    if evidence == "wrote":  # a channel that is stopped or cannot connect is then a leftover
+        return any(link.receives != "No" and not link.receive_error for link in facts.links)
+    return evidence == "standby" or bool(facts.links)
 
 
 def _tend_lost_source(entry: Instance, facts: Facts) -> Do:
@@ -211,26 +235,6 @@ def _was_reset(before: Facts, facts: Facts) -> bool:
     is_stopped = bool(before.links) and not any(link.applies for link in facts.links)
     is_set = before.purged != facts.purged == facts.executed
     return is_stopped and is_set and "super_read_only" not in facts.guards
-
-
-def _promoted_at(view: GuardViewData) -> float:
-    """The Unix time at which the source was promoted; 0 if it was not."""
-    record = view["promotion"]
-    if record is None or (record["state"], record["candidate"]) != (DONE, view["source"]):
-        return 0
-    return _ended_at(record)
-
-
-def _was_fenced(view: GuardViewData, facts: Facts) -> bool:
-    """Whether a guard's promotion made it read-only since its start, and was called off."""
-    record = view["promotion"]
-    if record is None or not record["by_guard"] or _ended_at(record) < facts.started:
-        return False
-    return any(each["address"] == view["source"] for each in record["fenced"])
-
-
-def _ended_at(record: PromotionData) -> float:
-    return datetime.fromisoformat(record["time"]).timestamp() if record["time"] else 0
 
 
 def _lacks_protection(facts: Facts) -> bool:

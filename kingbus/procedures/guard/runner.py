@@ -13,6 +13,7 @@ from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
 from kingbus.procedures.guard.rule import Action, Do
 from kingbus.procedures.guard.steps import Steps, is_recorded
+from kingbus.procedures.guard.testimony_file import TestimonyFile
 from kingbus.procedures.guard.watcher import LOOK_SECONDS, Watcher
 from kingbus.procedures.member import Member, outlasts
 from kingbus.procedures.promotion.call_off import call_off
@@ -60,6 +61,7 @@ class Guard:
         self._report = report
         self._account, self._channel = options.promotion.account, options.rejoin.channel
         self._watchers: dict[str, Watcher] = {}
+        self._testimony = TestimonyFile(options.rejoin.save_to, self._channel)
         self._unrecorded = list(options.candidates)
         self._view: GuardViewData | None = None
         self._idle_until = 0.0
@@ -87,7 +89,7 @@ class Guard:
 
     def _turn(self) -> None:
         try:
-            view = self._ask()
+            view = self._with_testimony(self._ask())
             self._follow(view)
             self._say("relay", "")
             candidate, why = self._readiness(view)
@@ -114,11 +116,55 @@ class Guard:
                 raise
             self._lost = None  # it may answer while this guard cannot know
             self._say("relay", f"the relay: {error.explain()}")
+            self._note_absence()
             if error.status in _NOT_ALLOWED or not outlasts(self._member, error):
                 time.sleep(LOOK_SECONDS)
         except KingbusError as error:
             self._say("action", error.explain())
             time.sleep(LOOK_SECONDS)
+
+    def _with_testimony(self, view: GuardViewData) -> GuardViewData:
+        """Tell the relay if its log may be wrong that commits are safe; see `witness`.
+
+        Returns the view to decide by, which has that doubt as an obstacle.
+        """
+        source, now = view["source"], time.time()
+        for watcher in self._watchers.values():
+            watcher.is_relay_away = False
+        doubt = self._testimony.about(source).doubt(now, view.get("seconds_since_outage"))
+        if doubt and view.get("semi_sync"):
+            self._tell(view, doubt)
+            obstacle = view["obstacle"] or f"confirmed commits are not safe: {doubt}"
+            return view | {"obstacle": obstacle}
+        if view["reach"] == "heard":
+            self._testimony.change(source, lambda each: each.settled(now))
+        return view
+
+    def _tell(self, view: GuardViewData, doubt: str) -> None:
+        """Have the relay store a doubt, and forget it here once that is done. For any thread."""
+        source, now = view["source"], time.time()
+        try:
+            self._member.api.put_binlog_syncer_unsafe(
+                {"source": source, "reason": doubt},
+                channel=self._channel,
+                seconds=ANSWER_SECONDS_MAX,
+            )
+        except AdminApiError as error:
+            # A leader of 0.4.0 cannot store it, but judges for itself once it hears the source.
+            if error.status not in _NOT_ALLOWED or view["reach"] != "heard":
+                return
+        self._testimony.change(source, lambda each: each.settled(now))
+
+    def _note_absence(self) -> None:
+        """Have the source watched without the relay, and keep a doubt for a restart."""
+        for watcher in self._watchers.values():
+            watcher.is_relay_away = True
+        try:
+            self._testimony.save()
+        except OSError as error:
+            self._say(
+                "testimony", f"a restart of this guard would forget what it has seen: {error}"
+            )
 
     def _follow(self, view: GuardViewData) -> None:
         """Record the candidates, and start a watcher for each new instance."""
@@ -126,7 +172,9 @@ class Guard:
         for entry in self._entries(view).values():
             if entry.address not in self._watchers:
                 options = replace(self._options.rejoin, address=entry.address)
-                watcher = Watcher(Steps(self._member, options, self._may_act, self._report))
+                watcher = Watcher(
+                    Steps(self._member, options, self._may_act, self._report), self._testimony
+                )
                 self._watchers[entry.address] = watcher
                 threading.Thread(target=self._watch, args=(watcher,), daemon=True).start()
         permitted = {each["address"] for each in view.get("instances", ()) if each["may_promote"]}
@@ -173,6 +221,9 @@ class Guard:
                         entry = replace(entry, started=watcher.steps.started)
                     pause = watcher.turn(view, entry)
                     due_at, last = time.monotonic() + pause, news
+                    seen = self._testimony.about(entry.address).seen
+                    if seen and view["reach"] == "lost" and not watcher.is_relay_away:
+                        self._tell(view, seen)  # the main thread may be busy with a promotion
         except Exception as error:  # noqa: BLE001 - raised by `run`
             self._crash = error
 
@@ -220,8 +271,7 @@ class Guard:
 
     def _readiness(self, view: GuardViewData) -> tuple[str, str]:
         """The candidate that would be promoted, or else the obstacle."""
-        fit, why = rule.choose(view, self._judgements(view), cool_down=self._options.cool_down)
-        return fit[0] if fit else "", why
+        return rule.readiness(view, self._judgements(view), cool_down=self._options.cool_down)
 
     def _perform(self, action: Action, view: GuardViewData) -> None:
         match action.do:

@@ -2,18 +2,22 @@
 
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
+from kingbus.procedures.guard.backlog import Backlog
 from kingbus.procedures.guard.steps import Steps, is_recorded
+from kingbus.procedures.guard.testimony_file import TestimonyFile
+from kingbus.procedures.guard.witness import Testimony
+from kingbus.procedures.shared import exit_notice
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import Relay
-from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.source.choice.fitness import Judgement, judge
@@ -22,6 +26,7 @@ from kingbus.state.instances import SEEDING, SOURCE, Instance
 
 LOGIN_SECONDS: Final = 2.0
 LOOK_SECONDS: Final = 1.0
+WITNESS_SECONDS: Final = 0.5
 FRESH_SECONDS: Final = 5.0
 SESSION_SECONDS: Final = 10.0
 REFUSED_SECONDS: Final = 60.0
@@ -43,6 +48,8 @@ class Sight:
     error: str = ""
     decision: Judgement | None = None
     ours: frozenset[str] = frozenset()
+    backlog: int = 0
+    """The seconds that it needs for what it has received."""
 
     @property
     def is_fresh(self) -> bool:
@@ -51,16 +58,23 @@ class Sight:
     def judged(self, entry: Instance) -> Judgement:
         if self.error:
             return Judgement(address=entry.address, verdict="unreachable", reason=self.error)
-        return judge(entry, self.facts if self.is_fresh else None, self.decision, ours=self.ours)
+        found = judge(entry, self.facts if self.is_fresh else None, self.decision, ours=self.ours)
+        if found.verdict == "behind" and self.backlog > (found.seconds_behind or 0):
+            return replace(found, seconds_behind=self.backlog)
+        return found
 
 
 class Watcher:
     """Looks at one server and tends it.
 
-    Other threads may read `sight`, and set `is_doubted` to have the server compared again.
+    Other threads may read `sight`, set `is_doubted` to have the server compared again, and set
+    `is_relay_away` while the relay does not answer.
     """
 
-    def __init__(self, steps: Steps) -> None:
+    def __init__(self, steps: Steps, testimony: TestimonyFile) -> None:
+        self.is_relay_away = False
+        self._testimony = testimony
+        self._backlog = Backlog()
         self.sight = Sight()
         self.is_doubted = False
         self.steps = steps
@@ -76,8 +90,8 @@ class Watcher:
         """Look, and take one step. Returns the pause until the next turn."""
         began, is_source = time.monotonic(), entry.role == SOURCE
         is_dead = view["reach"] == "lost" and not view.get("lost_commits")
-        if is_source and (is_dead or not self.steps.may_act(view)):
-            return 0.0  # logins that hang there would use up its connections
+        if is_source and (is_dead or self.is_relay_away or not self.steps.may_act(view)):
+            return self._witness(entry)
         try:
             facts = self._look_at_source(view, entry) if is_source else self._look(view, entry)
         except AdminApiError:
@@ -101,12 +115,50 @@ class Watcher:
             return 0.0
         return FRESH_SECONDS - LOOK_SECONDS if facts.is_full else LOOK_SECONDS
 
+    def _witness(self, entry: Instance) -> float:
+        """Only watch a source that the relay does not hear; see `witness`. Returns the pause.
+
+        Logins that hang there would use up its connections, so a new one is tried only while the
+        relay is away.
+        """
+        if not (self.server.is_connected or self.is_relay_away):
+            return 0.0
+        began = time.monotonic()
+        try:
+            self.server.known_grants = None
+            facts = look(self.server, is_brief=True)
+            self._testify(entry, facts, is_heard=False)
+        except KingbusError as error:
+            self.server.close()
+            if isinstance(error, ServerLostError) and error.is_down:
+                self._testimony.change(entry.address, lambda each: each.after_refusal(time.time()))
+            if isinstance(error, ServerRefusedError) and not error.is_full:
+                return REFUSED_SECONDS
+            return SESSION_SECONDS if time.monotonic() > began + LOGIN_SECONDS else WITNESS_SECONDS
+        if facts.is_full:
+            self.server.close()  # `semi-sync off` may need the reserved connection
+        return LOOK_SECONDS if facts.is_full else WITNESS_SECONDS
+
+    def _testify(self, entry: Instance, facts: Facts, *, is_heard: bool) -> None:
+        """Note what a look shows. The relay itself sees the settings of a source that it hears."""
+        if entry.identity not in {"", facts.uuid}:
+            return
+        has_notice = bool(self.server.rows(exit_notice.IS_GIVEN)[0][0])
+        now = time.time()
+
+        def change(before: Testimony) -> Testimony:
+            after = before.after_look(facts, now, has_notice=has_notice)
+            return before if is_heard and after.seen and not has_notice else after
+
+        self._testimony.change(entry.address, change)
+
     def _look_at_source(self, view: GuardViewData, entry: Instance) -> Facts:
         """Ask as little as possible, since commits that wait for the relay block some queries."""
         self.server.known_grants = None
         facts = look(self.server, is_brief=True)
+        self._testify(entry, facts, is_heard=view["reach"] == "heard")
         is_well = view["reach"] == "heard" and not view["obstacle"] and not facts.is_full
-        if facts.started != entry.started or view.get("lost_commits"):
+        if facts.started != entry.started or entry.awaits_opening or view.get("lost_commits"):
             facts = look(self.server)
         elif is_well and time.monotonic() >= self._renew_at:
             self._renew()
@@ -125,8 +177,9 @@ class Watcher:
         until = time.monotonic() + FRESH_SECONDS
         is_replica = facts.links and entry.role != SEEDING and entry.identity in {"", facts.uuid}
         decision = self._compare(view, entry, facts) if is_replica else None
+        backlog = self._backlog.seconds(facts, time.monotonic())
         ours = self._known.own | self._known.upstream
-        self.sight = Sight(until, facts, decision=decision, ours=ours)
+        self.sight = Sight(until, facts, decision=decision, ours=ours, backlog=backlog)
         return facts
 
     def _renew(self) -> None:

@@ -35,8 +35,8 @@ def check(scene: Scene) -> None:
     old, relay = scene.old, scene.relay
     check_candidate(scene)
     is_back = relay.status == "running" and not (relay.is_changed or scene.abandons)
-    # One that is read-only, by its restart or by this promotion, takes no writes all the same.
-    if scene.by_guard and is_back and old.state is not None and not old.state.guards:
+    # Even a read-only one is better than a candidate that may need minutes: a guard opens it.
+    if scene.by_guard and is_back and old.state is not None:
         raise PromotionError(f"the relay reaches {relay.source} again")
     for replaced in (old, *scene.upstreams):
         if replaced.state is not None:

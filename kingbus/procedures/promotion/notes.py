@@ -12,9 +12,9 @@ def after_restart(new: Facts, origin: str | None) -> list[str]:
     """A persisted value takes precedence over the configuration."""
     if origin is None and new.persisted and new.persisted >= new.guards - {"read_only"}:
         return []
-    if origin is None:
-        return [f"if the configuration of {new.address} sets read_only, a restart brings it back"]
-    return [f"a restart makes {new.address} read-only again: remove read_only from {origin}"]
+    setting = f"read_only in {origin}" if origin else "a read_only in its configuration"
+    guard = "A guard then makes it writable; without one, run there: SET GLOBAL read_only = OFF"
+    return [f"after a restart, {setting} makes {new.address} read-only again. {guard}"]
 
 
 def at_the_end(scene: Scene, account: Account) -> list[str]:

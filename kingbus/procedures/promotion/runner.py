@@ -474,6 +474,8 @@ class Promotion:
         ):
             for server in (scene.new, state) if state.dialect.is_mariadb else (scene.new,):
                 rights.check(server, rights.MOVE_EVENTS)
+        if state.address == scene.relay.source:
+            self._relay.note_fence(scene.relay, state)
         self._record = self._records.note_fence(self._record, Before.of(state), schedule)
 
     def _attach(self, scene: Scene, links: Sequence[ReplicaStatus]) -> None:
@@ -583,6 +585,7 @@ class Promotion:
         is_new = self._record.state != DONE
         self._pass_point_of_no_return()
         self._advance(DONE)
+        self._relay.note_start(scene.relay, scene.new)
         if schedule is None and is_new:
             self.notes += self._unknown_events(scene.new)
         self._retire_events(scene)

@@ -24,9 +24,12 @@ from kingbus.procedures.member import Member
 from kingbus.procedures.shared import relay_users
 from kingbus.procedures.shared.next_source import CONFLICT, Request
 from kingbus.procedures.shared.observations import PromotionError, RelayState
+from kingbus.procedures.shared.read_only import is_operators
 from kingbus.procedures.shared.record import record_of
+from kingbus.servers.facts import Facts
 from kingbus.source.choice.fitness import Judgement
 from kingbus.state.identity import identity_of
+from kingbus.state.instances import Instance
 
 ASK_SECONDS_MAX: Final = 10.0
 HEAR_SECONDS_MAX: Final = 0.8
@@ -87,6 +90,23 @@ class Relay:
         """Store the TLS settings with which the candidate will rejoin some day."""
         body: EditInstance = {"address": self._request.to, "tls": dict(tls)}
         self._member.api.put_instances(body, channel=self._channel)
+
+    def note_fence(self, relay: RelayState, source: Facts) -> None:
+        """Record that a guard may open the source again if its promotion is called off.
+
+        That is not so if an operator has made it read-only.
+        """
+        row = self.instances(relay).get(source.address)
+        if row and "awaits_opening" in row and not is_operators(Instance.of(row), source):
+            body: EditInstance = {"address": source.address, "awaits_opening": True}
+            self._member.api.put_instances(body, channel=self._channel)
+
+    def note_start(self, relay: RelayState, source: Facts) -> None:
+        """Record the start of a source that is writable and protected, to recognize a restart."""
+        with suppress(AdminApiError):  # a guard records it too
+            if relay.keeps_instances and source.is_writable:
+                body: EditInstance = {"address": source.address, "started": source.started}
+                self._member.api.put_instances(body, channel=self._channel)
 
     def listeners(self) -> list[Address]:
         """The members' listeners, the best first."""

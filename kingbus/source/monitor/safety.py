@@ -11,6 +11,7 @@ from typing import Final
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Problem
 from kingbus.servers.semi_sync import SWITCH_ON, TIMEOUT_SECONDS_MIN, waits_longer
+from kingbus.state.promotion import BEGUN, CALLING_OFF
 
 LAG_SECONDS: Final = 5
 """Without semi-sync some commits are always on their way. This much lag counts as known loss."""
@@ -66,6 +67,17 @@ def after_error(choice: SourceChoice) -> Safety:
     if choice.unsafe or waits_longer(safe_settings(choice), TIMEOUT_SECONDS_MIN):
         return Safety.of(choice)
     return Safety(unsafe="the receiver had stopped with an error, and commits did not wait for it")
+
+
+def note_unsafe(choice: SourceChoice, reason: str) -> None:
+    """Record a witness's word that the source may confirm commits which the relay lacks.
+
+    A promotion that relies on the opposite is called off. The receiver records that commits are
+    safe again once it has seen semi-sync hold, and has caught up.
+    """
+    choice.is_safe, choice.unsafe = False, choice.unsafe or reason
+    if choice.promotion.state == BEGUN and choice.promotion.is_cut_off:
+        choice.promotion.state = CALLING_OFF
 
 
 def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: float) -> str:

@@ -8,7 +8,7 @@ import pymysql
 import pytest
 
 from kingbus.cli.common.any_member import AnyMember
-from kingbus.procedures.semi_sync import switch_off
+from kingbus.procedures.semi_sync_off import switch_off
 from kingbus.security.secrets import Secret
 from kingbus.servers.server import Account
 from tests.support.problem_drills import Operator, drills

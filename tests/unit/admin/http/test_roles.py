@@ -41,6 +41,7 @@ ROUTES = {
     "PUT /binlog/syncer/accept-gap, PUT /binlog/syncer/config, PUT /binlog/syncer/failover, "
     "PUT /binlog/syncer/password, PUT /binlog/syncer/start, PUT /binlog/syncer/stop, "
     "POST /binlog/syncer/promotion, PUT /binlog/syncer/promotion, PUT /binlog/syncer/rejoined, "
+    "PUT /binlog/syncer/unsafe, "
     "POST /binlog/syncer/guard/report, PUT /binlog/syncer/guard, DELETE /binlog/syncer/incident, "
     "PUT /instances, DELETE /instances, PUT /binlog/syncer/maintenance, "
     "POST /config/reload",
@@ -65,6 +66,7 @@ OF_ONE_CHANNEL = (
     "PUT /binlog/server/start, PUT /binlog/server/stop, PUT /binlog/syncer/accept-gap, "
     "PUT /binlog/syncer/config, PUT /binlog/syncer/failover, PUT /binlog/syncer/password, "
     "POST /binlog/syncer/promotion, PUT /binlog/syncer/promotion, PUT /binlog/syncer/rejoined, "
+    "PUT /binlog/syncer/unsafe, "
     "POST /binlog/syncer/guard/report, PUT /binlog/syncer/guard, DELETE /binlog/syncer/incident, "
     "PUT /instances, DELETE /instances, PUT /binlog/syncer/maintenance, "
     "PUT /binlog/syncer/start, PUT /binlog/syncer/stop, PUT /users"

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.procedures.attachment import next_node
-from kingbus.procedures.guard.rule import Action, Do, choose, decide, tend
+from kingbus.procedures.guard.rule import Action, Do, choose, decide, readiness, tend
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
@@ -118,13 +118,6 @@ RUNS = ReplicaStatus(address="relay:1", receives="Yes", applies=True)
 REFUSED = ReplicaStatus(
     address="relay:1", user="replica_1", applies=True, receive_error=ThreadError(1045)
 )
-CALLED_OFF = {
-    "state": "called-off",
-    "candidate": "b:1",
-    "by_guard": True,
-    "fenced": [{"address": "a:1"}],
-    "time": "2026-01-01T00:00:00Z",
-}
 LOST = {"role": "former-source", "awaits_rejoin": True}
 
 
@@ -159,7 +152,10 @@ def tended(now, entry, facts):
         ({}, {"links": (RUNS,)}, Do.WATCH),
         ({"reach": "lost", "lost_commits": "lacks"}, {}, Do.WATCH),
         ({"reach": "lost", "lost_commits": "lacks"}, {"guards": frozenset()}, Do.FENCE),
-        ({"promotion": CALLED_OFF}, {"set_by_hand": READ_ONLY}, Do.OPEN),
+        ({"primary_evidence": "wrote"}, {"links": (RUNS,)}, Do.WATCH),
+        ({"primary_evidence": "wrote"}, {"links": (ReplicaStatus(address="gone:1"),)}, Do.OPEN),
+        ({"primary_evidence": "promoted"}, {"links": (RUNS,)}, Do.OPEN),
+        ({"primary_evidence": "standby"}, {}, Do.WATCH),
         # What an operator has set stays.
         ({}, {"started": 1, "semi_sync": OFF}, Do.WATCH),
         ({}, {"set_by_hand": READ_ONLY}, Do.NOTE_START),
@@ -169,6 +165,29 @@ def tended(now, entry, facts):
 )
 def test_a_restarted_source_is_protected_and_then_opened(now, facts, wanted):
     assert tended(now, {"address": "a:1", "role": "source"}, {"semi_sync": ON} | facts) is wanted
+
+
+@pytest.mark.parametrize(
+    ("entry", "facts", "wanted"),
+    [
+        ({"awaits_opening": True}, {"set_by_hand": READ_ONLY}, Do.OPEN),
+        ({"awaits_opening": True}, {"set_by_hand": READ_ONLY, "started": 1}, Do.OPEN),
+        ({"started": 0}, {}, Do.OPEN),
+        ({"started": 0}, {"set_by_hand": READ_ONLY}, Do.NOTE_START),
+        ({"started": 0}, {"dialect": Dialect.of_server("5.7.44")}, Do.NOTE_START),
+        ({"started": 0}, {"guards": frozenset(), "semi_sync": WEAK}, Do.NOTE_START),
+    ],
+)
+def test_a_source_is_opened_unless_its_read_only_may_be_an_operators(entry, facts, wanted):
+    source = {"address": "a:1", "role": "source"} | entry
+    assert tended({}, source, {"semi_sync": ON} | facts) is wanted
+
+
+def test_a_candidate_with_a_long_backlog_is_promoted_but_is_not_called_ready():
+    slow = replace(BEHIND, seconds_behind=300)
+    assert decide(view(), [slow], cool_down=0) == Action(Do.PROMOTE, "c:1")
+    assert readiness(view("heard"), [slow], cool_down=0)[0] == ""
+    assert readiness(view("heard"), [slow, FIT], cool_down=0) == ("b:1", "")
 
 
 @pytest.mark.parametrize(

@@ -408,11 +408,12 @@ def test_a_source_that_died_while_commits_were_not_safe_needs_accept_loss(reach:
     assert next_step(replace(now, old=old())).kind is Kind.FENCE, "it is drained instead"
 
 
-def test_a_guard_leaves_a_source_alone_that_is_back_and_writable() -> None:
+def test_a_guard_gives_up_its_promotion_if_the_source_is_back_even_read_only() -> None:
     with pytest.raises(PromotionError, match="the relay reaches"):
         next_step(scene(old=old(), by_guard=True))
     restarted = scene(old=old(guards=frozenset({"read_only"})), by_guard=True)
-    assert next_step(restarted).kind is Kind.FENCE
+    with pytest.raises(PromotionError, match="again"):
+        next_step(restarted)
 
 
 def test_a_lost_source_that_answers_again_without_its_data_is_replaced() -> None:

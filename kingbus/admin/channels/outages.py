@@ -1,0 +1,42 @@
+"""Notices when the cluster has been out of service, as far as this node can tell.
+
+During such an outage an operator may switch semi-sync off at the source without the log learning
+of it. A guard that could not watch the source meanwhile must then not rely on the log.
+"""
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+OUTAGE_SECONDS: Final = 10.0
+"""A shorter time without a leader is an election, and too short for an operator to act."""
+_TICK_SECONDS: Final = 0.5
+
+
+class Outages:
+    """`has_leader` says whether this node knows a leader now."""
+
+    def __init__(self, has_leader: Callable[[], bool]) -> None:
+        self._has_leader = has_leader
+        self._led_at = -math.inf  # a node cannot know what happened before its start
+        self._ended_at = math.inf
+
+    async def run(self) -> None:
+        """Watch the leadership. Never returns."""
+        while True:
+            self._note()
+            await trio.sleep(_TICK_SECONDS)
+
+    def seconds_since_last(self) -> float:
+        """Return how long ago the last outage ended; 0 while it lasts."""
+        self._note()
+        return max(0.0, trio.current_time() - self._ended_at)
+
+    def _note(self) -> None:
+        now = trio.current_time()
+        if self._has_leader():
+            if now - self._led_at > OUTAGE_SECONDS:
+                self._ended_at = now
+            self._led_at = now

@@ -1,0 +1,43 @@
+"""Holds a guard's `Testimony` for its threads, and keeps a doubt in a file across a restart."""
+
+import json
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+
+from kingbus.procedures.guard.witness import Testimony
+
+
+class TestimonyFile:
+    """The file exists only while the relay has yet to be told of a possible loss."""
+
+    def __init__(self, directory: Path, channel: str) -> None:
+        self._path = directory / f"guard-doubt{'-' if channel else ''}{channel}.json"
+        self._lock = threading.Lock()
+        self._stored: Testimony | None = None
+        with suppress(OSError, ValueError, TypeError):
+            self._stored = Testimony(**json.loads(self._path.read_text()))
+        self._present = self._stored or Testimony()
+
+    def about(self, source: str) -> Testimony:
+        """Return what the guard knows about the source at this address."""
+        present = self._present
+        return present if present.source == source else Testimony(source=source)
+
+    def change(self, source: str, change: Callable[[Testimony], Testimony]) -> None:
+        with self._lock:
+            self._present = change(self.about(source))
+            if self._stored is not None and not self._present.is_worth_keeping(time.time()):
+                self._stored = None
+                with suppress(OSError):
+                    self._path.unlink()
+
+    def save(self) -> None:
+        """Write the file if there is a doubt. Raises OSError."""
+        with self._lock:
+            if self._present != self._stored and self._present.is_worth_keeping(time.time()):
+                self._path.write_text(json.dumps(asdict(self._present)))
+                self._stored = self._present

@@ -1,0 +1,258 @@
+"""`kingbus source semi-sync off`: the emergency exit, to go on without the relay.
+
+The relay and the guards are warned first, so that no failover relies on semi-sync any longer. The
+commits that are stuck are ended before semi-sync is switched off, which would confirm them.
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, wait
+from contextlib import closing, suppress
+from typing import Final
+
+from kingbus.admin.api.client import AdminApiError
+from kingbus.api_types import SyncerStatusData, UnsafeCommits
+from kingbus.errors import KingbusError
+from kingbus.procedures.loop import POLL_SECONDS
+from kingbus.procedures.member import Member
+from kingbus.procedures.semi_sync import is_source, source_of, wait_until
+from kingbus.procedures.shared import exit_notice, rights, statements
+from kingbus.procedures.shared.next_source import CONFLICT
+from kingbus.procedures.shared.old_source import OldSource, end_commits, in_background
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.facts import Facts
+from kingbus.servers.look import look
+from kingbus.servers.semi_sync import OFF_BY_HAND
+from kingbus.servers.server import Account, Server
+from kingbus.state.choice import written_by
+
+STUCK_SECONDS: Final = 1.0
+"""Commits are stuck if none is acknowledged for so long."""
+ANSWER_SECONDS: Final = 10.0
+_NO_CONNECTION: Final = (
+    "the server keeps one connection for a user with CONNECTION_ADMIN or SUPER: close the session "
+    "that has it, or name the server's admin_port (MariaDB: extra_port). Logins that hang "
+    "behind a waiting CREATE USER or GRANT use it up too: then kill -9 the server, and start it"
+)
+_NO_LOGIN: Final = (
+    "if MySQL is up, a waiting CREATE USER or GRANT may block all logins: kill -9 the server, "
+    "start it, and repeat this. Or switch semi-sync off in a session that is still open, which "
+    "confirms the waiting commits"
+)
+_STILL_ASKS: Final = (
+    "the relay still asks for semi-sync, because an older leader cannot switch it while it pulls. "
+    "Commits do not wait. Repeat this after the upgrade"
+)
+
+
+class _UntoldError(KingbusError):
+    """The relay has not taken the change, as when its leader steps down."""
+
+
+def switch_off(
+    member: Member, channel: str, account: Account, address: str, report: Callable[[str], None]
+) -> list[str]:
+    """At the source, or the server at `address`, which needs one connection and no relay.
+
+    Returns notes, and raises KingbusErrors.
+    """
+    asked = in_background(lambda: member.api.get_binlog_syncer_status(channel=channel))
+    try:
+        address = address or source_of(_answer(asked))
+    except KingbusError as error:
+        error.hint = f"name the source: {account.command('semi-sync', 'off', 'HOST:PORT')}"
+        raise
+    rejoin = account.command("rejoin", address)
+    with closing(OldSource(account.at(address), report=report)) as source:
+        server = source.server
+        state = _log_in(server)
+        server.attempt(f"DO GET_LOCK('{exit_notice.LOCK}', 0)")
+        notice_until = time.monotonic() + exit_notice.NOTICE_SECONDS
+        is_stuck = _is_stuck(server)
+        if not is_stuck:  # so there is a moment to learn whether it is still the source
+            wait([asked], timeout=STUCK_SECONDS)
+            is_stuck = _is_stuck(server)
+        known = asked.result() if asked.done() and not asked.exception() else None
+        if known is None and not is_stuck:
+            _check_is_no_replica(server, state)
+        if known is not None and _is_replaced(known, state):
+            raise _was_replaced(address, rejoin)
+        try:
+            is_told = known is not None and _warn_relay(member, channel, known, state)
+        except AdminApiError as error:
+            raise _was_replaced(address, rejoin) from error
+        if not is_told and state.semi_sync is not None and state.semi_sync.is_enabled:
+            time.sleep(max(0.0, notice_until - time.monotonic()))
+            is_stuck = is_stuck or _is_stuck(server)
+        _release(server, state, is_stuck=is_stuck)
+        report(f"semi-sync is off at {address}")
+        notes = list(_left_at(state))
+        try:
+            status = _answer(asked)
+        except KingbusError as error:
+            return [*notes, _untold(error)]
+        if _is_replaced(status, state):
+            source.shut()
+            why = f"{address} was replaced, so nobody gets what it has confirmed just now"
+            raise KingbusError(why, hint=rejoin)
+    if status["semi_sync"] and is_source(status, state):
+        try:
+            if "keeps_promotions" not in status and _stop_acknowledging(member, channel):
+                return [*notes, _STILL_ASKS]
+            wait_until(member, lambda: _stop_acknowledging(member, channel), report)
+        except _UntoldError as error:
+            return [*notes, _untold(error)]
+        report("the relay no longer acknowledges")
+    return notes
+
+
+def _was_replaced(address: str, rejoin: str) -> KingbusError:
+    why = f"{address} was replaced, and would confirm commits that nobody gets"
+    return KingbusError(why, hint=rejoin)
+
+
+def _check_is_no_replica(server: Server, state: Facts) -> None:
+    """Refuse a read-only server that replicates. A source is read-only too after a restart."""
+    links = []
+    if state.guards:
+        with suppress(ServerRefusedError):  # the user may not see them
+            links = [link for link in server.replica_status() if link.applies]
+    # A source's leftover channel may run too, but it has not connected since the start.
+    has_written = bool(written_by(state.uuid, state.executed))
+    if links := [link for link in links if link.source_id or not has_written]:
+        raise KingbusError(
+            f"{state.address} is read-only and replicates from {links[0].address}, so it may be a "
+            "replica. Nothing was changed",
+            hint="repeat this at the server to which applications write",
+        )
+
+
+def _warn_relay(member: Member, channel: str, status: SyncerStatusData, state: Facts) -> bool:
+    """Record that commits are no longer safe; False if the relay has not taken that.
+
+    Raises AdminApiError if the relay has just changed to another source.
+    """
+    if not (status["semi_sync"] and is_source(status, state)):
+        return True
+    body: UnsafeCommits = {
+        "source": source_of(status),
+        "reason": "an operator has switched semi-sync off",
+    }
+    try:
+        member.api.put_binlog_syncer_unsafe(
+            body, channel=channel, seconds=exit_notice.NOTICE_SECONDS
+        )
+    except AdminApiError as error:
+        if error.status == CONFLICT:
+            raise
+        return False
+    return True
+
+
+def _is_replaced(status: SyncerStatusData, state: Facts) -> bool:
+    return not is_source(status, state) and any(
+        old["mysql_addr"] == state.address or old["server_uuid"] == state.uuid
+        for old in status.get("retired", ())
+    )
+
+
+def _answer(asked: Future[SyncerStatusData]) -> SyncerStatusData:
+    if not wait([asked], timeout=ANSWER_SECONDS).done:
+        raise KingbusError(f"no member has answered within {ANSWER_SECONDS:g} s")
+    return asked.result()
+
+
+def _untold(error: KingbusError) -> str:
+    return (
+        f"the relay does not answer this command ({error}), so its log may still say that commits "
+        "are safe. Guards that are running now will not fail over. Start no other guard until the "
+        "relay is back and you have repeated this command"
+    )
+
+
+def _log_in(server: Server) -> Facts:
+    """Log in and read the facts, trying again while the server has no free connection.
+
+    Each client that a full server turns away holds the reserved connection for a moment.
+    """
+    give_up_at = time.monotonic() + ANSWER_SECONDS
+    while True:
+        try:
+            return look(server, is_brief=True)
+        except ServerLostError as error:
+            if not error.is_down:
+                error.hint = _NO_LOGIN
+            raise
+        except ServerRefusedError as error:
+            if not error.is_full:
+                raise
+            if time.monotonic() >= give_up_at:
+                error.hint = _NO_CONNECTION
+                raise
+        time.sleep(POLL_SECONDS)
+
+
+def _release(server: Server, state: Facts, *, is_stuck: bool) -> None:
+    """Switch semi-sync off at the server, after ending any stuck commits.
+
+    A commit that begins during this is confirmed, as are all after it.
+    """
+    needs = rights.SWITCH + (rights.END_COMMITS if is_stuck else ())
+    try:
+        if is_stuck:
+            _check_before_ending(server, state)
+            end_commits(server)
+        if state.semi_sync is not None and state.dialect.version < (8, 0):
+            marker = state.semi_sync.marker
+            server.ask(f"SET GLOBAL {marker} = @@GLOBAL.{marker} | {OFF_BY_HAND}")
+        server.perform(statements.switching_off(state))
+    except ServerRefusedError:
+        with suppress(ServerLostError):  # to name the privileges that the user lacks
+            server.require(needs + (rights.END_SESSIONS if is_stuck else ()))
+        raise
+
+
+def _check_before_ending(server: Server, state: Facts) -> None:
+    """Try the privileges to switch and to see all sessions, since SHOW GRANTS may hang."""
+    assert state.semi_sync is not None, "commits wait for it"
+    timeout = state.semi_sync.variable("timeout")
+    server.perform([f"SET GLOBAL {timeout} = @@GLOBAL.{timeout}", "SHOW ENGINE INNODB STATUS"])
+
+
+def _left_at(state: Facts) -> Iterator[str]:
+    if state.semi_sync is not None:
+        enabled = state.semi_sync.variable("enabled")
+        if state.configures_semi_sync:
+            yield (
+                f"{enabled} = OFF stays persisted, to override the server's configuration. Once "
+                f"that does not set it, run there: RESET PERSIST {enabled}"
+            )
+        else:
+            yield f"if the server's configuration sets {enabled}, remove it before the next start"
+    if state.guards:
+        opening = "; ".join(statements.opening(state))
+        yield (
+            f"{state.address} is read-only, as any server is after a restart. If it is the one to "
+            f"which applications write, make it writable there: {opening}"
+        )
+
+
+def _is_stuck(server: Server) -> bool:
+    before = server.semi_sync()
+    if before is None or not before.waiting:
+        return False
+    time.sleep(STUCK_SECONDS)
+    now = server.semi_sync()
+    return now is not None and bool(now.waiting) and now.acknowledged == before.acknowledged
+
+
+def _stop_acknowledging(member: Member, channel: str) -> str | None:
+    try:
+        member.api.patch_binlog_syncer_config(
+            {"semi_sync": False}, channel=channel, seconds=ANSWER_SECONDS
+        )
+    except AdminApiError as error:
+        if error.status != CONFLICT:
+            raise _UntoldError(str(error)) from error
+        return "the relay has not seen yet that semi-sync is off"
+    return None
