@@ -1,0 +1,89 @@
+"""`source semi-sync off` without the relay: no guard fails over afterwards, and writes go on."""
+
+import re
+from contextlib import ExitStack
+
+import pytest
+
+from tests.support import processes
+from tests.support.cluster import run_kingbus
+from tests.support.installations import MARIADB, MYSQL_9
+from tests.support.rejoins import Pair, address
+from tests.support.servers import ADMIN_USER
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+pytestmark = pytest.mark.mysql
+
+
+class Guarded:
+    """A protected source, a candidate, one node, and a guard that can be restarted."""
+
+    def __init__(self, world: World, name: str, stack: ExitStack) -> None:
+        self.pair, self.log = Pair(world, name), world.directory / "guard.log"
+        self.source, (self.candidate,) = self.pair.source, self.pair.replicas
+        self.node, self._environment = self.pair.cluster.leader(), self.pair.environment()
+        self._stack = stack
+        self.start_guard()
+        wait_for(lambda: self.readiness()["candidate"], what="the guard", explain=self.said)
+
+    def start_guard(self) -> None:
+        words = ["source", "guard", "--as", ADMIN_USER, "--save-to", str(self.pair.saved)]
+        words += ["--candidate", address(self.candidate)]
+        self.guard = processes.start_kingbus(words, log=self.log, environment=self._environment)
+        self._stack.callback(processes.kill, self.guard)
+
+    def said(self) -> str:
+        return self.log.read_text()
+
+    def readiness(self) -> dict[str, object]:
+        return self.node.receiver_status()["failover"]
+
+    def exit_at(self, server):
+        words = ("source", "semi-sync", "off", address(server), "--as", ADMIN_USER)
+        return run_kingbus(*words, environment=self._environment)
+
+
+@pytest.mark.parametrize(("name", "restarts_guard"), [(MYSQL_9, False), (MARIADB, True)])
+def test_a_guard_that_was_left_running_does_not_promote(
+    world: World, name: str, restarts_guard: bool
+) -> None:
+    with ExitStack() as stack:
+        site = Guarded(world, name, stack)
+        site.node.kill9()
+        assert site.exit_at(site.source).returncode == 0
+        assert site.pair.write(site.source)
+        site.source.kill9()
+        if restarts_guard:
+            wait_for(lambda: list(site.pair.saved.glob("guard-doubt*")), what="the guard's file")
+            processes.kill(site.guard)
+            site.start_guard()
+        site.node.start()
+        wait_for(lambda: "is lost, and is not replaced" in site.said(), what="the guard's refusal")
+        wait_for(lambda: site.node.receiver_status()["known_loss"], what="the relay's record")
+        assert site.node.receiver_status()["promotion"] is None
+        assert not site.pair.write(site.candidate)
+
+
+def test_a_guard_promotes_after_an_outage_in_which_it_saw_the_source_die(world: World) -> None:
+    with ExitStack() as stack:
+        site = Guarded(world, MARIADB, stack)
+        site.node.kill9()
+        site.source.kill9()
+        wait_for(lambda: "the relay: " in site.said(), what="the guard to miss the relay")
+        site.node.start()
+        wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
+
+
+def test_the_exit_says_how_to_open_a_restarted_source_and_refuses_a_replica(world: World) -> None:
+    with ExitStack() as stack:
+        site = Guarded(world, MARIADB, stack)
+        site.node.kill9()
+        site.source.set_extra(["read_only=ON"])
+        site.source.restart()
+        refused = site.exit_at(site.candidate)
+        assert (refused.returncode, "may be a replica" in refused.stderr) == (1, True), refused
+        done = site.exit_at(site.source)
+        assert done.returncode == 0, done
+        site.source.execute(re.findall(r"SET GLOBAL read_only = OFF", done.stderr)[0])
+        assert site.pair.write(site.source)

@@ -1,0 +1,76 @@
+"""When a guard must doubt the relay's word that commits are safe."""
+
+from dataclasses import replace
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.guard import testimony_file, witness
+from kingbus.procedures.guard.backlog import Backlog
+from kingbus.procedures.guard.witness import SWITCHED_OFF, UNWATCHED
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.facts import Facts
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
+
+UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
+PROTECTED = Facts(
+    address="a:1",
+    dialect=Dialect.of_server("8.4.0"),
+    uuid=UUID,
+    server_id=1,
+    executed=GtidSet(),
+    started=5,
+    semi_sync=SemiSync(word="source", settings=SAFE_SETTINGS | {"enabled": "ON"}),
+)
+UNPROTECTED = replace(PROTECTED, semi_sync=SemiSync(word="source", settings={"enabled": "OFF"}))
+KNOWN = witness.Testimony(source="a:1", safe_until=100.0, started=5)
+
+
+def test_the_announcement_of_the_exit_counts_before_semi_sync_is_off():
+    seen = KNOWN.after_look(PROTECTED, 101, has_notice=True).after_refusal(102)
+    assert seen.doubt(200, seconds_since_outage=5000) == SWITCHED_OFF
+
+
+def test_a_source_without_semi_sync_counts_only_if_it_is_writable():
+    restarted = replace(UNPROTECTED, guards=frozenset({"read_only"}), started=101)
+    assert KNOWN.after_look(UNPROTECTED, 101, has_notice=False).doubt(101, 0) == SWITCHED_OFF
+    assert KNOWN.after_look(restarted, 101, has_notice=False).doubt(101, 0) == ""
+
+
+def test_a_source_that_was_watched_until_it_died_may_be_replaced_after_a_long_outage():
+    testimony = KNOWN
+    for now in range(101, 400):
+        testimony = testimony.after_refusal(now)
+    assert testimony.doubt(400, seconds_since_outage=0) == ""
+
+
+def test_a_silent_source_is_doubted_only_if_the_relay_was_down_meanwhile():
+    assert KNOWN.doubt(400, seconds_since_outage=5000) == ""
+    assert KNOWN.doubt(400, seconds_since_outage=10) == UNWATCHED
+    assert KNOWN.after_refusal(390).doubt(400, seconds_since_outage=10) == UNWATCHED
+
+
+def test_a_gap_is_closed_by_the_same_process_with_semi_sync_but_not_by_a_restarted_one():
+    restarted = replace(PROTECTED, started=300)
+    assert KNOWN.after_look(PROTECTED, 399, has_notice=False).doubt(400, 0) == ""
+    assert KNOWN.after_look(restarted, 399, has_notice=False).doubt(400, 0) == UNWATCHED
+
+
+def test_a_doubt_outlives_a_restart_of_the_guard_until_the_relay_knows_it(tmp_path):
+    before = testimony_file.TestimonyFile(tmp_path, "")
+    before.change("a:1", lambda each: each.after_look(UNPROTECTED, 101, has_notice=False))
+    before.save()
+    after = testimony_file.TestimonyFile(tmp_path, "")
+    assert (after.about("a:1").seen, after.about("b:1").seen) == (SWITCHED_OFF, "")
+    after.change("a:1", lambda each: each.settled(0))
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_backlog_is_estimated_by_the_appliers_rate():
+    link = ReplicaStatus(received=GtidSet.parse(f"{UUID}:1-620"))
+    backlog = Backlog()
+    looks = [
+        replace(PROTECTED, executed=GtidSet.parse(f"{UUID}:1-{count}"), links=(link,))
+        for count in (10, 12, 20, 620)
+    ]
+    times = 0, 1, 5, 6
+    assert [backlog.seconds(*each) for each in zip(looks, times, strict=True)] == [0, 0, 300, 0]
