@@ -292,6 +292,7 @@ class EditInstance(TypedDict):
     is_wiped: NotRequired[bool | None]
     held: NotRequired[str | None]
     awaits_opening: NotRequired[bool | None]
+    priority: NotRequired[int | None]
     if_role: NotRequired[str]
 
 class EntryData(TypedDict):
@@ -426,6 +427,7 @@ class InstanceData(TypedDict):
     is_wiped: bool
     held: str
     awaits_opening: NotRequired[bool]
+    priority: NotRequired[int]
     awaits_rejoin: bool
     lost_at: int
     lacks: str

@@ -1,6 +1,7 @@
 """`kingbus instance ...`: the database servers and their roles."""
 
 from contextlib import suppress
+from http import HTTPStatus
 from typing import Annotated
 
 import typer
@@ -10,6 +11,8 @@ from kingbus.cli.common.connection import client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import say, show_json, show_table
 from kingbus.cli.instance_setup import add, seed
+from kingbus.cli.source.logins import address_of
+from kingbus.errors import KingbusError
 
 instance_group = typer.Typer(
     name="instance",
@@ -20,6 +23,7 @@ instance_group = typer.Typer(
 _COLUMNS = {
     "address": "INSTANCE",
     "role": "ROLE",
+    "priority": "PRIORITY",
     "version": "VERSION",
     "seconds_behind": "LAG (S)",
     "promotable": "PROMOTABLE",
@@ -46,6 +50,39 @@ def list_instances(
 
 instance_group.command()(add)
 instance_group.command()(seed)
+
+
+@instance_group.command("set")
+def set_instance(
+    server: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A recorded server.")],
+    priority: Annotated[
+        int,
+        typer.Option(
+            "--priority",
+            metavar="N",
+            min=0,
+            max=100,
+            help="Among the candidates that are ready, a guard takes the one with the highest. "
+            "A server starts with 50.",
+        ),
+    ],
+    channel: Channel = "",
+    admin: Admin = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+) -> None:
+    """Change how guards treat a recorded server. The server itself is not changed."""
+    address = str(address_of("HOST:PORT", server))
+    with client(admin, token_file) as api:
+        try:
+            api.put_instances({"address": address, "priority": priority}, channel=channel)
+        except AdminApiError as error:
+            if error.status != HTTPStatus.BAD_REQUEST or "priority" not in str(error):
+                raise
+            raise KingbusError(
+                "a member is too old to store priorities: upgrade every member first",
+                hint="kingbus cluster upgrade-check",
+            ) from error
+    say(f"{address} has the priority {priority}")
 
 
 @instance_group.command()

@@ -816,6 +816,7 @@ class InstanceEntry(_message.Message):
     IS_WIPED_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
     AWAITS_OPENING_FIELD_NUMBER: _builtins.int
+    PRIORITY_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     identity: _builtins.str
     """its server_uuid; for MariaDB mariadb-server-ID; empty until it was seen"""
@@ -830,6 +831,8 @@ class InstanceEntry(_message.Message):
     """why its own transactions are kept until an operator decides"""
     awaits_opening: _builtins.bool
     """a promotion has fenced this source, and the relay has not seen it writable since"""
+    priority: _builtins.int
+    """among ready candidates, 0 to 100; absent: 50"""
     @_builtins.property
     def tls(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """of its replication channel: SSL, SSL_CA and so on"""
@@ -846,12 +849,15 @@ class InstanceEntry(_message.Message):
         is_wiped: _builtins.bool = ...,
         held: _builtins.str = ...,
         awaits_opening: _builtins.bool = ...,
+        priority: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "priority", b"priority"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "awaits_opening", b"awaits_opening", "held", b"held", "identity", b"identity", "is_wiped", b"is_wiped", "may_promote", b"may_promote", "role", b"role", "started", b"started", "tls", b"tls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_priority", b"_priority", "address", b"address", "awaits_opening", b"awaits_opening", "held", b"held", "identity", b"identity", "is_wiped", b"is_wiped", "may_promote", b"may_promote", "priority", b"priority", "role", b"role", "started", b"started", "tls", b"tls"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__priority: _TypeAlias = _typing.Literal["priority"]  # noqa: Y015
+    _WhichOneofArgType__priority: _TypeAlias = _typing.Literal["_priority", b"_priority"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__priority) -> _WhichOneofReturnType__priority | None: ...
 
 Global___InstanceEntry: _TypeAlias = InstanceEntry  # noqa: Y015
 

@@ -20,6 +20,8 @@ FORMER_SOURCE: Final = "former-source"
 SEEDING: Final = "seeding"
 
 INSTANCES_MAX: Final = 64
+PRIORITY_DEFAULT: Final = 50
+PRIORITY_MAX: Final = 100
 _STORED: Final = tuple(InstanceEntry.DESCRIPTOR.fields_by_name)
 
 
@@ -40,6 +42,7 @@ class Instance:
     is_wiped: bool = False
     held: str = ""
     awaits_opening: bool = False
+    priority: int = PRIORITY_DEFAULT
     awaits_rejoin: bool = False
     lost_at: int = 0
     lacks: str = ""
@@ -57,10 +60,7 @@ def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Inst
     This also converts the state of older versions, which has no entries: the source, the configured
     addresses and the lost sources get one here, and it is stored when it is first edited.
     """
-    found = {
-        each.address: Instance.of({name: getattr(each, name) for name in _STORED})
-        for each in choice.instances
-    }
+    found = {each.address: _loaded(each) for each in choice.instances}
     former = {old.address: old for old in reversed(choice.retired)}
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
     for address in (choice.address, *(config.addresses if config else ()), *lost):
@@ -72,6 +72,11 @@ def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Inst
                 may_promote=address == choice.address or address in former,
             )
     return [_with_evidence(_with_role(each, choice), choice) for each in found.values()]
+
+
+def _loaded(stored: InstanceEntry) -> Instance:
+    entry = Instance.of({name: getattr(stored, name) for name in _STORED})
+    return entry if stored.HasField("priority") else replace(entry, priority=PRIORITY_DEFAULT)
 
 
 def _with_role(entry: Instance, choice: SourceChoice) -> Instance:
@@ -194,6 +199,8 @@ def _stop_awaiting(choice: SourceChoice, identity: str) -> None:
 def _store(choice: SourceChoice, entry: Instance) -> None:
     stored = next((each for each in choice.instances if each.address == entry.address), None)
     wanted = InstanceEntry(**{name: getattr(entry, name) for name in _STORED})
+    if entry.priority == PRIORITY_DEFAULT:
+        wanted.ClearField("priority")  # so that members of version 0.4.0 can store the entry
     (stored or choice.instances.add()).CopyFrom(wanted)
 
 

@@ -258,6 +258,8 @@ class InstanceData(Data):
     held: str
     awaits_opening: bool = False
     """A promotion has made this source read-only, so a guard may make it writable again."""
+    priority: int = 50
+    """Among the candidates that are ready, a guard takes the one with the highest."""
     awaits_rejoin: bool
     lost_at: int
     lacks: str

@@ -668,6 +668,7 @@ class EditInstance(NameInstance):
     is_wiped: bool | None = None
     held: Annotated[str, Field(max_length=4000)] | None = None
     awaits_opening: bool | None = None
+    priority: Annotated[int, Field(ge=0, le=100)] | None = None
     if_role: Annotated[str, Field(max_length=20)] = ""
 
 

@@ -1,7 +1,7 @@
 """The leader's routes for the record of the database servers."""
 
 import time
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any, Final
 
 import trio
@@ -32,6 +32,7 @@ from kingbus.source.choice.records import SourceRecords
 from kingbus.state import instances
 from kingbus.state.command import CANDIDATES_VERSION
 from kingbus.state.instances import (
+    PRIORITY_DEFAULT,
     REPLICA,
     SEEDING,
     SOURCE,
@@ -92,10 +93,17 @@ class Instances:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role"})
         if self._records.lowest_version() < CANDIDATES_VERSION:
             changes.pop("awaits_opening", None)  # an operator opens such a source meanwhile
+            if request.priority not in {None, PRIORITY_DEFAULT}:
+                raise ConflictError(
+                    "a member is too old to store priorities: upgrade every member first",
+                    hint="kingbus cluster upgrade-check",
+                )
 
         def change(choice: SourceChoice) -> None:
             entries = instances_of(choice, self._relay.state.source_config)
             entry = next((each for each in entries if each.address == request.address), None)
+            if entry is None and changes.keys() == {"address", "priority"}:
+                raise _not_recorded(request.address)
             if request.if_role and (entry is None or entry.role != request.if_role):
                 raise ConflictError(f"{request.address} no longer has the role {request.if_role}")
             promotion = open_promotion(choice)
@@ -179,7 +187,7 @@ class Instances:
         if entry is None or entry.role == SOURCE or not compared.is_promotable:
             return compared
         found = self.watch.judged(entry, compared, waived={Flaw.NOT_PERMITTED})
-        return compared if found.code == Flaw.UNSEEN else found
+        return replace(compared, priority=entry.priority) if found.code == Flaw.UNSEEN else found
 
     @LeaderRoute(
         "DELETE",
@@ -218,7 +226,7 @@ class Instances:
     )
     async def remove_instance(self, request: schema.NameInstance) -> str:
         if all(each.address != request.address for each in self._records.instances()):
-            raise NotFoundError(f"{request.address} is not recorded", hint="kingbus instance list")
+            raise _not_recorded(request.address)
         return await self.forget_candidate(schema.ForgetCandidate(mysql_addr=request.address))
 
     @LeaderCall("PUT", NOTE_FILTERED)
@@ -249,6 +257,10 @@ class Instances:
                 "the relay has not pulled from a source yet, or a member is too old for this",
                 hint="kingbus cluster upgrade-check",
             )
+
+
+def _not_recorded(address: str) -> NotFoundError:
+    return NotFoundError(f"{address} is not recorded", hint="kingbus instance list")
 
 
 def _row(entry: Instance, found: Judgement, channel: str) -> replies.InstanceData:

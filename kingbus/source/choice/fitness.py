@@ -17,7 +17,7 @@ from kingbus.servers.facts import Facts
 from kingbus.servers.privileges import INSTALL_PLUGIN, PROMOTE
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import identity_of
-from kingbus.state.instances import SEEDING, SOURCE, Instance
+from kingbus.state.instances import PRIORITY_DEFAULT, SEEDING, SOURCE, Instance
 from kingbus.texts import add_command, plain, seed_command, shell_word
 
 CLOSE_SECONDS: Final = 2
@@ -77,6 +77,7 @@ class Judgement:
     Both sets are empty outside the leader.
     """
     seconds_behind: int | None = None
+    priority: int = PRIORITY_DEFAULT
 
     @property
     def is_promotable(self) -> bool:
@@ -114,6 +115,8 @@ def judge(
     """
     address = next(each.address for each in (entry, facts, decision) if each is not None)
     found = replace(decision or Judgement(verdict="unchecked"), address=address)
+    if entry is not None:
+        found = replace(found, priority=entry.priority)
     links: list[ReplicaStatus] = []
     identity = facts.uuid if facts else found.server_uuid.lower()
     obstacles = [] if entry is None else list(on_record(entry, identity))
@@ -149,16 +152,24 @@ def judge(
 def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
     """Sort the source first, then the best successor. Equal ones keep their order.
 
-    Replication to an older release is not supported, so a newer server comes later, with a warning.
+    Among ready candidates the highest priority wins. A priority never puts a lagging candidate
+    before a ready one, nor before one that lags less, since writes wait until it has caught up.
+    Replication to an older release is not supported, so among equal priorities a newer server comes
+    later. Such a server gets a warning in any case.
     """
     found = list(judgements)
     versions = {each.address: each.version for each in found}
+    lowest_ready = min((each.priority for each in found if each.verdict == "ready"), default=0)
 
     def rank(each: Judgement) -> tuple[int, ...]:
         if not each.is_promotable:
             return (VERDICTS.index(each.verdict),)
-        lag = (each.seconds_behind or 0, each.missing) if each.verdict == "behind" else ()
-        return VERDICTS.index("ready"), len(_older(each.version, versions)), *lag
+        group, older = VERDICTS.index("ready"), len(_older(each.version, versions))
+        if each.verdict == "ready":
+            return group, -each.priority, older
+        seconds = each.seconds_behind or 0
+        lag = max(seconds, CLOSE_SECONDS), -each.priority, seconds, each.missing
+        return group, -min(each.priority, lowest_ready), older, *lag
 
     def warned(each: Judgement) -> Judgement:
         warning = newer_than(versions, each.address, each.version)

@@ -76,3 +76,21 @@ def test_a_newer_release_comes_last_and_is_named() -> None:
     only, _ = ranked([replace(lagging, verdict="unfit"), newer])
     assert only.is_promotable
     assert "newer than c:1" in only.reason
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "best"),
+    [
+        ({}, {"priority": 51}, "b"),
+        ({"priority": 80}, {"priority": 80}, "a"),
+        ({"version": "8.0.36"}, {"priority": 80}, "b"),
+        ({"verdict": "behind", "priority": 100, "seconds_behind": 60}, {"priority": 0}, "b"),
+        ({"verdict": "unfit", "priority": 100}, {"priority": 0}, "b"),
+        ({"verdict": "behind"}, {"verdict": "behind", "priority": 80, "missing": 3}, "b"),
+        ({"verdict": "behind"}, {"verdict": "behind", "priority": 80, "seconds_behind": 60}, "a"),
+    ],
+)
+def test_the_highest_priority_wins_unless_that_candidate_lags(first, second, best):
+    ready = Judgement(verdict="ready", version="8.4.2")
+    candidates = [replace(ready, address="a", **first), replace(ready, address="b", **second)]
+    assert ranked(candidates)[0].address == best

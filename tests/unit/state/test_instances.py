@@ -5,7 +5,7 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.state.choice import FAILOVER, replaced
-from kingbus.state.command import INSTANCES_VERSION, version_of_choice
+from kingbus.state.command import CANDIDATES_VERSION, INSTANCES_VERSION, version_of_choice
 from kingbus.state.instances import (
     IllegalEditError,
     Instance,
@@ -89,3 +89,19 @@ def test_the_source_keeps_its_role_and_a_stranger_is_not_adopted_in_passing(addr
     choice = old_choice()
     with pytest.raises(IllegalEditError):
         edit(choice, entries(choice)[address], changes)
+
+
+@pytest.mark.parametrize("priority", [0, 80])
+def test_a_priority_survives_a_failover_a_seed_and_a_rejoin(priority):
+    before = old_choice()
+    assert entries(before)["a:1"].priority == 50
+    edit(before, entries(before)["a:1"], {"priority": priority})
+    assert version_of_choice(before) == CANDIDATES_VERSION
+    choice = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=FAILOVER)
+    note_roles(before, choice)
+    note_rejoined(choice, "a")
+    edit(choice, entries(choice)["a:1"], {"role": "seeding"})
+    edit(choice, entries(choice)["a:1"], {"role": "replica", "identity": "new"})
+    assert entries(choice)["a:1"].priority == priority
+    edit(choice, entries(choice)["a:1"], {"priority": 50})
+    assert version_of_choice(choice) == INSTANCES_VERSION
