@@ -23,7 +23,7 @@ from kingbus.admin.api.errors import (
     SourceRefusedError,
     UnavailableError,
 )
-from kingbus.admin.channels.promotions import under_way
+from kingbus.admin.channels.promotion_record import under_way
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger

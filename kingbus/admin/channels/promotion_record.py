@@ -1,0 +1,165 @@
+"""Decides whether a promotion may begin or advance, and edits its record. Pure.
+
+Each function changes a copy of the choice of the source, which the leader then proposes.
+"""
+
+from typing import Final
+
+from kingbus.admin.api import schema
+from kingbus.admin.api.codes import OTHER_PROMOTION
+from kingbus.admin.api.errors import ConflictError
+from kingbus.pb.command_pb2 import (
+    FencedServer,
+    Promotion,
+    Schedule,
+    ScheduledEvent,
+    SourceChoice,
+    SourceConfig,
+)
+from kingbus.source.choice.fitness import Flaw, on_record
+from kingbus.source.monitor.safety import guard_obstacle
+from kingbus.state.contents import copy_of
+from kingbus.state.instances import in_maintenance, instances_of
+from kingbus.state.promotion import (
+    BEGUN,
+    CALLED_OFF,
+    CALLING_OFF,
+    DONE,
+    SWITCHED,
+    last_failover,
+    may_follow,
+    open_promotion,
+)
+from kingbus.texts import shell_word
+
+MAINTENANCE: Final = "maintenance is on (`kingbus source maintenance off`)"
+FENCED_MAX: Final = 8
+
+
+def under_way(record: Promotion) -> ConflictError:
+    """The refusal of whatever would cross an open promotion."""
+    finish = f"kingbus source failover --to {shell_word(record.candidate)} --promote USER"
+    call_off = "kingbus source call-off --as USER"
+    ways = {BEGUN: f"finish it: {finish}; or call it off: {call_off}", SWITCHED: finish}
+    return ConflictError(
+        f"the promotion of {record.candidate} is under way",
+        hint=f"if nobody is at it any more, {ways.get(record.state, call_off)}",
+        code=OTHER_PROMOTION,
+    )
+
+
+def schedule_of(given: schema.Schedule) -> Schedule:
+    events = [ScheduledEvent(database=each.database, name=each.name) for each in given.events]
+    return Schedule(is_on=given.is_on, events=events)
+
+
+def needs_reach(choice: SourceChoice | None, request: schema.BeginPromotion) -> bool:
+    """Tell whether the leader must find out if the source is lost before it calls `begin`."""
+    present = open_promotion(choice)
+    if present is not None and present.state == SWITCHED:
+        # A candidate that died after the switch must not block the next one for ever.
+        return present.candidate != request.candidate
+    return request.by_guard
+
+
+def begin(
+    choice: SourceChoice,
+    config: SourceConfig | None,
+    request: schema.BeginPromotion,
+    *,
+    is_lost: bool,
+    now: float,
+) -> None:
+    """Record a new promotion in `choice`, or continue the open one. Raises ConflictError.
+
+    `is_lost` says that the members do not reach the source, or that the source is the candidate of
+    an earlier promotion and nobody has managed to make it writable.
+    """
+    if request.by_guard and in_maintenance(choice, now):
+        raise ConflictError(MAINTENANCE)
+    present = open_promotion(choice)
+    is_own = present is not None and present.candidate == request.candidate
+    if present is not None:
+        if present.state == SWITCHED and is_own:
+            return
+        is_free = is_own if present.state == BEGUN else present.state == SWITCHED and is_lost
+        if not is_free:
+            raise under_way(present)
+    if choice.address != request.replaces:
+        raise ConflictError(
+            f"the relay has changed to {choice.address} meanwhile",
+            hint="kingbus source status",
+            code=OTHER_PROMOTION,
+        )
+    if request.by_guard and not is_lost:
+        raise ConflictError("the members reach the source")
+    if request.by_guard and (obstacle := guard_obstacle(choice, config)):
+        raise ConflictError(obstacle)
+    _check_entry(choice, request)
+    if not is_own:
+        choice.promotion.ClearField("unfinished")
+        choice.promotion.CopyFrom(
+            Promotion(
+                id=choice.number + 1,
+                state=BEGUN,
+                replaces=choice.address,
+                candidate=request.candidate,
+                time=int(now),
+                had_semi_sync=request.had_semi_sync,
+                schedule=_last_schedule(choice),
+                failed_over_at=last_failover(choice),
+                unfinished=present,
+            )
+        )
+    choice.promotion.by_guard |= request.by_guard
+    choice.promotion.is_cut_off |= choice.is_safe and (is_lost or request.is_lost)
+
+
+def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: float) -> None:
+    """Record the next state of a promotion in `choice`, or raise ConflictError."""
+    record = choice.promotion
+    is_possible = request.state != SWITCHED or choice.address == record.candidate
+    if record.id != request.id or not (is_possible and may_follow(record.state, request.state)):
+        raise ConflictError(
+            f"the promotion of {record.candidate} is {record.state}"
+            if record.id
+            else "no promotion has begun",
+            hint="kingbus source status",
+            code=OTHER_PROMOTION,
+        )
+    if request.state != record.state and request.state in {DONE, CALLED_OFF}:
+        record.time = int(now)
+    record.state = request.state
+    if request.state == DONE:
+        choice.is_replica = False  # it has been made writable, even if it dies at once
+    if request.state == CALLED_OFF and record.HasField("unfinished"):
+        record.CopyFrom(copy_of(record.unfinished))  # its candidate has yet to be opened
+    if request.state in {CALLING_OFF, CALLED_OFF}:
+        return
+    fenced = request.fenced
+    # The first note counts: a repeated command finds the server read-only already.
+    if fenced is not None and all(each.address != fenced.address for each in record.fenced):
+        if len(record.fenced) >= FENCED_MAX:
+            raise ConflictError(f"a promotion makes at most {FENCED_MAX} servers read-only")
+        record.fenced.append(FencedServer(**fenced.model_dump()))
+        # Events never ran at a candidate that was not opened.
+        if request.schedule is not None and not record.HasField("unfinished"):
+            record.schedule.CopyFrom(schedule_of(request.schedule))
+
+
+def _check_entry(choice: SourceChoice, request: schema.BeginPromotion) -> None:
+    """Raise ConflictError for a candidate whose data is incomplete, whatever its GTIDs say."""
+    for entry in instances_of(choice, None):
+        for flaw, reason, hint in on_record(entry):
+            if entry.address == request.candidate and flaw is Flaw.INCOMPLETE:
+                raise ConflictError(reason, hint=hint)
+
+
+def _last_schedule(choice: SourceChoice) -> Schedule | None:
+    """The source's events. One that dies before a guard has asked it has those it was given."""
+    if choice.HasField("schedule"):
+        return choice.schedule
+    last = choice.promotion
+    is_recent = last.state == SWITCHED or (last.state == DONE and choice.is_guarded)
+    is_known = is_recent and last.candidate == choice.address and last.HasField("schedule")
+    return last.schedule if is_known else None
