@@ -6,6 +6,8 @@
     scripts/drill guard --instances --seeds 40      five faults of servers in a row
     scripts/drill guard --relay --seeds 60          faults of the nodes
     scripts/drill guard --relay --only slow-disk --flavor mariadb --seeds 1
+    scripts/drill guard --interruptions --seeds 30  restarts of the source, and reset connections
+    scripts/drill guard --only kill --compare HEAD~9 --seeds 5
 
 It needs root: three servers, three nodes, two guards and HAProxy with `conf/haproxy.cfg` each get a
 network namespace. Four applications write through HAProxy, and one straight at each server. A seed
@@ -46,53 +48,96 @@ each, of 40 that the source allows, and CREATE USER, GRANT or DDL, often right a
 An ended session is a violation too, except after all-down. A table of the pauses ends the run. They
 include the node's return, and mean little on a busy machine. The nodes' disks are in memory.
 
-A job keeps its site until a violation. MySQL and MariaDB take turns every 25 seeds, every 20 with
---instances, or every 30 with --relay, where any 60 in a row have every fault on both.
+With --interruptions the source loses all its connections, and must go on as the source. There is no
+guard, or the guards have --patience, or maintenance is on. The source allows 30 connections, and
+gets up to 110 requests a second with a connection each, most of them not through HAProxy.
+
+* restart, kill-and-restart: with guards, the source may start read-only
+* reset-connections: a firewall resets every connection for 2 s; this needs `nft` and `ss`
+
+Commits must resume within 5 s after the source answers again, or the firewall is gone. For a source
+that starts read-only during maintenance, the time counts from `maintenance off`. Each seed prints
+its pauses and the applications' errors.
+
+In every mode the seed also draws the servers from tests/support/catalogue.py, among the entries
+with which a server can be a source and a candidate. --catalogue replaces that draw. With --compare
+the servers are tidy, the seeds run first with the kingbus of that commit and then with this tree,
+and the times until the first write are printed side by side.
+
+Five seeds in a row have the same servers, and a job keeps their site until a violation. MySQL and
+MariaDB take turns every 25 seeds, every 20 with --instances, every 5 with --interruptions, or every
+30 with --relay, where any 60 in a row have every fault on both.
 """
 
 import argparse
 import contextlib
+import functools
+import os
 import shutil
+import statistics
 import tempfile
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Generic, TypeVar
 
 from scripts.runner import environment, seeds
-from tests.guarded import faults, instance_faults, pauses, relay_faults, rounds
+from tests.guarded import faults, instance_faults, interruption_faults, pauses, relay_faults, rounds
+from tests.guarded.earlier_sites import EarlierSite, export
 from tests.guarded.faults import Fault
 from tests.guarded.instance_faults import Series
 from tests.guarded.instance_rounds import InstanceRound
 from tests.guarded.instance_sites import InstanceSite
+from tests.guarded.interruption_faults import Interruption
+from tests.guarded.interruption_rounds import InterruptionRound
+from tests.guarded.interruption_sites import InterruptedSite
+from tests.guarded.layouts import TIDY, Layout
 from tests.guarded.relay_faults import RelayFault
 from tests.guarded.relay_rounds import RelayRound
-from tests.guarded.sites import CrowdedSite, Site
+from tests.guarded.sites import SERVERS, CrowdedSite, Site
+from tests.support import catalogue
 from tests.support.small_disk import keep_mounts_private
 
 S = TypeVar("S", bound=Site)
 
 
 class _Sites(Generic[S]):
-    """A job's site, which is built again after a violation and for another flavor."""
+    """A job's site, which is built again after a violation and for other servers."""
 
-    def __init__(self, job: seeds.Job, kind: type[S]) -> None:
+    def __init__(
+        self,
+        job: seeds.Job,
+        make: Callable[[str, Path, Layout], S],
+        *,
+        draws: bool = True,
+        has_leftovers: bool = True,
+    ) -> None:
         self._job = job
-        self._kind = kind
+        self._make = make
+        self._draws = draws and not os.environ.get(catalogue.VARIABLE)
+        self._has_leftovers = has_leftovers
         self._site: S | None = None
 
     @contextlib.contextmanager
-    def use(self, seed: int, fault: Fault | RelayFault | Series) -> Iterator[S]:
+    def use(self, seed: int, fault: Fault | RelayFault | Series | Interruption) -> Iterator[S]:
+        layout = TIDY
+        if self._draws:
+            layout = Layout.of(seed, fault.flavor, SERVERS, has_leftovers=self._has_leftovers)
         try:
-            if self._site is None or self._site.flavor != fault.flavor:
+            if self._site is None or (self._site.flavor, self._site.layout) != (
+                fault.flavor,
+                layout,
+            ):
                 self._end()
-                self._site = self._kind(fault.flavor, self._job.servers / "site")
+                if self._draws:
+                    print(f"a site for seed {seed}: {layout}", flush=True)
+                self._site = self._make(fault.flavor, self._job.servers / "site", layout)
                 self._site.build()
             yield self._site
         except Exception as error:
             self._end(keep_as=f"seed-{seed}")
-            error.add_note(f"{fault}; logs are in {self._job.logs / f'seed-{seed}'}")
+            error.add_note(f"{fault}; {layout}; logs are in {self._job.logs / f'seed-{seed}'}")
             raise
 
     def _end(self, keep_as: str = "") -> None:
@@ -105,14 +150,23 @@ class _Sites(Generic[S]):
             shutil.rmtree(site.directory)
 
 
-def _source_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
-    sites = _Sites(job, Site)
+def _source_job(
+    job: seeds.Job,
+    given: argparse.Namespace,
+    make: Callable[[str, Path, Layout], Site] = Site,
+    times: Path | None = None,
+) -> seeds.Perform:
+    """Return the function that performs a seed. It appends each outage to the file `times`."""
+    sites = _Sites(job, make, draws=not given.compare)
 
     def perform(seed: int) -> seeds.Result:
         fault = Fault.plain(seed, given.only) if given.only else Fault.of(seed)
         fault = replace(fault, flavor=given.flavor or fault.flavor)
         with sites.use(seed, fault) as site:
             outcome = rounds.perform(site, fault)
+        if times is not None:
+            with times.open("a") as file:
+                file.write(f"{outcome.outage}\n")
         counts = Counter(
             failovers=int(outcome.has_failed_over),
             rewinds=int(outcome.was_rewound),
@@ -123,8 +177,44 @@ def _source_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
     return perform
 
 
+def _compare(given: argparse.Namespace) -> int:
+    """Perform the seeds with another commit and with this tree, and print both sets of times."""
+    statuses, lines = [], ["", "seconds from the fault to the first write through HAProxy:"]
+    with tempfile.TemporaryDirectory() as directory:
+        tree, times = export(given.compare, Path(directory)), Path(directory) / "times"
+        makers = {given.compare: functools.partial(EarlierSite, tree=tree), "this tree": Site}
+        for name, make in makers.items():
+            print(f"{name}:", flush=True)
+            times.write_text("")
+            begin = functools.partial(_source_job, given=given, make=make, times=times)
+            statuses.append(seeds.run(given, begin))
+            if outages := sorted(map(float, times.read_text().split())):
+                each = " ".join(f"{outage:.2f}" for outage in outages)
+                lines.append(f"{name}: median {statistics.median(outages):.2f} of {each}")
+    print("\n".join(lines))
+    return max(statuses)
+
+
+def _interruption_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
+    sites = _Sites(job, InterruptedSite)
+
+    def perform(seed: int) -> seeds.Result:
+        fault = Interruption.of(seed, kind=given.only, flavor=given.flavor)
+        with sites.use(seed, fault) as site:
+            played = InterruptionRound(site, fault)
+            try:
+                played.perform()
+            except Exception as error:
+                error.add_note(f"{played}\n")
+                raise
+        return seeds.Result(f"{fault}: {played}", is_violation=False, counts=Counter([fault.kind]))
+
+    return perform
+
+
 def _instance_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
-    sites = _Sites(job, InstanceSite)
+    # `instance seed` refuses a server that has a channel from another source.
+    sites = _Sites(job, InstanceSite, has_leftovers=False)
 
     def perform(seed: int) -> seeds.Result:
         series = Series.of(seed, kind=given.only, flavor=given.flavor)
@@ -172,16 +262,26 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument("--instances", action="store_true", help="five faults of servers in a row")
     mode.add_argument("--relay", action="store_true", help="faults of nodes, not of the source")
+    mode.add_argument("--interruptions", action="store_true", help="the source must go on")
+    mode.add_argument("--compare", metavar="COMMIT", help="also run the seeds with that kingbus")
     parser.add_argument("--only", metavar="FAULT", help="this fault, and no other beside it")
     parser.add_argument("--role", choices=relay_faults.ROLES, help="with --relay: whom it hits")
     parser.add_argument("--flavor", choices=relay_faults.FLAVORS, help="only these servers")
     given = seeds.parse(parser, words, count=10)
     kinds = (relay_faults if given.relay else instance_faults if given.instances else faults).KINDS
+    if given.interruptions:
+        kinds = interruption_faults.KINDS
+        if not (shutil.which("nft") and shutil.which("ss")):
+            parser.error("--interruptions needs `nft` and `ss`: install nftables and iproute2")
     if given.only not in {None, *kinds}:
         parser.error(f"--only must be one of {', '.join(kinds)}")
     if given.role and not given.relay:
         parser.error("--role needs --relay")
     environment.fetch("modern", "mariadb", "haproxy")
+    if given.compare:
+        return _compare(given)
+    if given.interruptions:
+        return seeds.run(given, lambda job: _interruption_job(job, given))
     if given.instances:
         return seeds.run(given, lambda job: _instance_job(job, given))
     if not given.relay:

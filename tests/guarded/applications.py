@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import queue
+import ssl
 import threading
 import time
 from collections.abc import Iterator
@@ -22,7 +23,7 @@ SCHEMA = (
         FOREIGN KEY (account) REFERENCES shop.accounts (id))""",
     """CREATE TRIGGER shop.book AFTER INSERT ON shop.ledger FOR EACH ROW
         UPDATE shop.accounts SET balance = balance + NEW.amount WHERE id = NEW.account""",
-    f"INSERT INTO shop.accounts VALUES {', '.join(f'({number}, 0)' for number in range(100))}",
+    f"INSERT INTO shop.accounts VALUES {', '.join(f'({number}, 0)' for number in range(200))}",
     f"CREATE USER {USER} IDENTIFIED BY '{USER}'",
     f"GRANT INSERT ON shop.* TO {USER}",
 )
@@ -42,7 +43,7 @@ class Commit:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failure:
-    """An error that a client of HAProxy got, in a session or at its login."""
+    """An error that a client of HAProxy or a request got, in a session or at its login."""
 
     at: float
     text: str
@@ -60,6 +61,8 @@ class Applications:
         """The entries that are being written through HAProxy, and since when."""
         self.chores = queue.Queue[str]()
         """Statements for the administrator's session."""
+        self.tls: ssl.SSLContext | None = None
+        """Set for servers that require TLS."""
         self._entries = itertools.count(1)
         self._accounts = itertools.count()
         self._may_write = threading.Event()
@@ -69,12 +72,16 @@ class Applications:
         arguments = host, port, next(self._accounts), is_routed
         threading.Thread(target=self._run, args=arguments, daemon=True).start()
 
-    def add_requests(self, host: str, port: int, per_second: int) -> None:
+    def add_requests(
+        self, host: str, port: int, per_second: int, *, is_routed: bool = True
+    ) -> None:
         """Requests with a connection each. They keep coming while earlier ones wait."""
-        threading.Thread(target=self._dispatch, args=(host, port, per_second), daemon=True).start()
+        arguments = host, port, per_second, is_routed
+        threading.Thread(target=self._dispatch, args=arguments, daemon=True).start()
 
-    def add_administrator(self, host: str, port: int) -> None:
-        threading.Thread(target=self._administer, args=(host, port), daemon=True).start()
+    def add_administrator(self, host: str, port: int, setup: str) -> None:
+        """Open a session that runs the statement `setup`, and then the chores."""
+        threading.Thread(target=self._administer, args=(host, port, setup), daemon=True).start()
 
     def resume(self) -> None:
         self._may_write.set()
@@ -95,14 +102,22 @@ class Applications:
 
     def _connect(self, host: str, port: int, user: str = USER, password: str = USER):
         login = {"host": host, "port": port, "user": user, "password": password}
-        return pymysql.connect(**login, ssl_disabled=True, autocommit=True, connect_timeout=2)
+        return pymysql.connect(
+            **login,
+            ssl=self.tls,
+            ssl_disabled=self.tls is None,
+            autocommit=True,
+            # The server's init_connect can switch autocommit off after the greeting has shown it.
+            init_command="SET autocommit = 1",
+            connect_timeout=2,
+        )
 
     @contextlib.contextmanager
-    def _noting_failure(self, *, had_session: bool, is_routed: bool = True) -> Iterator[None]:
+    def _noting_failure(self, *, had_session: bool, is_noted: bool = True) -> Iterator[None]:
         try:
             yield
         except (pymysql.err.Error, OSError) as error:
-            if is_routed:
+            if is_noted:
                 failure = Failure(at=time.monotonic(), text=str(error), had_session=had_session)
                 self.failures.append(failure)
 
@@ -110,25 +125,26 @@ class Applications:
         while self._is_due():
             self._use_session(host, port, account, is_routed=is_routed, is_pooled=True)
 
-    def _dispatch(self, host: str, port: int, per_second: int) -> None:
+    def _dispatch(self, host: str, port: int, per_second: int, is_routed: bool) -> None:
         # An account each, since two writers of one account can deadlock.
         idle = list(itertools.islice(self._accounts, _WORKERS))
 
         def serve(account: int) -> None:
-            self._use_session(host, port, account, is_routed=True, is_pooled=False)
+            self._use_session(host, port, account, is_routed=is_routed, is_pooled=False)
             idle.append(account)
 
         while self._is_due(1 / per_second):
             if idle:
                 threading.Thread(target=serve, args=(idle.pop(),), daemon=True).start()
 
-    def _administer(self, host: str, port: int) -> None:
+    def _administer(self, host: str, port: int, setup: str) -> None:
         while self._is_due():
             with (
                 self._noting_failure(had_session=False),
                 self._connect(host, port, ADMIN_USER, ADMIN_PASSWORD) as connection,
                 self._noting_failure(had_session=True),
             ):
+                connection.query(setup)
                 while not self._ended.is_set():
                     try:
                         statement = self.chores.get(timeout=0.5)
@@ -143,10 +159,11 @@ class Applications:
     def _use_session(
         self, host: str, port: int, account: int, *, is_routed: bool, is_pooled: bool
     ) -> None:
+        is_noted = is_routed or not is_pooled
         with (
-            self._noting_failure(had_session=False, is_routed=is_routed),
+            self._noting_failure(had_session=False, is_noted=is_noted),
             self._connect(host, port) as connection,
-            self._noting_failure(had_session=True, is_routed=is_routed),
+            self._noting_failure(had_session=True, is_noted=is_noted),
             connection.cursor() as cursor,
         ):
             cursor.execute("SELECT @@GLOBAL.server_id")

@@ -29,8 +29,17 @@ class InstanceSite(Site):
 
     def _make_replicas(self) -> None:
         for name in SERVERS[1:]:
-            create_user(self.servers[name], OPERATOR, self._RIGHTS)
+            self._admit_operator(self.servers[name])
             self.seed(name)
+
+    def _admit_operator(self, server: MySQLServer) -> None:
+        """Create the login at an empty server, even if that has started with super_read_only."""
+        is_locked = self.flavor != "mariadb" and server.value("SELECT @@GLOBAL.super_read_only")
+        if is_locked:
+            server.execute("SET GLOBAL super_read_only = OFF")
+        create_user(server, OPERATOR, self._RIGHTS)
+        if is_locked:
+            server.execute("SET GLOBAL super_read_only = ON")
 
     def _proxy_file(self) -> str:
         """With fewer checks, which would be most of the nodes' work."""
@@ -91,7 +100,7 @@ class InstanceSite(Site):
         for path, content in files.items():
             path.write_bytes(content)
         self.start(name, as_source=False)
-        create_user(self.servers[name], OPERATOR, self._RIGHTS)
+        self._admit_operator(self.servers[name])
 
     @contextlib.contextmanager
     def stranger_at(self, name: str) -> Iterator[MySQLServer]:

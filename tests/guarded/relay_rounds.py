@@ -71,8 +71,9 @@ class RelayRound:
 
     def _prepare(self) -> None:
         self._site.note(str(self._fault))
-        if self._site.is_guarded != self._fault.is_guarded:
-            self._site.set_guarded(self._fault.is_guarded)
+        if not self._site.has_played or self._site.is_guarded != self._fault.is_guarded:
+            self._site.has_played = True
+            self._site.set_guards(() if self._fault.is_guarded else None)
             self._wait_healthy()
         self._applications.commits.clear()
         self._applications.resume()

@@ -142,8 +142,15 @@ def wait_ready(site: Site) -> None:
 
 def unreadiness(site: Site) -> str:
     status, source = site.status(), site.source()
-    if status["problems"] or not status["failover"]["candidate"]:
-        return f"{[each['text'] for each in status['problems']]}, {status['failover']['obstacle']}"
+    problems = [
+        each["text"]
+        for each in status["problems"]
+        if site.is_guarded or each["code"] != "failover-unready"
+    ]
+    if problems or not status["commits_are_safe"]:
+        return f"problems: {problems}, commits are safe: {status['commits_are_safe']}"
+    if site.is_guarded and not status["failover"]["candidate"]:
+        return f"no candidate: {status['failover']['obstacle']}"
     for name, server in site.servers.items():
         link = server.replica_status()
         threads = {link.get("Replica_IO_Running"), link.get("Replica_SQL_Running")}

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -15,7 +16,8 @@ from kingbus.procedures.rejoin import rights as rejoin_rights
 from kingbus.procedures.shared import rights as promotion_rights
 from tests.guarded import applications
 from tests.guarded.applications import Applications
-from tests.support import installations, processes, servers
+from tests.guarded.layouts import TIDY, Layout, installation_of
+from tests.support import catalogue, installations, processes
 from tests.support.cluster import (
     LISTENER_PASSWORD,
     LISTENER_USER,
@@ -28,7 +30,7 @@ from tests.support.mariadb import MariaDBServer
 from tests.support.networks import inside, ip, own_network
 from tests.support.privileges import create_user
 from tests.support.processes import THIS_TREE, Program
-from tests.support.servers import ADMIN_PASSWORD, MySQLServer
+from tests.support.servers import ADMIN_PASSWORD, MySQLServer, unverified_tls
 from tests.support.small_disk import SmallDisk, small_disk
 
 NODES, SERVERS, GUARDS = ("n1", "n2", "n3"), ("db1", "db2", "db3"), ("guard1", "guard2")
@@ -63,8 +65,9 @@ class Site:
         + rejoin_rights.SOMETIMES
     )
 
-    def __init__(self, flavor: str, directory: Path) -> None:
+    def __init__(self, flavor: str, directory: Path, layout: Layout = TIDY) -> None:
         self.flavor = flavor
+        self.layout = layout
         self.directory = directory
         self.applications = Applications(self._WRITE_EVERY)
         self.servers: dict[str, MySQLServer] = {}
@@ -72,6 +75,7 @@ class Site:
         self._program = THIS_TREE
         self._proxy: processes.Process
         self._guards: dict[str, processes.Process] = {}
+        self._guard_options: tuple[str, ...] = ()
         self._networks: dict[str, int] = {}
         self._cuts: list[tuple[str, str]] = []
         self._started = contextlib.ExitStack()
@@ -90,6 +94,10 @@ class Site:
         for name in self._FIRST_GUARDS:
             self.start_guard(name)
         self._started.callback(self.applications.end)
+        if any(
+            each.configuration and each.configuration.uses_tls for each in self.servers.values()
+        ):
+            self.applications.tls = unverified_tls()
         for _ in range(self._ROUTED_WRITERS):
             self.applications.add(_address(PROXY), 3306, is_routed=True)
         for server in self.servers.values():
@@ -136,11 +144,9 @@ class Site:
             self.configure(name, is_writable=number == 1, has_semi_sync=False)
 
     def _make_server(self, host: str, directory: Path, server_id: int) -> MySQLServer:
-        is_mariadb = self.flavor == "mariadb"
-        kind, found = (
-            (MariaDBServer, servers.mariadb()) if is_mariadb else (MySQLServer, servers.modern())
-        )
-        server = kind(found, directory, server_id=server_id, is_lean=True)
+        kind = MariaDBServer if self.flavor == "mariadb" else MySQLServer
+        found, drawn = installation_of(self.flavor), self.layout.configuration_of(directory.name)
+        server = kind(found, directory, server_id=server_id, is_lean=True, configuration=drawn)
         server.installation = replace(found, mysqld=(*self._on(host), *found.mysqld))
         server.host, server.port = _address(host), 3306
         self._started.callback(server.kill9)
@@ -150,11 +156,20 @@ class Site:
         """For its next start. MySQL persists semi-sync, which MariaDB needs in its file."""
         word = "slave" if self.flavor == "mariadb" else "replica"
         lines = ["bind_address=0.0.0.0", "skip_name_resolve", f"read_only={int(not is_writable)}"]
-        lines += [f"skip_{word}_start=OFF", f"{word}_net_timeout=60", *self._SERVER_SETTINGS]
+        lines += ["binlog_format=ROW", *self._SERVER_SETTINGS]  # A rewind needs rows.
+        if is_writable and self.flavor != "mariadb":
+            lines.append("super_read_only=OFF")
+        server = self.servers[name]
+        drawn = server.configuration or catalogue.Configuration()
+        # A forgotten channel stays stopped only if the server starts no replication by itself.
+        usual = {f"skip_{word}_start": int(bool(drawn.leftover)), f"{word}_net_timeout": 60}
+        for setting, value in usual.items():
+            if not drawn.decides(setting, server.installation):
+                lines.append(f"{setting}={value}")
         if has_semi_sync and self.flavor == "mariadb":
             wanted = "enabled=ON", "wait_point=AFTER_SYNC", "timeout=4294967295"
             lines += [f"rpl_semi_sync_master_{each}" for each in wanted]
-        self.servers[name].set_extra(lines)
+        server.set_extra(lines)
 
     def signal(self, name: str, number: signal.Signals) -> None:
         os.kill(self.servers[name].pid, number)
@@ -201,7 +216,17 @@ class Site:
         node.launch()
 
     def switch_semi_sync(self, *words: str) -> None:
-        self.must("source", "semi-sync", *words, "--as", OPERATOR)
+        """Run the command, and at the source the statements that it advises for a privilege."""
+        command = "source", "semi-sync", *words, "--as", OPERATOR
+        done = self.kingbus(*command)
+        quoted = re.findall("`([^`]+)`", done.stdout + done.stderr)
+        statements = [each for text in quoted if "GRANT " in text for each in text.split("; ")]
+        assert statements or done.returncode == 0, done.stderr
+        for statement in statements:
+            self.note(f"as an administrator: {statement}")
+            self.servers[self.source()].execute(statement)
+        if done.returncode != 0:
+            self.must(*command)
 
     def status(self) -> dict[str, Any]:
         return self.cluster.running[0].receiver_status()
@@ -219,8 +244,11 @@ class Site:
             "KINGBUS_SERVER_PASSWORD": LISTENER_PASSWORD,
         }
 
+    def _run_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+        return run_kingbus(*words, environment=self._environment())
+
     def kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
-        done = run_kingbus(*words, environment=self._environment())
+        done = self._run_kingbus(*words)
         told = done.stdout + done.stderr
         self.note(f"$ kingbus {' '.join(words)}: exit {done.returncode}\n{told}")
         return done
@@ -239,12 +267,26 @@ class Site:
         candidates = [f"--candidate={_address(each)}:3306" for each in self._CANDIDATES]
         options = ["--as", OPERATOR, "--cool-down", "1s", "--save-to", str(self.directory)]
         self._guards[name] = processes.start_kingbus(
-            ["source", "guard", *options, *candidates],
+            ["source", "guard", *options, *self._guard_options, *candidates],
             log=self.guard_log(name),
             environment=self._environment(GUARDS.index(name)),
             program=self._program_on(name),
         )
         self._started.callback(processes.kill, self._guards[name])
+
+    @property
+    def is_guarded(self) -> bool:
+        return bool(self._guards)
+
+    def set_guards(self, options: tuple[str, ...] | None) -> None:
+        """Let both guards run with these further options, or stop them if `options` is None."""
+        if options != self._guard_options:
+            while self._guards:
+                processes.stop(self._guards.popitem()[1])
+        if options is not None and not self._guards:
+            self._guard_options = options
+            for name in GUARDS:
+                self.start_guard(name)
 
     def kill_guard(self, name: str) -> None:
         processes.kill(self._guards[name])
@@ -277,11 +319,10 @@ class CrowdedSite(Site):
     _FIRST_GUARDS = ()
     _SERVER_SETTINGS = ("max_connections=40",)
 
-    def __init__(self, flavor: str, directory: Path) -> None:
-        super().__init__(flavor, directory)
+    def __init__(self, flavor: str, directory: Path, layout: Layout = TIDY) -> None:
+        super().__init__(flavor, directory, layout)
         self.disks: dict[str, SmallDisk] = {}
-        self.is_guarded: bool | None = None
-        """None before the first round."""
+        self.has_played = False
 
     def build(self) -> None:
         super().build()
@@ -290,7 +331,9 @@ class CrowdedSite(Site):
                 server.execute("INSTALL SONAME 'ha_blackhole'")
         self.servers[SERVERS[0]].execute("CREATE TABLE shop.bulk (body LONGBLOB) ENGINE=BLACKHOLE")
         self._add_requests(per_second=25)
-        self.applications.add_administrator(_address(PROXY), 3306)
+        self.applications.add_administrator(
+            _address(PROXY), 3306, catalogue.tidy_session(installation_of(self.flavor))
+        )
 
     def _launch(self, node: KingbusNode) -> None:
         disk = small_disk(node.data_dir, megabytes=10_000)
@@ -310,11 +353,3 @@ class CrowdedSite(Site):
         assert done.stdout, done.stderr
         problems = json.loads(done.stdout)["problems"]
         return [each for each in problems if "auth.insecure" not in each["text"]]
-
-    def set_guarded(self, is_guarded: bool) -> None:
-        self.is_guarded = is_guarded
-        for name in GUARDS:
-            if is_guarded and name not in self._guards:
-                self.start_guard(name)
-            elif not is_guarded and name in self._guards:
-                processes.stop(self._guards.pop(name))

@@ -112,6 +112,10 @@ class Entry:
         needs_care = self.is_lax or self.is_read_only or self.requires_tls or self.verifies_tls
         return not (needs_care or self.leftover or "log_slave_updates" in self.defaults)
 
+    def can_be_candidate(self, installation: Installation) -> bool:
+        """Tell whether the server can take over as a source: it must log what it replicates."""
+        return "log_slave_updates" not in self.defaults or _is_mysql_8(installation)
+
     def lines_for(self, installation: Installation) -> list[str]:
         """Return the lines of [mysqld] in the words of this version."""
         own = self.mariadb_lines if _is_mariadb(installation) else self.mysql_lines
@@ -278,6 +282,12 @@ class Configuration:
         """Tell whether MySQL keeps its positions in files, which allows only a single channel."""
         is_default = any(_REPOSITORIES[0] in entry.defaults for entry in self.entries)
         return is_default and installation.version < (8,)
+
+    def decides(self, setting: str, installation: Installation) -> bool:
+        """Tell whether an entry gives this setting a value, or leaves it to the server."""
+        lines = [line for entry in self.entries for line in entry.lines_for(installation)]
+        defaults = [_spell(name, installation) for each in self.entries for name in each.defaults]
+        return setting in {*defaults, *(line.partition("=")[0] for line in lines)}
 
     def dynamic_settings(self, installation: Installation) -> dict[str, str]:
         """Return the settings of the entries that SET GLOBAL can give a running server."""

@@ -1,0 +1,57 @@
+"""The configurations of a site's servers that a seed stands for. Pure."""
+
+import random
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Self
+
+from tests.support import catalogue, servers
+from tests.support.catalogue import Configuration, Entry
+from tests.support.installations import Installation
+
+DRAWS_LAX_FLUSHING = False
+"""Whether the guard drills also draw servers whose crash can lose committed transactions."""
+SEEDS_OF_A_LAYOUT = 5
+"""So many seeds in a row have the same servers, because building a site costs more than a seed."""
+
+
+def installation_of(flavor: str) -> Installation:
+    return servers.mariadb() if flavor == "mariadb" else servers.modern()
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """The catalogue's entries for each server by its name. Other servers have tidy settings."""
+
+    configurations: tuple[tuple[str, Configuration], ...] = ()
+
+    @classmethod
+    def of(cls, seed: int, flavor: str, names: Sequence[str], *, has_leftovers: bool) -> Self:
+        """Draw entries with which each server can be a source and a candidate."""
+        installation = installation_of(flavor)
+        chance = random.Random(f"layout {(seed - 1) // SEEDS_OF_A_LAYOUT}")
+
+        def is_wanted(entry: Entry) -> bool:
+            return (
+                entry.can_be_candidate(installation)
+                and (DRAWS_LAX_FLUSHING or not entry.is_lax)
+                and (has_leftovers or not entry.leftover)
+                and not entry.verifies_tls  # The site's relay has no certificate to verify.
+            )
+
+        drawn = [catalogue.draw(chance, installation, where=is_wanted) for _ in names]
+        # Applications reach all servers through one address, so all or none must speak TLS.
+        shared = [entry.name for each in drawn for entry in each.entries if entry.requires_tls]
+        drawn = [
+            catalogue.named(*shared, *(entry.name for entry in each.entries)) for each in drawn
+        ]
+        return cls(tuple(zip(names, drawn, strict=True)))
+
+    def configuration_of(self, name: str) -> Configuration | None:
+        return dict(self.configurations).get(name)
+
+    def __str__(self) -> str:
+        return "; ".join(f"{name}: {each}" for name, each in self.configurations) or "no draw"
+
+
+TIDY = Layout()
