@@ -30,6 +30,10 @@ class AdvancePromotion(TypedDict):
     fenced: NotRequired[FencedServer | None]
     schedule: NotRequired[Schedule | None]
 
+class ApproveInstance(TypedDict):
+    channel: NotRequired[str]
+    address: str
+
 class ArchiveData(TypedDict):
     target: str
     serving: bool
@@ -404,6 +408,7 @@ class GuardViewData(TypedDict):
     maintenance_until: NotRequired[str | None]
     primary_evidence: NotRequired[str]
     seconds_since_outage: NotRequired[float | None]
+    approved: NotRequired[list[str] | None]
 
 class HashData(TypedDict):
     from_index: int
@@ -428,6 +433,7 @@ class InstanceData(TypedDict):
     held: str
     awaits_opening: NotRequired[bool]
     priority: NotRequired[int]
+    is_approved: NotRequired[bool]
     awaits_rejoin: bool
     lost_at: int
     lacks: str

@@ -8,6 +8,7 @@ import typer
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.cli.common.connection import client
+from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import say, show_json, show_table
 from kingbus.cli.instance_setup import add, seed
@@ -56,7 +57,7 @@ instance_group.command()(seed)
 def set_instance(
     server: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A recorded server.")],
     priority: Annotated[
-        int,
+        int | None,
         typer.Option(
             "--priority",
             metavar="N",
@@ -65,24 +66,39 @@ def set_instance(
             help="Among the candidates that are ready, a guard takes the one with the highest. "
             "A server starts with 50.",
         ),
-    ],
+    ] = None,
+    approve: Annotated[
+        bool,
+        typer.Option(
+            "--approve",
+            help="Let guards log in at this address, which need not be recorded yet. This takes "
+            "the role admin.",
+        ),
+    ] = False,
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
     """Change how guards treat a recorded server. The server itself is not changed."""
     address = str(address_of("HOST:PORT", server))
+    if priority is None and not approve:
+        raise UsageError("give --priority, --approve or both")
     with client(admin, token_file) as api:
         try:
-            api.put_instances({"address": address, "priority": priority}, channel=channel)
+            if approve:
+                api.put_instances_approval({"address": address}, channel=channel)
+                say(f"guards may log in at {address}")
+            if priority is not None:
+                api.put_instances({"address": address, "priority": priority}, channel=channel)
+                say(f"{address} has the priority {priority}")
         except AdminApiError as error:
+            # A member of 0.4.0 refuses the field as unknown.
             if error.status != HTTPStatus.BAD_REQUEST or "priority" not in str(error):
                 raise
             raise KingbusError(
                 "a member is too old to store priorities: upgrade every member first",
                 hint="kingbus cluster upgrade-check",
             ) from error
-    say(f"{address} has the priority {priority}")
 
 
 @instance_group.command()

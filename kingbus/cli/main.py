@@ -18,6 +18,7 @@ import typer
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.help_sections import add_sections
 from kingbus.cli.common.output import complain
+from kingbus.cli.common.target_tls import add_target_options
 from kingbus.cli.common.trust import add_options, forget_options
 from kingbus.errors import ConfigError, KingbusError
 
@@ -93,7 +94,7 @@ def command_tree(only: str | None = None) -> Any:
             app.add_typer(group)
         else:
             app.command()(defined[name])
-    return add_sections(add_options(typer.main.get_command(app)))
+    return add_sections(add_options(add_target_options(typer.main.get_command(app))))
 
 
 def _tree_for(words: list[str]) -> Any:

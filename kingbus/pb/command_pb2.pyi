@@ -680,6 +680,7 @@ class SourceChoice(_message.Message):
     INCIDENT_FIELD_NUMBER: _builtins.int
     INSTANCES_FIELD_NUMBER: _builtins.int
     MAINTENANCE_UNTIL_FIELD_NUMBER: _builtins.int
+    APPROVED_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     number: _builtins.int
     """1, then one more than that of the choice which it follows"""
@@ -744,6 +745,10 @@ class SourceChoice(_message.Message):
     def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceEntry]:
         """read them with `instances_of` in state/instances.py"""
 
+    @_builtins.property
+    def approved(self) -> Global___ApprovedAddresses:
+        """absent: every recorded address; see state/approvals.py"""
+
     def __init__(
         self,
         *,
@@ -772,14 +777,37 @@ class SourceChoice(_message.Message):
         incident: _builtins.str = ...,
         instances: _abc.Iterable[Global___InstanceEntry] | None = ...,
         maintenance_until: _builtins.int = ...,
+        approved: Global___ApprovedAddresses | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["promotion", b"promotion", "schedule", b"schedule"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["approved", b"approved", "promotion", b"promotion", "schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "channel", b"channel", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "incident", b"incident", "instances", b"instances", "is_guarded", b"is_guarded", "is_new", b"is_new", "is_replica", b"is_replica", "is_safe", b"is_safe", "left_out", b"left_out", "maintenance_until", b"maintenance_until", "number", b"number", "promotion", b"promotion", "reason", b"reason", "restored", b"restored", "retired", b"retired", "schedule", b"schedule", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "unproven_at", b"unproven_at", "unsafe", b"unsafe"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "approved", b"approved", "channel", b"channel", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "incident", b"incident", "instances", b"instances", "is_guarded", b"is_guarded", "is_new", b"is_new", "is_replica", b"is_replica", "is_safe", b"is_safe", "left_out", b"left_out", "maintenance_until", b"maintenance_until", "number", b"number", "promotion", b"promotion", "reason", b"reason", "restored", b"restored", "retired", b"retired", "schedule", b"schedule", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "unproven_at", b"unproven_at", "unsafe", b"unsafe"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SourceChoice: _TypeAlias = SourceChoice  # noqa: Y015
+
+@_typing.final
+class ApprovedAddresses(_message.Message):
+    """The addresses at which guards may log in."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ApprovedAddresses: _TypeAlias = ApprovedAddresses  # noqa: Y015
 
 @_typing.final
 class InstanceEntry(_message.Message):

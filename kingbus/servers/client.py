@@ -23,10 +23,10 @@ from kingbus.inputs.addresses import Address
 from kingbus.inputs.reasons import driver_message
 from kingbus.mysql.constants import DumpFlag
 from kingbus.mysql.errors import ProtocolError
-from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
 from kingbus.servers.privileges import UNRESTRICTED, Grants, Needs
 from kingbus.servers.replica_status import ReplicaStatus, ThreadError
 from kingbus.servers.session_settings import set_up_session
@@ -67,13 +67,15 @@ def connected(
     connect_seconds: float,
     read_seconds: float,
     write_seconds: float,
+    policy: LoginPolicy = ANY_SERVER,
 ) -> "pymysql.Connection[Any]":
-    """Log in, with TLS if the server has it. A path is its Unix socket. Blocks.
+    """Log in, with the TLS that `policy` asks for. A path is its Unix socket. Blocks.
 
     Raises the errors of PyMySQL and sockets, and SourceRefusedError for a server that asks for
-    more than it may have; see `clear_login`, also for `is_trusted`.
+    more than it may have; see `clear_login`, also for `is_trusted`. Raises CertificateRefusedError
+    for a server that fails the policy.
     """
-    tls = TlsOptions(mode="preferred")
+    tls = policy.tls
     place: dict[str, Any] = (
         {"unix_socket": str(address)}
         if isinstance(address, Path)
@@ -102,8 +104,9 @@ def connected(
         return connection
 
     try:
-        return log_in(bare_context(tls))
+        return log_in(policy.context())
     except pymysql.err.MySQLError as error:
+        policy.check_failure(str(address), error)
         if not is_tls_too_old(error):
             raise
     # A server without any TLS is accepted too, so the old kind of MySQL before 5.7.28 is no loss.
@@ -131,12 +134,14 @@ class Client:
         after_login: Callable[[], None] = lambda: None,
         is_trusted: bool = True,
         reconnects: bool = True,
+        policy: LoginPolicy = ANY_SERVER,
     ) -> None:
         """`login_seconds` limits each packet of the login, `seconds` the answer to a query.
 
         See `clear_login` for `is_trusted`. If it `reconnects`, the use after a loss logs in again.
         """
         self._is_trusted = is_trusted
+        self._policy = policy
         self._reconnects = reconnects
         self._dialect: Dialect | None = None
         self._may_connect = True
@@ -253,6 +258,7 @@ class Client:
                 yield packet.get_all_data()[1:]
 
     def _logged_in(self) -> "pymysql.Connection[Any]":
+        self._policy.check_address(self.address)
         with _mapped(self.address):
             connection = connected(
                 Path(self.address) if self.address.startswith("/") else Address.parse(self.address),
@@ -262,6 +268,7 @@ class Client:
                 connect_seconds=self._login_seconds,
                 read_seconds=self._login_seconds,
                 write_seconds=self._seconds,
+                policy=self._policy,
             )
             set_up_session(cast("Parts", connection))
         cast("Parts", connection)._read_timeout = self._seconds  # noqa: SLF001

@@ -8,6 +8,7 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
 from kingbus.servers.privileges import Grants
 from kingbus.servers.reader import Reader
 from kingbus.texts import shell_word
@@ -31,11 +32,13 @@ class Account:
 
     user: str
     password: Secret
+    policy: LoginPolicy = ANY_SERVER
 
     def command(self, name: str, *words: str) -> str:
         """A command of `kingbus source` that logs in as this user."""
         named = "".join(f" {shell_word(word)}" for word in words)
-        return f"kingbus source {name}{named} --as {shell_word(self.user)}"
+        tls = "".join(f" {shell_word(word)}" for word in self.policy.options())
+        return f"kingbus source {name}{named} --as {shell_word(self.user)}{tls}"
 
     def at(self, address: str, *, login_seconds: float = 0.0, seconds: float = 10.0) -> "Server":
         """A connection that is opened by its first use."""
@@ -45,6 +48,7 @@ class Account:
             password=self.password,
             login_seconds=login_seconds or seconds,
             seconds=seconds,
+            policy=self.policy,
         )
 
 
@@ -62,6 +66,7 @@ class Server(Client, Reader):
             password=self._password,
             login_seconds=self._seconds,
             seconds=self._seconds,
+            policy=self._policy,
         )
 
     def attempt(self, statement: str) -> None:

@@ -64,8 +64,11 @@ class Administration(Protocol):
         """The administration of another channel, by its name in lower case; None if unknown."""
         ...
 
-    async def change_source(self, change: SourceChange) -> None:
-        """Store the configuration without starting. 3021 while the receiver runs."""
+    async def change_source(self, change: SourceChange, *, is_admin: bool) -> None:
+        """Store the configuration without starting. 3021 while the receiver runs.
+
+        Guards log in at a new address only if the user `is_admin`.
+        """
         ...
 
     async def start_receiver(self) -> bool:
@@ -152,7 +155,7 @@ async def administer(
             if isinstance(statement, ControlReplica):
                 return await _control(statement, administration)
             change, notes = source_change(statement.options)
-            await administration.change_source(change)
+            await administration.change_source(change, is_admin=allows(by.rights, ADMIN))
             return notes
         case UserOrder() if _is_own_password(statement, by):
             pass

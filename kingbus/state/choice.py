@@ -132,6 +132,7 @@ def replaced(
         incident=choice.incident,
         instances=choice.instances,
         maintenance_until=choice.maintenance_until,
+        approved=choice.approved if choice.HasField("approved") else None,
         is_new=True,
     )
 
@@ -153,7 +154,9 @@ def under_config(
     old, new = list(before.addresses) if before is not None else [], list(now.addresses)
     if not new or new == old or new[0] == choice.address:
         return choice
-    if not choice.address:  # it only carries the filtered replicas of a log without a source
+    if (
+        not choice.address
+    ):  # it only carries the filtered replicas and approvals of a log without a source
         first = amended(choice)
         first.MergeFrom(implied_choice(now, source, has_session=False))
         return first
@@ -194,8 +197,9 @@ def fault_in_choice(present: SourceChoice | None, choice: SourceChoice) -> str:
     if choice.number != number:
         # It was decided before another one was applied.
         return f"choice {choice.number} is not the next one, {number}"
-    # A restored log records filtered replicas before it has a source.
-    is_early = bool(choice.filtered) if present is None else not present.address
+    # A restored log records filtered replicas before it has a source, and any log approvals.
+    has_notes = bool(choice.filtered) or choice.HasField("approved")
+    is_early = has_notes if present is None else not present.address
     if not (choice.address or is_early) or len(choice.retired) > RETIRED_MAX:
         return "a choice without an address, or with too many retired servers"
     restored = [each.left_out for each in choice.restored]

@@ -585,6 +585,16 @@ class RouteMethods(BaseClient):
         """Record an instance, or change its entry."""
         return self.ask("PUT", "/instances", with_channel(body, channel), seconds=seconds)
 
+    def put_instances_approval(
+        self,
+        body: api_types.ApproveInstance,
+        *,
+        channel: str = "",
+        seconds: float = REPLY_SECONDS_MAX,
+    ) -> str:
+        """Let guards log in at an address."""
+        return self.ask("PUT", "/instances/approval", with_channel(body, channel), seconds=seconds)
+
     def post_join(
         self, body: api_types.NameToken, *, seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.IntroductionData:

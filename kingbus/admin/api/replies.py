@@ -260,6 +260,8 @@ class InstanceData(Data):
     """A promotion has made this source read-only, so a guard may make it writable again."""
     priority: int = 50
     """Among the candidates that are ready, a guard takes the one with the highest."""
+    is_approved: bool = True
+    """An administrator has named this address, so guards log in there."""
     awaits_rejoin: bool
     lost_at: int
     lacks: str
@@ -299,6 +301,8 @@ class GuardViewData(Data):
     from it or from a predecessor. `standby` if it has never been seen to take writes."""
     seconds_since_outage: float | None = None
     """How long ago the cluster last got a leader after it had none for long, or after a start."""
+    approved: list[str] | None = None
+    """The addresses at which guards may log in; absent from a leader of 0.4.0."""
 
 
 class SyncerStatusData(Data):

@@ -647,6 +647,18 @@ class NameInstance(OfChannel):
     address: HostPort
 
 
+class ApproveInstance(NameInstance):
+    """An address at which guards may log in. It need not be recorded yet."""
+
+
+class ChangeApprovals(OfChannel):
+    """Between members: the arguments of `change_approvals` in `state/approvals.py`."""
+
+    add: Annotated[list[str], Field(max_length=ADDRESSES_MAX + 1)] = []
+    drop: Annotated[list[str], Field(max_length=1)] = []
+    stores_list: bool = False
+
+
 def _tls_option(name: str) -> str:
     if not re.fullmatch(r"(SSL|TLS)[A-Z_]{0,40}", name):  # it becomes part of a statement
         raise ValueError("must be the name of a TLS option, such as SSL_CA")

@@ -69,7 +69,8 @@ async def _store(
     for attempts_left in reversed(range(_ATTEMPTS)):
         choice = records.choice(config)
         if not choice.address:  # there is no source yet, and none is chosen by this
-            choice = SourceChoice(number=choice.number, filtered=choice.filtered)
+            approved = choice.approved if choice.HasField("approved") else None
+            choice = SourceChoice(number=choice.number, filtered=choice.filtered, approved=approved)
         try:
             return await records.choose(with_filtered(choice, key, user, tables, since))
         except ChoiceChangedError:  # the receiver amends the choice too

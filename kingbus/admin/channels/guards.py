@@ -15,7 +15,8 @@ from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.channels.instances import Instances
 from kingbus.admin.channels.outages import Outages
-from kingbus.admin.channels.promotions import MAINTENANCE, check_kept, schedule_of
+from kingbus.admin.channels.promotion_record import MAINTENANCE, schedule_of
+from kingbus.admin.channels.promotions import check_kept
 from kingbus.admin.channels.reach import LOST_COMMITS, SourceReach
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
@@ -28,6 +29,7 @@ from kingbus.servers.semi_sync import SWITCH_ON
 from kingbus.servers.server_info import POSITION
 from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.safety import guard_obstacle, note_unsafe
+from kingbus.state.approvals import approve_command
 from kingbus.state.choice import primary_evidence
 from kingbus.state.instances import in_maintenance, to_rejoin
 from kingbus.state.promotion import cool_down_in, last_failover, open_promotion
@@ -107,6 +109,7 @@ class Guards:
             maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
             primary_evidence=primary_evidence(choice, self._relay.state.last_gtid),
             seconds_since_outage=self._outages.seconds_since_last(),
+            approved=self._instances.watch.approved(),
         ).model_dump()
 
     async def _wait_for_news(self) -> None:
@@ -183,6 +186,8 @@ class Guards:
             action = "start kingbus source guard; to do without one, then stop it with Ctrl-C"
         elif found.obstacle == MAINTENANCE:
             action = END_MAINTENANCE
+        elif approve_command(address) in found.obstacle:
+            action = approve_command(address)
         elif SWITCH_ON in found.obstacle:
             action = SWITCH_ON
         elif self._obstacle():

@@ -25,6 +25,7 @@ from kingbus.source.choice.decision import Context, missing_at
 from kingbus.source.choice.fitness import Flaw, Judgement, judge, on_record
 from kingbus.source.choice.inquiry import Identity, Login
 from kingbus.source.receiver import Receiver
+from kingbus.state.approvals import approve_command, approved_addresses
 from kingbus.state.identity import identity_of
 from kingbus.state.instances import REPLICA, SEEDING, SOURCE, Instance
 from kingbus.state.promotion import open_promotion
@@ -87,6 +88,11 @@ class InstanceWatch:
         at, facts = self._facts.get(address, (-math.inf, None))
         return facts if trio.current_time() - at < FACTS_SECONDS else None
 
+    def approved(self) -> list[str]:
+        """List the addresses at which guards may log in."""
+        config = self._relay.state.source_config or SourceConfig()
+        return approved_addresses(self._receiver.records.choice(config), config)
+
     def judged(
         self, entry: Instance, decision: Judgement | None = None, *, waived: Collection[Flaw] = ()
     ) -> Judgement:
@@ -108,6 +114,8 @@ class InstanceWatch:
 
     def problems(self) -> Iterator[Problem]:
         """What is wrong with the servers other than the source."""
+        choice = self._relay.state.choice
+        is_guarded, approved = choice is not None and choice.is_guarded, self.approved()
         for entry in self._watched():
             seen, facts = self._seen_at(entry), self.facts(entry.address)
             found = seen.found or Judgement(verdict="unchecked")
@@ -115,6 +123,9 @@ class InstanceWatch:
             # A configured address that was never logged in to may get the account later.
             if is_down and (entry.identity or found.code == Code.UNREACHABLE):
                 yield _down(entry, found)
+            # A guard that has the address as a --candidate reports facts without an approval.
+            if is_guarded and facts is None and entry.address not in approved:
+                yield _unapproved(entry.address)
             identity = facts.uuid if facts else found.server_uuid.lower()
             yield from _undecided(entry, identity)
             if facts is not None and not any(on_record(entry, identity)):
@@ -219,6 +230,17 @@ class InstanceWatch:
         if failure is None or isinstance(failure, SourceUnreachableError):
             return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
         return Judgement(verdict="unfit", code=Code.REFUSED, reason=reason)
+
+
+def _unapproved(address: str) -> Problem:
+    return Problem(
+        code="instance-unfit",
+        subject=address,
+        text=f"guards do not watch {address}, because no administrator has approved its address",
+        action=approve_command(address),
+        advice="if it is one of your servers, run this with the role admin: "
+        f"`{approve_command(address)}`. If not: `kingbus instance remove {shell_word(address)}`",
+    )
 
 
 def _down(entry: Instance, found: Judgement) -> Problem:

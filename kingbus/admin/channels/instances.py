@@ -1,6 +1,8 @@
 """The leader's routes for the record of the database servers."""
 
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any, Final
 
@@ -14,9 +16,10 @@ from kingbus.admin.api.errors import (
     UnavailableError,
 )
 from kingbus.admin.channels import filtered_replicas
+from kingbus.admin.channels.approvals import CHANGE_APPROVALS
 from kingbus.admin.channels.failover import SourceFailover, next_candidate, with_addresses
 from kingbus.admin.channels.instance_watch import InstanceWatch
-from kingbus.admin.channels.promotions import under_way
+from kingbus.admin.channels.promotion_record import under_way
 from kingbus.admin.channels.stored_source import StoredSource
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall, LeaderRoute, Repeat
@@ -28,9 +31,11 @@ from kingbus.servers.server_info import (
 )
 from kingbus.source.choice.candidates import unnamed, with_advice
 from kingbus.source.choice.fitness import Flaw, Judgement, ranked
-from kingbus.source.choice.records import SourceRecords
+from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
 from kingbus.state import instances
+from kingbus.state.approvals import approve_command, change_approvals
 from kingbus.state.command import CANDIDATES_VERSION
+from kingbus.state.contents import copy_of
 from kingbus.state.instances import (
     PRIORITY_DEFAULT,
     REPLICA,
@@ -72,7 +77,11 @@ class Instances:
         """The entries, each with its judgement by what is known now."""
         entries, channel = self._records.instances(), self._stored.channel_name()
         judged = {each.address: each for each in ranked(map(self.watch.judged, entries))}
-        return [_row(each, judged[each.address], channel) for each in entries]
+        approved = self.watch.approved()
+        return [
+            _row(each, judged[each.address], channel, is_approved=each.address in approved)
+            for each in entries
+        ]
 
     @LeaderCall("GET", INSTANCES)
     async def listed(self, request: schema.ListInstances) -> list[dict[str, Any]]:
@@ -86,7 +95,8 @@ class Instances:
         name="edit_instance",
         role=Role.OPERATE,
         summary="Record an instance, or change its entry",
-        description="The leader logs in there with the source's user from then on.",
+        description="The leader logs in there with the source's user from then on. "
+        "Guards log in there only once an administrator has named the address.",
         dials=("address",),
     )
     async def edit(self, request: schema.EditInstance) -> str:
@@ -121,6 +131,57 @@ class Instances:
                 await self._records.settle(request.identity or each.identity)
         await self._records.amend(change)
         return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/instances/approval",
+        name="approve_instance",
+        role=Role.ADMIN,
+        summary="Let guards log in at an address",
+        description="Whoever answers there can obtain a guard's password, unless the guard "
+        "verifies certificates.",
+    )
+    async def approve(self, request: schema.ApproveInstance) -> str:
+        if self._records.lowest_version() < CANDIDATES_VERSION:
+            raise ConflictError(
+                "a member is too old to store approvals, so every recorded address is approved",
+                hint="kingbus cluster upgrade-check",
+            )
+        return await self.change_approvals(schema.ChangeApprovals(add=[request.address]))
+
+    @LeaderCall("PUT", CHANGE_APPROVALS)
+    async def change_approvals(self, request: schema.ChangeApprovals) -> str:
+        """Edit the approved addresses. Does nothing while a member is too old to store them."""
+
+        def change(choice: SourceChoice) -> None:
+            change_approvals(
+                choice,
+                self._relay.state.source_config,
+                add=request.add,
+                drop=request.drop,
+                stores_list=request.stores_list,
+            )
+
+        if self._records.lowest_version() < CANDIDATES_VERSION:
+            return ""
+        if self._relay.state.choice is None:
+            async with self._stored.lock:
+                await self._begin_choice(change)
+        if self._relay.state.choice is not None:
+            await self._records.amend(change)
+        return ""
+
+    async def _begin_choice(self, change: Callable[[SourceChoice], None]) -> None:
+        """Store the log's first choice, if it needs one for approvals before the relay pulls."""
+        state = self._relay.state
+        if state.choice is not None:
+            return
+        implied = self._records.choice(state.source_config or SourceConfig())
+        first = copy_of(implied) if implied.address else SourceChoice()
+        change(first)
+        if first.HasField("approved"):
+            with suppress(ChoiceChangedError):  # the receiver was first; that choice is amended
+                await self._records.choose(first)
 
     @LeaderRoute(
         "PUT",
@@ -263,15 +324,24 @@ def _not_recorded(address: str) -> NotFoundError:
     return NotFoundError(f"{address} is not recorded", hint="kingbus instance list")
 
 
-def _row(entry: Instance, found: Judgement, channel: str) -> replies.InstanceData:
+def _row(
+    entry: Instance, found: Judgement, channel: str, *, is_approved: bool
+) -> replies.InstanceData:
     reason, hint = found.reason, found.hint
     if entry.role == SOURCE:
         reason = "it is the source"
+        if not is_approved:
+            reason += ", but no administrator has approved its address for guards"
+            hint = approve_command(entry.address)
+    elif not is_approved and found.code == Flaw.UNSEEN:
+        reason = "guards do not log in there, because no administrator has approved the address"
+        hint = approve_command(entry.address)
     elif found.code == Flaw.UNSEEN:
         reason = "no guard has checked it yet"
         hint = "unless one runs: kingbus source guard --as USER"
     return replies.InstanceData(
         **asdict(entry),
+        is_approved=is_approved,
         promotable=found.is_promotable,
         verdict=found.verdict,
         code=found.code,

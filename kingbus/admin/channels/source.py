@@ -363,8 +363,11 @@ class SourceOperations:
         An unreachable source must not keep a node from starting; the receiver retries.
         """
         async with self.stored.lock:
-            if self.is_unset:
-                await self._propose_source(config, password)
+            if not self.is_unset:
+                return
+            await self._propose_source(config, password)
+        if self._channel_log.state.choice is not None:  # it may have a list of approvals already
+            await self.instances.change_approvals(schema.ChangeApprovals(add=config.addresses[:]))
 
     @property
     def is_unset(self) -> bool:

@@ -10,8 +10,10 @@ import fastapi
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse, Response
 
+from kingbus.accounts.roles import Role
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.replies import Reply
+from kingbus.admin.channels.approvals import approving, servers_named_in
 from kingbus.admin.common.operation import Call, LeaderRoute, Query, Raw, Route, invoke
 from kingbus.admin.http.access import CALLER
 from kingbus.admin.http.answers import success, success_of_many, success_of_much
@@ -131,7 +133,9 @@ async def _through_leader(route: LeaderRoute, forward: Forward, request: Any, ca
         request = await invoke(route.prepare, route.subject(""), request=request, call=call)
     # A field that was not given must also be absent for the leader.
     body = None if request is None else request.model_dump(mode="json", exclude_unset=True)
-    result = await forward(route.method, route.path, body)
+    is_admin = call.caller.role is Role.ADMIN
+    async with approving(forward, servers_named_in(request), is_admin=is_admin):
+        result = await forward(route.method, route.path, body)
     if route.reply_from is None:
         return result
     return await invoke(

@@ -17,7 +17,9 @@ import trio
 
 from kingbus.accounts.users import ServerUser, has_password, is_native, new_user
 from kingbus.admin.api.errors import status_of
-from kingbus.admin.api.schema import ChangeUsers, member_id_text
+from kingbus.admin.api.schema import ChangeSource, ChangeUsers, member_id_text
+from kingbus.admin.api.validation import validated
+from kingbus.admin.channels.approvals import NamedServers, approving
 from kingbus.admin.channels.instances import NOTE_FILTERED
 from kingbus.admin.channels.source import (
     CHANGE_SOURCE,
@@ -25,6 +27,7 @@ from kingbus.admin.channels.source import (
     START_SOURCE,
     STOP_SOURCE,
 )
+from kingbus.admin.channels.source_change import changed_source
 from kingbus.admin.files.purges import PURGE
 from kingbus.admin.service.operations import Operations
 from kingbus.admin.users.changes import send_order
@@ -144,11 +147,25 @@ class SqlAdministration:
         config = self._state().source_config
         return config is not None and config.started
 
-    async def change_source(self, change: SourceChange) -> None:
+    async def change_source(self, change: SourceChange, *, is_admin: bool) -> None:
         """CHANGE REPLICATION SOURCE TO."""
-        await self._ask_leader(
-            ("PUT", CHANGE_SOURCE, asdict(change)), conflict=receiver_is_running()
-        )
+        body = asdict(change)
+        try:
+            named = NamedServers(channel=self._channel, add=self._address_in(body))
+            async with approving(self._operations().forward, named, is_admin=is_admin):
+                await self._ask_leader(("PUT", CHANGE_SOURCE, body), conflict=receiver_is_running())
+        except MySQLError:
+            raise
+        except KingbusError as error:
+            raise internal_error(error.explain()) from error
+
+    def _address_in(self, change: Mapping[str, Any]) -> list[str]:
+        """Find the address that a change names. Without a host, the stored one is not its own."""
+        with suppress(KingbusError):  # the leader explains what is wrong with the change
+            if change["host"]:
+                request = validated(ChangeSource, change)
+                return changed_source(self._state().source_config, request).addresses[:1]
+        return []
 
     async def start_receiver(self) -> bool:
         """START REPLICA."""

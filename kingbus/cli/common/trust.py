@@ -74,16 +74,17 @@ def add_options(command: Any) -> Any:
     """Add these options to every subcommand that takes a token."""
     own = {"ca", "cert", "key"}
     options = [each for each in typer.main.get_command(_template).params if each.name in own]
-    for each in _commands(command):
+    for each in all_commands(command):
         if any(parameter.name == "token_file" for parameter in each.params):
             each.params.extend(options)
     return command
 
 
-def _commands(command: Any) -> Iterator[Any]:
+def all_commands(command: Any) -> Iterator[Any]:
+    """Yield a command and all its subcommands."""
     yield command
     for each in getattr(command, "commands", {}).values():
-        yield from _commands(each)
+        yield from all_commands(each)
 
 
 def is_named() -> bool:
@@ -125,7 +126,7 @@ def trust_for(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientT
     return tls
 
 
-def authorities_in(file: Path) -> str:
+def authorities_in(file: Path, option: str = "--ca") -> str:
     """The certificates (PEM) of a file of authorities. Raises UsageError."""
     from kingbus.security.certificate_files import CertificateError, read_authorities
 
@@ -134,7 +135,7 @@ def authorities_in(file: Path) -> str:
         if problem := found.outdated(datetime.now(UTC)):
             raise CertificateError("ca", problem)
     except CertificateError as error:
-        raise UsageError(f"--ca: {error}") from None
+        raise UsageError(f"{option}: {error}") from None
     return found.pem
 
 

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from kingbus.api_types import ReplicaData
+from kingbus.cli.common.target_tls import login_policy
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.security.secrets import Secret
@@ -29,6 +30,7 @@ def ask_all(
     replicas: Sequence[ReplicaData], user: str, password: Secret, *, is_trusted: bool = False
 ) -> Iterator[tuple[ReplicaData, list[ReplicaStatus] | str]]:
     """Yield each replica with its channels, or with the reason why they are unknown."""
+    policy = login_policy()
 
     def ask(replica: ReplicaData) -> list[ReplicaStatus] | str:
         if not replica["port"]:
@@ -41,6 +43,7 @@ def ask_all(
             login_seconds=LOGIN_SECONDS_MAX,
             seconds=ANSWER_SECONDS_MAX,
             is_trusted=is_trusted,
+            policy=policy,
         )
         try:
             with contextlib.closing(client):

@@ -14,6 +14,7 @@ from kingbus.cli.common.option_values import moment_of, password
 from kingbus.cli.common.output import complain
 from kingbus.cli.common.selection import conditions, named_transactions, summary_lines
 from kingbus.cli.common.server_url import SERVER_URL, server_url
+from kingbus.cli.common.target_tls import login_policy
 from kingbus.errors import KingbusError
 from kingbus.procedures.summary import Summary
 
@@ -82,7 +83,7 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[Target]":
     from kingbus.security.secrets import Secret
 
     secret = Secret(password(password_file, "KINGBUS_TARGET_PASSWORD") or "")
-    server = Target(Address.parse(address), user=user, password=secret)
+    server = Target(Address.parse(address), user=user, password=secret, policy=login_policy())
     try:
         yield server
     finally:

@@ -24,6 +24,7 @@ from kingbus.cli.common.selection import (
     summary_lines,
 )
 from kingbus.cli.common.server_url import SERVER_URL, server_url
+from kingbus.cli.common.target_tls import login_policy
 from kingbus.cli.common.trust import given_options
 from kingbus.errors import KingbusError
 from kingbus.procedures.undo.reports import UndoReport, rows_text
@@ -148,11 +149,12 @@ def undo(
         limit=limit,
     )
     secret = Secret(option_values.password(target_password_file, "KINGBUS_TARGET_PASSWORD") or "")
-    report = UndoReport(target=address)
+    report, policy = UndoReport(target=address), login_policy()
     with client(admin, token_file) as api:
         history = History(api, channel)
         history.received()  # fails for a wrong node or channel, before the source sees a login
-        with closing(Session(Address.parse(address), user=user, password=secret)) as session:
+        session = Session(Address.parse(address), user=user, password=secret, policy=policy)
+        with closing(session):
             needs_backup = _perform(
                 Undo(session, options, report), history, report, as_json=as_json
             )
@@ -162,6 +164,7 @@ def undo(
             words += ["--backup", "BACKUP"]
         if channel:
             words += ["--channel", channel]
+        words += policy.options()
         if is_chosen(admin):
             words += ["--admin", admin]
         for option, path in {"--token-file": token_file, **given_options()}.items():

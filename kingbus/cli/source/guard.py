@@ -41,8 +41,8 @@ def guard(
         typer.Option(
             "--candidate",
             metavar="HOST:PORT",
-            help="A server that may be promoted; repeat it, the preferred one first. By default, "
-            "those of `kingbus instance list`.",
+            help="A server that may be promoted; repeat it. Among equal priorities the first "
+            "is preferred. By default, those of `kingbus instance list`.",
         ),
     ] = None,
     more: Annotated[

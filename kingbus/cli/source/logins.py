@@ -14,6 +14,7 @@ import typer
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import check_user, password
 from kingbus.cli.common.output import complain
+from kingbus.cli.common.target_tls import login_policy
 from kingbus.texts import for_channel
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ def account_of(option: str, user: str, file: Path | None) -> "Account":
 
     found = password(file, "KINGBUS_TARGET_PASSWORD", "--target-password-file")
     check_user(option, user, found)
-    return Account(user, Secret(found or ""))
+    return Account(user, Secret(found or ""), login_policy())
 
 
 def replica_login(user: str) -> "tuple[str, Secret] | None":

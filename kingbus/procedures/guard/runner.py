@@ -20,7 +20,9 @@ from kingbus.procedures.promotion.call_off import call_off
 from kingbus.procedures.promotion.runner import Promotion, PromotionOptions
 from kingbus.procedures.rejoin.runner import RejoinOptions
 from kingbus.procedures.shared.observations import TakenError
+from kingbus.servers.login_policy import UnapprovedAddressError
 from kingbus.source.choice.fitness import Judgement
+from kingbus.state.approvals import approve_command
 from kingbus.state.instances import FORMER_SOURCE, SOURCE, Instance
 from kingbus.state.promotion import OPEN
 from kingbus.texts import plain, unmarked
@@ -57,9 +59,16 @@ class Guard:
         self, member: Member, options: GuardOptions, report: Callable[[str], None]
     ) -> None:
         self._member = member
-        self._options = options
         self._report = report
-        self._account, self._channel = options.promotion.account, options.rejoin.channel
+        account, self._channel = options.promotion.account, options.rejoin.channel
+        # Every step logs in through this account, so no step can reach an unapproved address.
+        policy = replace(account.policy, check_address=self._check_address)
+        self._account = replace(account, policy=policy)
+        self._options = replace(
+            options,
+            promotion=replace(options.promotion, account=self._account),
+            rejoin=replace(options.rejoin, account=self._account),
+        )
         self._watchers: dict[str, Watcher] = {}
         self._testimony = TestimonyFile(options.rejoin.save_to, self._channel)
         self._unrecorded = list(options.candidates)
@@ -89,7 +98,7 @@ class Guard:
 
     def _turn(self) -> None:
         try:
-            view = self._with_testimony(self._ask())
+            view = self._with_testimony(self._with_approval(self._ask()))
             self._follow(view)
             self._say("relay", "")
             candidate, why = self._readiness(view)
@@ -122,6 +131,31 @@ class Guard:
         except KingbusError as error:
             self._say("action", error.explain())
             time.sleep(LOOK_SECONDS)
+
+    def _check_address(self, address: str) -> None:
+        """Raise UnapprovedAddressError unless this guard may log in there. For any thread."""
+        if self._view is None or not self._is_approved(self._view, address):
+            raise UnapprovedAddressError(
+                f"the guard does not log in at {address}, which no administrator has approved",
+                hint=approve_command(address),
+            )
+
+    def _is_approved(self, view: GuardViewData, address: str) -> bool:
+        approved = view.get("approved")
+        if approved is None:  # a leader of 0.4.0, all of whose record counts as approved
+            approved = list(self._entries(view))
+            if record := view["promotion"]:
+                approved += [record["candidate"], record["replaces"]]
+                approved += [each["address"] for each in record["fenced"]]
+        return address in approved or address in self._options.candidates
+
+    def _with_approval(self, view: GuardViewData) -> GuardViewData:
+        """Add an obstacle if the guard may not log in at the source, and so cannot fence it."""
+        source = view["source"]
+        if view["obstacle"] or not source or self._is_approved(view, source):
+            return view
+        why = f"no administrator has approved the source's address (`{approve_command(source)}`)"
+        return view | {"obstacle": why}
 
     def _with_testimony(self, view: GuardViewData) -> GuardViewData:
         """Tell the relay if its log may be wrong that commits are safe; see `witness`.

@@ -69,7 +69,7 @@ class Steps:
         self.may_act = may_act
         self.started = 0
         """Stands in for the entry's `started` while the relay cannot store it."""
-        self._report = report
+        self.report = report
         self._failure: tuple[object, str] = None, ""
         self._retry_at = self._pause = 0.0
 
@@ -87,7 +87,7 @@ class Steps:
         except KingbusError as error:
             if error.explain() != self._failure[1]:
                 undone = _UNDONE.get(do, "recorded")
-                self._report(f"{entry.address} is not {undone}: {error.explain()}")
+                self.report(f"{entry.address} is not {undone}: {error.explain()}")
             self._failure = attempt, error.explain()
             self._pause = min(4 * self._pause or 1.0, RETRY_SECONDS_MAX)
             self._retry_at = time.monotonic() + self._pause
@@ -110,7 +110,7 @@ class Steps:
             if do is Do.NOTE_WIPE:
                 if server.holds(REJOIN_LOCK):  # a rewind resets the GTIDs too
                     self._note(view, entry, is_wiped=True)
-                    self._report(f"{entry.address} was wiped, and is left alone")
+                    self.report(f"{entry.address} was wiped, and is left alone")
             elif entry.role == SOURCE:
                 self._change_source(do, server, view, entry)
             elif do is Do.FENCE:
@@ -142,7 +142,7 @@ class Steps:
                         server.perform([stop, change], seconds=STOP_SECONDS_MAX)
                     finally:
                         server.ask(start)  # or it would count as stopped by hand
-                    self._report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
+                    self.report(f"{facts.address} cannot reach {link.address}; moved it to {node}")
 
     def _has_changed(self, view: GuardViewData) -> bool:
         """Whether somebody has edited the entry since the view, such as another guard."""
@@ -162,26 +162,26 @@ class Steps:
         if not is_source or tend(view, entry, facts, frozenset()) is not do:
             return
         if do is Do.FENCE:
-            with closing(OldSource(server, report=self._report)) as source:
+            with closing(OldSource(server, report=self.report)) as source:
                 source.shut()
         elif do is Do.PROTECT and status["semi_sync"]:
             semi_sync.protect(server)
-            self._report(f"{entry.address} has restarted; semi-sync is on again")
+            self.report(f"{entry.address} has restarted; semi-sync is on again")
         elif do is Do.OPEN and status["status"] == "running":
             server.perform(statements.opening(facts))
-            self._report(f"{entry.address} has restarted with all commits, and is writable again")
+            self.report(f"{entry.address} has restarted with all commits, and is writable again")
             schedule = schedule_of(view["schedule"])
             if schedule is not None and schedule.events:
                 for failure in events.enable(server, facts, schedule):
-                    self._report(f"note: {failure}")
+                    self.report(f"note: {failure}")
 
     def _fence(self, facts: Facts) -> None:
         channel, account = self.options.channel, self.options.account
-        fence(self.member, channel, account, facts.address, self._report, identity=facts.uuid)
+        fence(self.member, channel, account, facts.address, self.report, identity=facts.uuid)
 
     def _rejoin(self, view: GuardViewData, entry: Instance, facts: Facts) -> None:
         options = replace(self.options, identity=facts.uuid, rewinds=entry.awaits_rejoin)
-        rejoin = Rejoin(self.member, options, self._report)
+        rejoin = Rejoin(self.member, options, self.report)
         try:
             rejoin.run()
         except (MaybeConfirmedError, RebuildError) as error:
@@ -196,7 +196,7 @@ class Steps:
                 self._fence(facts)
             raise
         for note in rejoin.notes:
-            self._report(f"note: {note}")
+            self.report(f"note: {note}")
 
     def _note(self, view: GuardViewData, entry: Instance, **fields: Any) -> None:
         if is_recorded(view, entry):

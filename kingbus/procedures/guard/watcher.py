@@ -19,6 +19,7 @@ from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import Relay
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
+from kingbus.servers.login_policy import CertificateRefusedError, UnapprovedAddressError
 from kingbus.servers.look import look
 from kingbus.source.choice.fitness import Judgement, judge
 from kingbus.state.choice import written_by
@@ -64,6 +65,12 @@ class Sight:
         return found
 
 
+def _is_refused_login(error: KingbusError) -> bool:
+    """Tell whether the server has seen a failed login, of which it may tolerate only a few."""
+    was_tried = not isinstance(error, UnapprovedAddressError)
+    return isinstance(error, ServerRefusedError) and was_tried and not error.is_full
+
+
 class Watcher:
     """Looks at one server and tends it.
 
@@ -99,7 +106,8 @@ class Watcher:
         except KingbusError as error:
             self.server.close()
             pause = LOOK_SECONDS
-            if isinstance(error, ServerRefusedError) and not error.is_full:
+            self._report_withheld(error)
+            if _is_refused_login(error):
                 pause = self._refused_pause = min(4 * self._refused_pause, REFUSED_SECONDS)
             elif is_source and time.monotonic() - began >= LOGIN_SECONDS:
                 pause = SESSION_SECONDS
@@ -114,6 +122,12 @@ class Watcher:
         if self.steps.take(do, view, entry, facts):
             return 0.0
         return FRESH_SECONDS - LOOK_SECONDS if facts.is_full else LOOK_SECONDS
+
+    def _report_withheld(self, error: KingbusError) -> None:
+        """Report once that the guard keeps its password from this server."""
+        is_withheld = isinstance(error, CertificateRefusedError | UnapprovedAddressError)
+        if is_withheld and error.explain() != self.sight.error:
+            self.steps.report(error.explain())
 
     def _witness(self, entry: Instance) -> float:
         """Only watch a source that the relay does not hear; see `witness`. Returns the pause.
@@ -132,7 +146,7 @@ class Watcher:
             self.server.close()
             if isinstance(error, ServerLostError) and error.is_down:
                 self._testimony.change(entry.address, lambda each: each.after_refusal(time.time()))
-            if isinstance(error, ServerRefusedError) and not error.is_full:
+            if _is_refused_login(error):
                 return REFUSED_SECONDS
             return SESSION_SECONDS if time.monotonic() > began + LOGIN_SECONDS else WITNESS_SECONDS
         if facts.is_full:

@@ -23,6 +23,7 @@ from kingbus.servers.client import Client, Row
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
+from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
 from kingbus.servers.privileges import Needs
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import DELETE, UPDATE, Table
@@ -55,12 +56,15 @@ _T = TypeVar("_T")
 class Target:
     """The server. All methods block; for one thread."""
 
-    def __init__(self, address: Address, *, user: str, password: Secret) -> None:
+    def __init__(
+        self, address: Address, *, user: str, password: Secret, policy: LoginPolicy = ANY_SERVER
+    ) -> None:
         self.address = address
         self._client = Client(
             str(address),
             user=user,
             password=password,
+            policy=policy,
             login_seconds=LOGIN_SECONDS_MAX,
             seconds=ANSWER_SECONDS_MAX,
             after_login=self._claim_again,

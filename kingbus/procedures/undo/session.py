@@ -15,6 +15,7 @@ from kingbus.rows.sessions import LAX_MODE, SESSION, STRICT_MODE, needs_lax_mode
 from kingbus.security.secrets import Secret
 from kingbus.servers.client import Client
 from kingbus.servers.errors import ServerError
+from kingbus.servers.login_policy import ANY_SERVER, LoginPolicy
 from kingbus.servers.privileges import Grants, Needs
 from kingbus.statements.statement import Table
 
@@ -41,7 +42,9 @@ _LONG_VALUE: Final = re.compile(r"(?:_(\w+) ?)?([Xx]?)'([^']*)'")
 class Session:
     """All methods block and raise ServerError."""
 
-    def __init__(self, address: Address, *, user: str, password: Secret) -> None:
+    def __init__(
+        self, address: Address, *, user: str, password: Secret, policy: LoginPolicy = ANY_SERVER
+    ) -> None:
         self.address = address
         self._lock = Lock()  # the rows of `load` may ask the server while its thread inserts
         self._variables = 0
@@ -52,6 +55,7 @@ class Session:
             str(address),
             user=user,
             password=password,
+            policy=policy,
             login_seconds=_LOGIN_SECONDS_MAX,
             seconds=_ANSWER_SECONDS_MAX,
             reconnects=False,

@@ -39,7 +39,7 @@ class MemoryAdministration:
     left_out: list[str] = field(default_factory=list)
     named: dict[str, "MemoryAdministration"] = field(default_factory=dict)
 
-    async def change_source(self, change: SourceChange) -> None:
+    async def change_source(self, change: SourceChange, *, is_admin: bool = True) -> None:
         if self.is_started:
             raise receiver_is_running()
         self.asked.append(change)

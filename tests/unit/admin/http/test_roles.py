@@ -45,7 +45,8 @@ ROUTES = {
     "POST /binlog/syncer/guard/report, PUT /binlog/syncer/guard, DELETE /binlog/syncer/incident, "
     "PUT /instances, DELETE /instances, PUT /binlog/syncer/maintenance, "
     "POST /config/reload",
-    "admin": "DELETE /authority/certificates, DELETE /channels, DELETE /members, DELETE /tokens, "
+    "admin": "PUT /instances/approval, "
+    "DELETE /authority/certificates, DELETE /channels, DELETE /members, DELETE /tokens, "
     "DELETE /users, GET /users, "
     "POST /authority/certificates, POST /channels, POST /cluster/ca/rotate, "
     "POST /cluster/key/rotate, "
@@ -58,7 +59,7 @@ OF_ONE_CHANNEL = (
     "GET /binlog/server/newest, GET /binlog/ranges, GET /binlog/since, "
     "GET /binlog/content, GET /binlog/events, GET /binlog/files, GET /binlog/find, "
     "GET /binlog/server/nodes, GET /binlog/server/status, GET /binlog/syncer/status, "
-    "GET /instances, GET /users, "
+    "GET /instances, PUT /instances/approval, GET /users, "
     "DELETE /replicas, DELETE /users, GET /binlog/purge, GET /binlog/syncer/candidates, "
     "DELETE /binlog/syncer/candidates, PUT /binlog/syncer/give-up, PATCH /binlog/syncer/config, "
     "PUT /binlog/syncer/left-out, PUT /binlog/syncer/reseeded, "

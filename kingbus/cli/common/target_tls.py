@@ -1,0 +1,96 @@
+"""The TLS options of every command that logs in at database servers with the operator's user.
+
+They are added to the finished commands, so that no such command can lack them.
+"""
+
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.trust import all_commands, authorities_in
+
+if TYPE_CHECKING:
+    from kingbus.servers.login_policy import LoginPolicy
+
+_MODES: Final = ("preferred", "required", "verify-ca", "verify-identity")
+
+
+@dataclass(slots=True)
+class _Given:
+    """The options of the running command. Each command's parser sets both."""
+
+    target_tls: str | None = None
+    target_tls_ca: str | Path | None = None
+
+
+_given = _Given()
+
+
+def _note(parameter: typer.CallbackParam, value: Any) -> Any:
+    setattr(_given, parameter.name or "", value)
+    return value
+
+
+_option = partial(typer.Option, callback=_note, expose_value=False, readable=False)
+_template = typer.Typer(add_completion=False)
+
+
+@_template.command()
+def _options(
+    target_tls: Annotated[
+        str | None,
+        _option(
+            "--target-tls",
+            envvar="KINGBUS_TARGET_TLS",
+            metavar="MODE",
+            help="TLS towards the database servers: preferred (the default), required, verify-ca "
+            "or verify-identity.",
+        ),
+    ] = None,
+    target_tls_ca: Annotated[
+        Path | None,
+        _option(
+            "--target-tls-ca",
+            envvar="KINGBUS_TARGET_TLS_CA",
+            help="PEM file with the CA of those servers' certificates. It implies verify-ca.",
+        ),
+    ] = None,
+) -> None:
+    """Never called: only its options are used."""
+
+
+def add_target_options(command: Any) -> Any:
+    """Add the options to `doctor`, and to every subcommand that takes --target-password-file."""
+    template = typer.main.get_command(_template)
+    options = [each for each in template.params if hasattr(_given, each.name or "")]
+    for each in all_commands(command):
+        if each.name == "doctor" or any("--target-password-file" in p.opts for p in each.params):
+            each.params.extend(options)
+    return command
+
+
+def login_policy() -> "LoginPolicy":
+    """Build the policy that the running command's options describe. Raises UsageError."""
+    from kingbus.inputs.values import parse_choice
+    from kingbus.servers.login_policy import LoginPolicy
+
+    ca = Path(_given.target_tls_ca) if _given.target_tls_ca else None
+    default = "preferred" if ca is None else "verify-ca"
+    try:
+        mode = parse_choice(_given.target_tls or default, _MODES)
+    except ValueError as error:
+        raise UsageError(f"--target-tls {error}") from None
+    if ca is None and mode == "verify-ca":
+        raise UsageError(
+            "--target-tls verify-ca needs --target-tls-ca, since anybody can get a certificate "
+            "from an authority that this system trusts"
+        )
+    if ca is not None:
+        if not mode.startswith("verify"):
+            raise UsageError(f"--target-tls {mode} would not use --target-tls-ca")
+        authorities_in(ca, "--target-tls-ca")
+    return LoginPolicy(tls_mode=mode, ca=ca)

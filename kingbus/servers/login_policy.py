@@ -1,0 +1,86 @@
+"""Says which servers may get the operator's password: at which addresses, with which certificates.
+
+`Client` applies the policy to every login, before it sends the user's name or password.
+"""
+
+import ssl
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from kingbus.pb.command_pb2 import TlsOptions
+from kingbus.security.certificate_files import CertificateError, read_authorities
+from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.wire.driver import bare_context
+
+_NO_TLS: Final = 2026
+"""PyMySQL's error for a server that does not offer TLS."""
+_HINT: Final = (
+    "Check the server's certificate, and --target-tls and --target-tls-ca (or KINGBUS_TARGET_TLS "
+    "and KINGBUS_TARGET_TLS_CA)."
+)
+
+
+class CertificateRefusedError(ServerRefusedError):
+    """A server answers, but was not sent the password: its TLS does not meet the `LoginPolicy`."""
+
+
+class UnapprovedAddressError(ServerRefusedError):
+    """A guard has not connected to an address. It is unknown whether a server runs there."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoginPolicy:
+    """`check_address` raises UnapprovedAddressError for an address that must not be contacted."""
+
+    tls_mode: str = "preferred"
+    ca: Path | None = None
+    check_address: Callable[[str], None] = lambda _address: None
+
+    @property
+    def tls(self) -> TlsOptions:
+        return TlsOptions(mode=self.tls_mode, ca=str(self.ca or ""))
+
+    @property
+    def requires_tls(self) -> bool:
+        return self.tls_mode != "preferred"
+
+    def options(self) -> list[str]:
+        """List the words that give a suggested command the same TLS settings."""
+        words = ["--target-tls", self.tls_mode] if self.requires_tls else []
+        return [*words, "--target-tls-ca", str(self.ca)] if self.ca else words
+
+    def context(self) -> ssl.SSLContext:
+        """Build a login's context. The file is read each time, so a guard notices a new one."""
+        context = bare_context(self.tls)
+        if self.ca is not None:
+            try:
+                read_authorities(self.ca).load_into(context)
+            except CertificateError as error:
+                message = f"no certificate can be verified: {error}"
+                raise CertificateRefusedError(message, hint=_HINT) from None
+        return context
+
+    def check_failure(self, address: str, error: Exception) -> None:
+        """Raise CertificateRefusedError if PyMySQL's error is due to this policy.
+
+        PyMySQL reports a failed handshake like a dead server, but such a server may take writes.
+        """
+        cause = getattr(error, "original_exception", None)
+        if not self.requires_tls or isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError):
+            return
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            why = f"its certificate is not trusted ({cause.verify_message.rstrip('.')})"
+        elif isinstance(cause, ssl.SSLError):
+            why = f"the TLS handshake has failed ({cause.reason or cause})"
+        elif error.args[:1] == (_NO_TLS,):
+            why = "it does not offer TLS"
+        else:
+            return
+        message = f"{address} was not sent the password, because {why}"
+        raise CertificateRefusedError(message, hint=_HINT) from error
+
+
+ANY_SERVER: Final = LoginPolicy()
+"""Logs in at any address, with TLS if the server offers it, and verifies no certificate."""

@@ -1,0 +1,57 @@
+"""The addresses at which guards may log in, because an administrator has named them.
+
+Whoever answers at an address can ask for a guard's password, and the role `operate` can record any
+address. The log has no list as long as only administrators, or members of 0.4.0, have recorded
+addresses: until then every recorded address counts as approved. The list is stored before the first
+request with which anybody else could record or remove an address.
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
+from kingbus.state.instances import instances_of
+from kingbus.state.promotion import open_promotion
+from kingbus.texts import shell_word
+
+APPROVED_MAX: Final = 256
+"""Beyond this, the oldest addresses that are no longer recorded are dropped."""
+
+
+def approve_command(address: str) -> str:
+    return f"kingbus instance set {shell_word(address)} --approve"
+
+
+def approved_addresses(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
+    """List the addresses at which guards may log in, the oldest approval first."""
+    if choice.HasField("approved"):
+        return list(choice.approved.addresses)
+    return _recorded(choice, config)
+
+
+def change_approvals(
+    choice: SourceChoice,
+    config: SourceConfig | None,
+    *,
+    add: Collection[str] = (),
+    drop: Collection[str] = (),
+    stores_list: bool = False,
+) -> None:
+    """Edit a copy of the choice. A list is begun only if it is needed, or with `stores_list`."""
+    before = approved_addresses(choice, config)
+    after = [each for each in dict.fromkeys([*before, *add]) if each not in drop]
+    if after == before and not stores_list:
+        return
+    in_use = {*_recorded(choice, config), *add}
+    surplus = [each for each in after if each not in in_use][: max(0, len(after) - APPROVED_MAX)]
+    choice.approved.SetInParent()
+    choice.approved.addresses[:] = [each for each in after if each not in surplus]
+
+
+def _recorded(choice: SourceChoice, config: SourceConfig | None) -> list[str]:
+    found = [each.address for each in instances_of(choice, config)]
+    found += [each.address for each in choice.retired]
+    if (promotion := open_promotion(choice)) is not None:
+        for each in (promotion, promotion.unfinished):
+            found += [each.candidate, each.replaces, *(server.address for server in each.fenced)]
+    return list(dict.fromkeys(filter(None, found)))
