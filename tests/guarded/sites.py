@@ -195,7 +195,10 @@ class Site:
         lines = [line for line in attaching.splitlines() if not line.startswith("--")]
         for replica in replicas:
             for statement in filter(str.strip, "\n".join(lines).split(";")):
-                replica.execute(statement)
+                # Beside a forgotten channel, MySQL wants even the default channel to be named.
+                is_for_channel = statement.split()[0] in {"CHANGE", "START"}
+                suffix = " FOR CHANNEL ''" if is_for_channel and self.flavor != "mariadb" else ""
+                replica.execute(statement + suffix)
         for replica in replicas:
             replica.wait_for_gtids(source.gtid_executed())
 
