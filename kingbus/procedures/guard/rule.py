@@ -202,9 +202,12 @@ def _tend_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
     if has_restarted and facts.is_writable and "read_only" not in facts.set_by_hand:
         return Do.FENCE
     if links and not entry.held:
-        # With the file of a source, its applier waits for acknowledgements.
-        waits = facts.semi_sync is not None and facts.semi_sync.lacks_acknowledger
-        if has_restarted and (waits or all(link.is_stopped for link in links)):
+        # With semi-sync on, the applier waits for acknowledgements that nobody sends. The setting
+        # comes from a source's option file, or from a call-off that could not reach the candidate.
+        semi_sync = facts.semi_sync
+        if semi_sync and semi_sync.lacks_acknowledger and (has_restarted or semi_sync.waiting):
+            return Do.REJOIN
+        if has_restarted and all(link.is_stopped for link in links):
             return Do.REJOIN
         refused = [link.user for link in links if link.is_login_refused and link.applies]
         if any(relay_users.is_created(user, facts.server_id) for user in refused):

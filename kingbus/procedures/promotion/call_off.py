@@ -20,10 +20,12 @@ from kingbus.procedures.shared.observations import (
     TakenError,
     is_temporary,
 )
+from kingbus.procedures.shared.read_only import would_reopen_unprotected
 from kingbus.procedures.shared.record import Records, record_of
 from kingbus.procedures.shared.relay import Relay
 from kingbus.servers.errors import ServerError, ServerLostError
 from kingbus.servers.look import look
+from kingbus.servers.semi_sync import SWITCH_ON
 from kingbus.servers.server import Account, Server
 from kingbus.source.choice.fitness import leads_to
 from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, OPEN, SWITCHED
@@ -99,9 +101,8 @@ def restore(
         if is_former and relay.is_rolled_back:
             notes.append(f"{before.address} stays read-only: it has lost transactions")
             continue
-        identity = relay.former_uuid if is_former else ""
         with closing(account.at(before.address, login_seconds=LOGIN_SECONDS)) as server:
-            notes += _reopen(server, before, identity, report, confirm)
+            notes += _reopen(server, before, relay, report, confirm)
     try:
         _claim(candidate, confirm)
         _resume(candidate, record, relay, report)
@@ -124,16 +125,22 @@ def _claim(server: Server, confirm: Callable[[], None]) -> None:
 def _reopen(
     server: Server,
     before: Before,
-    identity: str,
+    relay: RelayState,
     report: Callable[[str], None],
     confirm: Callable[[], None],
 ) -> list[str]:
+    identity = relay.former_uuid if before.address == relay.former else ""
     try:
         _claim(server, confirm)
         facts = look(server)
         if identity not in {"", facts.uuid}:
             return [f"{before.address} leads to another server now, which is left as it is"]
-        if restoring := statements.restoring(facts, before):
+        restoring = statements.restoring(facts, before)
+        if would_reopen_unprotected(relay, before, facts):
+            why = f"{before.address} has restarted without semi-sync, so it stays read-only"
+            by_hand = f"run there: {'; '.join(restoring)}; and then: {SWITCH_ON}"
+            return [f"{why}. A guard makes it writable. Without a guard, {by_hand}"]
+        if restoring:
             server.perform(restoring)
             is_open = "read_only" not in before.were_on
             report(f"{before.address} is {'writable again' if is_open else 'as it was before'}")

@@ -65,8 +65,18 @@ ABSENT_SECONDS: Final = 5.0
 """How long a guard waits for a candidate that no longer answers."""
 STUCK_SECONDS: Final = 10.0
 """How long a guard waits for a candidate that answers and makes no progress."""
+OUTAGE_SECONDS: Final = 10.0
+"""How long a guard waits for the relay. An election takes less."""
 RATE_SECONDS: Final = 2.0
 """The time over which the candidate's progress is measured."""
+
+
+class _OutageError(TakenError):
+    """A guard leaves its promotion as it is, because the relay is down.
+
+    An operator may take the emergency exit meanwhile. Only the guard's main loop asks what the
+    guard has seen of that, so the main loop decides whether the promotion continues.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,6 +123,7 @@ class Promotion:
         self._has_changed = False
         self._was_refused = False
         self._held_up_at: float | None = None
+        self._relay_lost_at: float | None = None
         self._applied: deque[tuple[float, int]] = deque()
         """How many transactions the candidate had at the latest observations."""
         self._attachments = 0
@@ -133,6 +144,8 @@ class Promotion:
         """
         try:
             self._take_turns()
+        except _OutageError:
+            raise
         except (KingbusError, KeyboardInterrupt):
             self.notes = self._give_up()
             raise
@@ -155,6 +168,9 @@ class Promotion:
 
     def _turn(self) -> str | None:
         """Take one step. Returns what to wait for, if anything; None at the end."""
+        began = time.monotonic()
+        if self._options.by_guard and began - (self._relay_lost_at or began) > OUTAGE_SECONDS:
+            raise _OutageError(f"the promotion of {self._to} waits until the relay is back")
         try:
             if not self._new.holds(LOCK):
                 taken = f"another command or a guard is promoting {self._to}"
@@ -162,7 +178,7 @@ class Promotion:
                     raise TakenError(taken)
                 return taken
             scene = self._scene = self._observe()
-            self._observed_at = time.monotonic()
+            self._observed_at, self._relay_lost_at = time.monotonic(), None
             step = steps.next_step(scene)
             if self._record is None and self._begin(scene).is_cut_off != scene.is_cut_off:
                 scene = self._scene = replace(scene, is_cut_off=not scene.is_cut_off)
@@ -175,6 +191,7 @@ class Promotion:
             self._check_progress(scene, step.why)
             return step.why
         except AdminApiError:
+            self._relay_lost_at = self._relay_lost_at or began
             self._progress_at = time.monotonic()  # an election is not the candidate's fault
             raise
         except ServerError as error:
@@ -252,6 +269,8 @@ class Promotion:
         if self._scene is None:
             self._origin = self._new.read_only_origin(new.dialect)
             self._upstreams = [link.address for link in upstream_links(relay, new)]
+        elif new.started != self._scene.new.started:
+            self._done.clear()  # a restart may have undone the steps, such as semi-sync's settings
         if relay.is_changed:
             self._note_change()
         self._begin_observing_old(relay)

@@ -1,5 +1,6 @@
-"""Tells an operator's read-only at the source from one that a guard may undo. Pure."""
+"""Decides whether a guard or a call-off may undo the read-only of a source. Pure."""
 
+from kingbus.procedures.shared.observations import Before, RelayState
 from kingbus.servers.facts import Facts
 from kingbus.state.instances import Instance
 
@@ -16,3 +17,15 @@ def is_operators(entry: Instance, facts: Facts) -> bool:
     shows_origins = facts.dialect.is_mariadb or facts.dialect.can_persist
     has_restarted = facts.started != entry.started and bool(entry.started or shows_origins)
     return not has_restarted or bool(facts.guards & facts.set_by_hand)
+
+
+def would_reopen_unprotected(relay: RelayState, before: Before, facts: Facts) -> bool:
+    """Tell whether undoing a fence would let the source confirm commits without the relay.
+
+    That happens if the source has restarted during the promotion and has forgotten semi-sync, while
+    the relay's log still says that no commit can be lost.
+    """
+    is_relied_on = relay.asks_for_semi_sync and relay.keeps_promotions and not relay.known_loss
+    is_on = facts.semi_sync is not None and facts.semi_sync.is_enabled
+    would_open = not facts.is_writable and "read_only" not in before.were_on
+    return before.address == relay.source and is_relied_on and would_open and not is_on

@@ -1,0 +1,125 @@
+"""What happens at once after every step: writes, replication, and polls of the source.
+
+Making these separate steps would multiply the states, and a lag or a cut already delays them.
+"""
+
+from dataclasses import replace
+from functools import cache
+from typing import Final
+
+from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.procedures.guard.witness import Testimony
+from kingbus.servers.semi_sync import SemiSync, breach
+from kingbus.source.monitor import safety
+from kingbus.state.instances import note_writable
+from tests.failover_search import mysql, relay
+from tests.failover_search.world import (
+    EVERYBODY,
+    NOW,
+    RELAY,
+    SERVERS,
+    THIS_START,
+    Server,
+    Transaction,
+    World,
+)
+
+_BEFORE_OUTAGE: Final = NOW - 300
+_SECONDS_SINCE_OUTAGE: Final = 200
+_AFTER_OUTAGE: Final = NOW - 100
+
+
+def settle(world: World) -> World:
+    source = relay.source_of(world)
+    if world.is_pulling and not world.relay_reaches(source):
+        world = world._replace(is_pulling=False)
+    elif not (world.is_pulling or world.scenario.is_relay_slow):
+        world = world._replace(is_pulling=relay.reach(world) == "reached")
+    pulled = source if world.is_pulling else None
+    transactions = _flow(world.transactions, world.servers, pulled, is_relay_up=world.is_relay_up)
+    world = world._replace(transactions=transactions)
+    if world.is_pulling:
+        polled = _polled(world.record, world.servers[source], asks=world.asks_for_semi_sync)
+        world = world._replace(record=polled)
+    for guard in world.guards:
+        if world.agents[guard].is_running:
+            world = witness(world, guard)
+    return world
+
+
+@cache
+def _flow(
+    before: frozenset[Transaction],
+    servers: tuple[Server, ...],
+    pulled: int | None,
+    *,
+    is_relay_up: bool,
+) -> frozenset[Transaction]:
+    """Let the application write at each writable server that is no replica, and replicate."""
+    written = [
+        Transaction(n, frozenset({n}), "waiting" if mysql.holds_commits(server) else "confirmed")
+        for n, server in enumerate(servers)
+        if mysql.is_writable(server) and not server.channel
+    ]
+    appliers = {n for n in SERVERS if is_relay_up and _applies(servers[n])}
+    after = set()
+    for each in (*before, *written):
+        if RELAY not in each.holders and pulled not in each.holders:
+            after.add(each)
+        elif (holders := each.holders | appliers | {RELAY}) != EVERYBODY:
+            after.add(Transaction(each.writer, holders, "confirmed"))
+    return frozenset(after)
+
+
+def _applies(server: Server) -> bool:
+    """Tell whether a replica keeps up. With semi-sync on, its applier would wait for ever."""
+    is_held_up = server.is_cut or server.lags or mysql.SEMI_SYNC in server.on
+    return server.is_up and server.channel == "running" and not is_held_up
+
+
+@cache
+def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
+    """Record what the receiver's poll of the source shows, as `source.keeper` does."""
+    choice = SourceChoice.FromString(record)
+    settings = mysql.semi_sync_settings(source)
+    if mysql.is_writable(source) or not choice.is_safe:
+        choice.semi_sync.update(settings)
+    if mysql.is_writable(source):
+        note_writable(choice)
+        found = safety.without_semi_sync(safety.Safety.of(choice), seconds_behind=0)
+        if asks:
+            broken = breach(choice.address, SemiSync(word="", settings=settings), others=0)
+            found = safety.with_semi_sync(
+                safety.Safety.of(choice), holds=not broken, breach=broken, has_caught_up=True
+            )
+        choice.is_safe, choice.unsafe = found.is_safe, found.unsafe
+    return choice.SerializeToString(deterministic=True)
+
+
+def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
+    """Let a guard watch the source, as `guard.watcher` does, and let some seconds pass."""
+    agent, source = world.agents[guard], relay.source_of(world)
+    address = relay.parsed(world.record).address
+    known = agent.testimony if agent.testimony.source == address else Testimony(source=address)
+    if world.is_pulling and not doubt(known):
+        known = _settled(address, known.started if source in agent.unreachable else 0)
+    elif world.reaches(guard, source):
+        if world.servers[source].damage != "stranger":
+            known = known.after_look(relay.facts(world, source), NOW, has_notice=has_notice)
+    elif source in agent.unreachable or world.is_relay_up:
+        if known.safe_until == NOW:
+            known = replace(known, safe_until=_AFTER_OUTAGE)
+    else:
+        known = known.after_refusal(NOW)
+    if not world.is_relay_up and 0 < known.safe_until < NOW:
+        known = replace(known, safe_until=_BEFORE_OUTAGE)
+    return world if known == agent.testimony else world.with_agent(guard, testimony=known)
+
+
+@cache
+def _settled(address: str, started: int) -> Testimony:
+    return Testimony(source=address, started=started or THIS_START).settled(NOW)
+
+
+def doubt(testimony: Testimony) -> str:
+    return testimony.doubt(NOW, _SECONDS_SINCE_OUTAGE)

@@ -1,0 +1,254 @@
+"""The faults, and their repairs.
+
+To add a fault, write a function that yields a step for each way in which it can happen, and list
+the function in a scenario. If the fault ends by itself, let `repairs` yield its end.
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from kingbus.procedures.guard.witness import Testimony
+from kingbus.state.promotion import open_promotion
+from tests.failover_search import background, mysql, operators, promotions, relay
+from tests.failover_search.world import (
+    ADDRESSES,
+    EARLIER_START,
+    EVERYBODY,
+    NAMES,
+    NOW,
+    OPERATOR,
+    SERVERS,
+    THIS_START,
+    Step,
+    Transaction,
+    World,
+    agent_name,
+)
+
+SOURCE_RETURNS: Final = "the source's return"
+"""The actor that restarts the source, or ends its cut. A failover must not depend on it."""
+
+
+def _fault(text: str, world: World) -> Step:
+    return Step("", text, world)
+
+
+def _replicas(world: World) -> list[int]:
+    """List the replicas that are up and replicate."""
+    running = [
+        n for n, each in enumerate(world.servers) if each.is_up and each.channel == "running"
+    ]
+    return [each for each in running if each != relay.source_of(world)]
+
+
+def _distinct(world: World) -> list[int]:
+    """List the source and the replicas, but of two replicas in one state only the preferred one."""
+    source = relay.source_of(world)
+    first, second = (each for each in SERVERS if each != source)
+    one, other = (world.servers[each] for each in (first, second))
+    is_alike = (one.is_up, one.channel, one.lags) == (other.is_up, other.channel, other.lags)
+    is_candidate = relay.parsed(world.record).promotion.candidate.startswith(NAMES[second])
+    return [source, first] if is_alike and not is_candidate else [source, first, second]
+
+
+def _is_operator_free(world: World) -> bool:
+    return world.agents[OPERATOR].run is None and not world.exit
+
+
+def _crashed(world: World, server: int) -> World:
+    world = mysql.end_waiting_commits(world, server, "unknown").with_server(
+        server,
+        is_up=False,
+        on=frozenset(),
+        set_by_hand=frozenset(),
+        lags=False,
+        is_kept_read_only=False,
+        is_kept_stopped=False,
+    )
+    if relay.entries(world.record)[server].started:
+        world = relay.edit(world, server, started=EARLIER_START)
+    for index, agent in enumerate(world.agents):
+        if server == relay.source_of(world) and agent.testimony.started:
+            testimony = replace(agent.testimony, started=EARLIER_START)
+            world = world.with_agent(index, testimony=testimony)
+        if agent.run and agent.run.candidate == server:
+            world = world.with_agent(index, run=agent.run._replace(done=frozenset()))
+        elif agent.run and agent.run.former.startswith(NAMES[server]):
+            world = world.with_agent(index, run=agent.run._replace(is_locked=False))
+    return world
+
+
+def crash(world: World) -> Iterator[Step]:
+    for server in _distinct(world):
+        if world.servers[server].is_up:
+            yield _fault(f"{NAMES[server]} crashes", _crashed(world, server))
+
+
+def cut_from_relay(world: World) -> Iterator[Step]:
+    source = relay.source_of(world)
+    if world.relay_reaches(source):
+        yield _fault(f"the relay loses {NAMES[source]}", world.with_server(source, is_cut=True))
+
+
+def cut_from_guard(world: World) -> Iterator[Step]:
+    """Cut the first guard from the source, or from the candidate of the open promotion."""
+    guard, record = world.guards[0], open_promotion(relay.parsed(world.record))
+    agent = world.agents[guard]
+    for server in SERVERS:
+        is_candidate = record is not None and record.candidate.startswith(NAMES[server])
+        is_involved = is_candidate or server == relay.source_of(world)
+        if is_involved and agent.is_running and world.reaches(guard, server):
+            after = world.with_agent(guard, unreachable=agent.unreachable | {server})
+            yield _fault(f"{agent_name(guard)} loses {NAMES[server]}", after)
+
+
+def lag(world: World) -> Iterator[Step]:
+    if world.is_pulling and mysql.is_writable(world.servers[relay.source_of(world)]):
+        for server in _replicas(world):
+            if server in _distinct(world) and not world.servers[server].lags:
+                yield _fault(f"{NAMES[server]} lags", world.with_server(server, lags=True))
+
+
+def relay_outage(world: World) -> Iterator[Step]:
+    """Stop the relay for longer than an election. A guard then leaves its promotion as it is."""
+    if world.is_relay_up:
+        for guard in world.guards:
+            world = world.with_agent(guard, run=None, failed=frozenset())
+        yield _fault("the relay goes down", world._replace(is_relay_up=False))
+
+
+def guard_death(world: World) -> Iterator[Step]:
+    """Kill the first guard. Only what it has saved while the relay was down survives."""
+    guard = world.guards[0]
+    agent = world.agents[guard]
+    if agent.is_running:
+        known = agent.testimony
+        is_saved = not world.is_relay_up or bool(background.doubt(known))
+        saved = known if is_saved and known.is_worth_keeping(NOW) else Testimony()
+        after = world.with_agent(
+            guard, is_running=False, run=None, failed=frozenset(), testimony=saved
+        )
+        yield _fault(f"{agent_name(guard)} dies", after)
+
+
+def _with_maintenance(world: World, until: int) -> World:
+    return relay.amend(world, lambda choice: setattr(choice, "maintenance_until", until))
+
+
+def maintenance(world: World) -> Iterator[Step]:
+    choice = relay.parsed(world.record)
+    record = open_promotion(choice)
+    if world.is_relay_up and not (choice.maintenance_until or (record and record.by_guard)):
+        yield _fault("maintenance begins", _with_maintenance(world, NOW + 1))
+
+
+def operators_read_only(world: World) -> Iterator[Step]:
+    source = relay.source_of(world)
+    is_promoting = open_promotion(relay.parsed(world.record)) is not None
+    if mysql.is_writable(world.servers[source]) and not is_promoting:
+        name = "read_only" if world.scenario.is_mariadb else "super_read_only"
+        after = mysql.execute(world, source, [f"SET GLOBAL {name} = ON"])
+        after = after.with_server(source, is_kept_read_only=True)
+        yield _fault(f"the operator makes {NAMES[source]} read-only", after)
+
+
+def operators_promotion(world: World) -> Iterator[Step]:
+    """Begin a promotion by hand. The command may die at any step, which is no further fault."""
+    if _is_operator_free(world) and world.is_relay_up:
+        for server in _replicas(world)[:1]:
+            if outcome := promotions.start(world, OPERATOR, server):
+                yield _fault(f"the operator {outcome[0]}", outcome[1])
+
+
+def emergency_exit(world: World) -> Iterator[Step]:
+    """Run `semi-sync off`, which refuses a server that still replicates."""
+    server = world.servers[relay.source_of(world)]
+    if _is_operator_free(world) and server.is_up and not server.channel:
+        yield _fault("the operator runs `semi-sync off`", operators.take_exit(world))
+
+
+def outage_with_exit(world: World) -> Iterator[Step]:
+    """Count the exit during an outage as one fault, since the outage is the reason for it."""
+    for outage in relay_outage(world):
+        for step in emergency_exit(background.settle(outage.world)):
+            yield _fault(f"{outage.text}, and {step.text}", step.world)
+
+
+def _crashed_with_loss(world: World, server: int, damage: str) -> World:
+    lost = Transaction(relay.source_of(world), EVERYBODY - {server}, "confirmed")
+    kept = {each._replace(holders=each.holders - {server}) for each in world.transactions}
+    transactions = frozenset({lost, *(each for each in kept if each.holders)})
+    after = _crashed(world, server)._replace(transactions=transactions)
+    return after.with_server(server, damage=damage)
+
+
+def rollback(world: World) -> Iterator[Step]:
+    """Crash the source, which comes back without its last commits."""
+    source = relay.source_of(world)
+    if world.is_pulling and mysql.is_writable(world.servers[source]):
+        after = _crashed_with_loss(world, source, "rolled-back")
+        yield _fault(f"{NAMES[source]} crashes, and loses commits", after)
+
+
+def wipe(world: World) -> Iterator[Step]:
+    """Crash a server, which comes back empty, or with another identity too."""
+    if any(each.damage for each in world.servers):
+        return
+    for server in _distinct(world):
+        for damage, text in (("wiped", "is wiped"), ("stranger", "is replaced by a stranger")):
+            after = _crashed_with_loss(world, server, damage)
+            after = after.with_server(server, channel="", persisted=frozenset())
+            yield _fault(f"{NAMES[server]} {text}", after)
+
+
+def broken_channel(world: World) -> Iterator[Step]:
+    """Drop a replica's user at the relay, or take away the only node that a MariaDB knows."""
+    for server in _replicas(world)[:1]:
+        name = NAMES[server]
+        yield _fault(f"the user of {name} is dropped", world.with_server(server, channel="refused"))
+        if world.scenario.is_mariadb:
+            yield _fault(f"the node of {name} is lost", world.with_server(server, channel="stuck"))
+        stopped = _crashed(world, server).with_server(server, channel="stopped")
+        yield _fault(f"{name} crashes, and will not start its channel", stopped)
+        if relay.entries(world.record)[server].started == THIS_START:
+            stopped = world.with_server(server, channel="stopped", is_kept_stopped=True)
+            yield _fault(f"the operator stops the channel of {name}", stopped)
+
+
+def _bystanders(world: World) -> set[int]:
+    """Return the servers that have no part in the promotion that is open."""
+    record = open_promotion(relay.parsed(world.record))
+    if record is None:
+        return set()
+    return {n for n in SERVERS if ADDRESSES[n] not in {record.candidate, record.replaces}}
+
+
+def repairs(world: World, *, is_busy: bool) -> Iterator[Step]:
+    """Yield the end of each fault that is going on.
+
+    While a promotion `is_busy`, it would not notice the return of a bystander, so that comes later.
+    """
+    source, postponed = relay.source_of(world), _bystanders(world) if is_busy else ()
+    for number, server in enumerate(world.servers):
+        if number in postponed and number != source:
+            continue
+        name = NAMES[number]
+        actor = SOURCE_RETURNS if number == source else f"the return of {name}"
+        if not server.is_up:
+            after = world.with_server(number, mysql.started(server, world.scenario.option_file))
+            yield Step(actor, f"{name} starts", after)
+        if server.is_cut:
+            yield Step(actor, f"the relay reaches {name}", world.with_server(number, is_cut=False))
+    for guard in world.guards:
+        agent, name = world.agents[guard], agent_name(guard)
+        if agent.unreachable:
+            after = world.with_agent(guard, unreachable=frozenset())
+            yield Step(f"the network of {name}", f"{name} reaches all servers", after)
+        if not (agent.is_running or agent.awaits_repeated_exit) and world.is_relay_up:
+            after = world.with_agent(guard, is_running=True)
+            yield Step(f"the start of {name}", f"{name} starts", after)
+    if not world.is_relay_up:
+        yield Step("the relay's return", "the relay is back", world._replace(is_relay_up=True))
+    elif relay.parsed(world.record).maintenance_until:
+        yield Step("maintenance", "maintenance ends", _with_maintenance(world, 0))

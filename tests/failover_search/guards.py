@@ -1,0 +1,176 @@
+"""Asks the real rules what a guard does next, and performs that in the model."""
+
+from collections.abc import Iterator
+from functools import cache
+
+from kingbus.procedures.guard.rule import Action, Do
+from kingbus.procedures.shared import statements
+from kingbus.servers.semi_sync import SAFE_SETTINGS
+from kingbus.source.choice.fitness import Judgement, judge
+from kingbus.source.monitor.safety import note_unsafe
+from kingbus.state.instances import REPLICA, note_rejoined
+from kingbus.state.promotion import BEGUN, CALLING_OFF
+from tests.failover_search import background, mysql, promotions, relay
+from tests.failover_search.promotions import Outcome
+from tests.failover_search.world import (
+    ADDRESSES,
+    NAMES,
+    NOW,
+    RELAY,
+    RELAY_ADDRESS,
+    SERVERS,
+    THIS_START,
+    Rules,
+    Scenario,
+    Step,
+    World,
+    agent_name,
+)
+
+_OURS = frozenset({RELAY_ADDRESS, *ADDRESSES})
+_Sights = tuple[tuple[mysql.Appearance, relay.Comparison] | None, ...]
+
+
+def steps(world: World, guard: int) -> Iterator[Step]:
+    """Yield the next step of each of the guard's threads. A promotion stops the other threads."""
+    agent, name = world.agents[guard], agent_name(guard)
+    if not (agent.is_running and world.is_relay_up):
+        return
+    if doubt := background.doubt(agent.testimony):
+        yield Step(f"{name} as a witness", f"{name} reports: {doubt}", _tell(world, guard, doubt))
+    if agent.run is not None:
+        if outcome := promotions.take_step(world, guard):
+            yield Step(name, f"{name} {outcome[0]}", outcome[1])
+        return
+    key = relay.view_key(world)
+    sights = tuple(
+        (relay.appearance(world, each), relay.comparison(world, each))
+        if world.reaches(guard, each)
+        else None
+        for each in SERVERS
+    )
+    if not doubt:
+        action = _decide(world.scenario, key, sights, agent.failed)
+        if outcome := _act(world, guard, action):
+            yield Step(name, f"{name} {outcome[0]}", outcome[1])
+    for server, sight in enumerate(sights):
+        is_unwatched = server == relay.source_of(world) and key[2:] == ("lost", False)
+        if sight is not None and not is_unwatched:
+            do = _tend(world.scenario.rules, key, sight[0])
+            if do is not Do.WATCH and (do is Do.NOTE_START or not world.is_locked(server)):
+                text = f"{name} takes the step {do.name} at {NAMES[server]}"
+                yield Step(f"{name} at {NAMES[server]}", text, _perform(world, server, do))
+
+
+def note_replicas_starts(world: World) -> World:
+    """Take the step NOTE_START at replicas at once, since its moment changes nothing."""
+    for server, entry in enumerate(relay.entries(world.record)):
+        if entry.started == THIS_START or entry.role != REPLICA or not world.is_relay_up:
+            continue
+        idle = (
+            each
+            for each in world.guards
+            if world.agents[each].is_running and not world.agents[each].run
+        )
+        if any(world.reaches(guard, server) for guard in idle):
+            do = _tend(world.scenario.rules, relay.view_key(world), relay.appearance(world, server))
+            world = _perform(world, server, do) if do is Do.NOTE_START else world
+    return world
+
+
+def _tell(world: World, guard: int, doubt: str) -> World:
+    if world.asks_for_semi_sync:
+        world = relay.amend(world, lambda choice: note_unsafe(choice, doubt))
+    return world.with_agent(guard, testimony=world.agents[guard].testimony.settled(NOW))
+
+
+@cache
+def _decide(
+    scenario: Scenario, key: relay.ViewKey, sights: _Sights, failed: frozenset[str]
+) -> Action:
+    judgements = [
+        _judge(key[0], *sight) if sight else Judgement(address=address, verdict="unreachable")
+        for address, sight in zip(ADDRESSES, sights, strict=True)
+    ]
+    action: Action = scenario.rules.decide(
+        relay.view_of(key),
+        judgements,
+        cool_down=scenario.cool_down,
+        is_patient=scenario.is_patient,
+        failed=failed,
+    )
+    return action
+
+
+@cache
+def _judge(record: bytes, seen: mysql.Appearance, compared: relay.Comparison) -> Judgement:
+    entry = relay.entries(record)[seen.number]
+    return judge(entry, mysql.facts_of(seen), relay.judgement_of(compared), ours=_OURS)
+
+
+@cache
+def _tend(rules: Rules, key: relay.ViewKey, seen: mysql.Appearance) -> Do:
+    entry = relay.entries(key[0])[seen.number]
+    do: Do = rules.tend(relay.view_of(key), entry, mysql.facts_of(seen), _OURS)
+    return do
+
+
+def _act(world: World, guard: int, action: Action) -> Outcome | None:
+    if action.do is Do.PROMOTE:
+        return promotions.start(world, guard, ADDRESSES.index(action.target))
+    record = relay.promotion_in(world.record)
+    if action.do is not Do.CALL_OFF or record is None:
+        return None
+    if record.state == CALLING_OFF:
+        return "ends the call-off", promotions.restore(world, guard)
+    candidate = ADDRESSES.index(record.candidate)
+    is_reached = world.reaches(guard, candidate)
+    may_be_at_work = world.is_locked(candidate) if is_reached else world.relay_reaches(candidate)
+    if record.state != BEGUN or may_be_at_work:
+        return None
+    return "calls the promotion off", promotions.advance(world, CALLING_OFF)
+
+
+def _perform(world: World, server: int, do: Do) -> World:
+    facts = relay.facts(world, server)
+    match do:
+        case Do.NOTE_START:
+            return relay.edit(world, server, started=facts.started)
+        case Do.NOTE_WIPE:
+            return relay.edit(world, server, is_wiped=True)
+        case Do.PROTECT:
+            return mysql.execute(world, server, statements.switching_on(facts, SAFE_SETTINGS))
+        case Do.OPEN:
+            return mysql.execute(world, server, statements.opening(facts))
+        case Do.FENCE:
+            return mysql.fence(world, server)
+        case Do.MOVE:
+            is_stuck = world.servers[server].channel in {"stuck", "stopped"}
+            return world.with_server(server, channel="running") if is_stuck else world
+        case _:
+            return rejoin(world, server, rewinds=relay.entries(world.record)[server].awaits_rejoin)
+
+
+def rejoin(world: World, server: int, *, rewinds: bool) -> World:
+    """Make a server a read-only replica, as `rejoin.runner` does."""
+    own = world.only_at(server, RELAY)
+    if server == relay.source_of(world) or (own and not rewinds):
+        return world
+    world = mysql.fence(world, server)
+    if not world.relay_reaches(server):
+        return world
+    # A confirmed transaction stays without a holder, so that the invariant sees the loss.
+    kept = {
+        each._replace(holders=each.holders - {server}) if RELAY not in each.holders else each
+        for each in world.transactions
+    }
+    transactions = frozenset(each for each in kept if each.holders or each.outcome == "confirmed")
+    facts = relay.facts(world, server)
+    world = world._replace(transactions=transactions)
+    world = mysql.execute(world, server, statements.switching_off(facts))
+    damage = world.servers[server].damage
+    world = world.with_server(
+        server, channel="running", damage="" if damage == "rolled-back" else damage
+    )
+    world = relay.edit(world, server, identity=facts.uuid, role=REPLICA, started=facts.started)
+    return relay.amend(world, lambda choice: note_rejoined(choice, facts.uuid))

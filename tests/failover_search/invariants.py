@@ -1,0 +1,140 @@
+"""What must hold. Each function returns True if it does, and its name is the printed message.
+
+To add an invariant, write such a function and list it at the end of this file.
+"""
+
+from typing import Final
+
+from kingbus.state.instances import FORMER_SOURCE
+from kingbus.state.promotion import open_promotion
+from tests.failover_search import mysql, relay
+from tests.failover_search.world import RELAY, SERVERS, THIS_START, Server, World
+
+
+def _confirming(world: World) -> list[int]:
+    """List the servers at which a commit returns to its client now."""
+    source = relay.source_of(world)
+    return [
+        number
+        for number, server in enumerate(world.servers)
+        if mysql.is_writable(server)
+        and not server.channel
+        and (not mysql.holds_commits(server) or (number == source and world.is_pulling))
+    ]
+
+
+def no_confirmed_commit_is_lost_or_taken_back(world: World) -> bool:
+    """Check that the source has every confirmed commit, or the relay if the source lost data."""
+    source = relay.source_of(world)
+    is_damaged = world.servers[source].damage and source not in _confirming(world)
+    keeper = RELAY if is_damaged else source
+    return all(keeper in t.holders for t in world.transactions if t.outcome == "confirmed")
+
+
+def only_the_source_confirms_commits(world: World) -> bool:
+    return set(_confirming(world)) <= {relay.source_of(world)}
+
+
+def commits_wait_for_the_relay_except_after_the_exit(world: World) -> bool:
+    confirming = (world.servers[each] for each in _confirming(world))
+    return bool(world.exit) or all(map(mysql.holds_commits, confirming))
+
+
+def what_an_operator_has_set_is_not_undone(world: World) -> bool:
+    return not any(
+        (each.is_kept_read_only and mysql.is_writable(each))
+        or (each.is_kept_stopped and each.channel == "running")
+        for each in world.servers
+    )
+
+
+def a_wiped_server_or_a_stranger_is_left_alone(world: World) -> bool:
+    emptied = (each for each in world.servers if each.damage in {"wiped", "stranger"})
+    return not any(each.channel or mysql.is_writable(each) for each in emptied)
+
+
+def _is_fit(server: Server) -> bool:
+    is_well = server.is_up and not (server.lags or server.is_cut or server.damage)
+    return is_well and server.channel == "running"
+
+
+def _may_fail_over(world: World) -> bool:
+    """Tell whether the guards have a fit candidate, and no reason to hold back."""
+    choice, scenario = relay.parsed(world.record), world.scenario
+    source = relay.source_of(world)
+    is_paused = relay.view_of(relay.view_key(world))["seconds_since_failover"] is not None
+    is_patient = scenario.is_patient and not relay.has_lost_commits(world)
+    if choice.unsafe or world.exit or (is_paused and scenario.cool_down) or is_patient:
+        return False
+    return any(_is_fit(world.servers[each]) for each in SERVERS if each != source)
+
+
+def _is_beyond_repair(world: World) -> bool:
+    return bool(world.servers[relay.source_of(world)].damage) and not _may_fail_over(world)
+
+
+def a_writable_primary_with_semi_sync_appears(world: World) -> bool:
+    number = relay.source_of(world)
+    source = world.servers[number]
+    if source.is_kept_read_only or _is_beyond_repair(world):
+        return True
+    is_safe = mysql.holds_commits(source) and relay.parsed(world.record).is_safe
+    return is_safe and number in _confirming(world)
+
+
+def every_other_server_becomes_a_read_only_replica(world: World) -> bool:
+    return _is_beyond_repair(world) or all(
+        server.channel == "running"
+        and mysql.SEMI_SYNC not in server.on
+        and entry.role != FORMER_SOURCE
+        and not mysql.is_writable(server)
+        for server, entry in zip(world.servers, relay.entries(world.record), strict=True)
+        if entry.address != relay.parsed(world.record).address
+        and not (server.damage or server.is_kept_stopped)
+    )
+
+
+def no_promotion_stays_open(world: World) -> bool:
+    return _is_beyond_repair(world) or open_promotion(relay.parsed(world.record)) is None
+
+
+def a_wipe_is_recorded(world: World) -> bool:
+    return all(
+        entry.is_wiped or server.damage != "wiped" or number == relay.source_of(world)
+        for number, (server, entry) in enumerate(
+            zip(world.servers, relay.entries(world.record), strict=True)
+        )
+    )
+
+
+def a_dead_source_is_replaced_if_a_fit_candidate_lives(world: World) -> bool:
+    """Check the failover, except of a source that is cut off and has restarted.
+
+    Nobody can tell what such a source has confirmed since, so a guard waits for the relay there.
+    """
+    source = relay.source_of(world)
+    has_restarted = relay.entries(world.record)[source].started != THIS_START
+    return (world.servers[source].is_up and has_restarted) or not _may_fail_over(world)
+
+
+ALWAYS: Final = (
+    no_confirmed_commit_is_lost_or_taken_back,
+    only_the_source_confirms_commits,
+    commits_wait_for_the_relay_except_after_the_exit,
+    what_an_operator_has_set_is_not_undone,
+    a_wiped_server_or_a_stranger_is_left_alone,
+)
+AT_REST: Final = (
+    a_writable_primary_with_semi_sync_appears,
+    every_other_server_becomes_a_read_only_replica,
+    no_promotion_stays_open,
+    a_wipe_is_recorded,
+)
+"""These hold once all faults have ended, and nobody has anything left to do."""
+WITHOUT_THE_SOURCE: Final = (a_dead_source_is_replaced_if_a_fit_candidate_lives,)
+"""These hold wherever the world can stay for ever if the source never returns."""
+
+
+def waits_for_a_backlog(world: World) -> bool:
+    """Tell whether a guard may keep trying, since only lagging replicas can replace the source."""
+    return _is_beyond_repair(world) and any(each.lags for each in world.servers)

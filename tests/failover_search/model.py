@@ -1,0 +1,107 @@
+"""Puts the parts together: the first state of a scenario, and the steps that follow a state."""
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.procedures.shared import statements
+from kingbus.servers.semi_sync import SAFE_SETTINGS
+from kingbus.state.instances import REPLICA, SOURCE
+from tests.failover_search import background, faults, guards, mysql, operators, promotions, relay
+from tests.failover_search.world import (
+    ADDRESSES,
+    NAMES,
+    OPERATOR,
+    SERVERS,
+    THIS_START,
+    Agent,
+    Scenario,
+    Server,
+    Step,
+    World,
+    agent_name,
+)
+
+LONG_TIMEOUT: Final = "the long timeout"
+"""The actor that ends a guard's wait for a lagging candidate, which takes minutes."""
+
+
+def first_state(scenario: Scenario) -> World:
+    """Set up a writable source with semi-sync, and two read-only replicas."""
+    identities = [mysql.identity(each, is_mariadb=scenario.is_mariadb) for each in SERVERS]
+    choice = SourceChoice(address=ADDRESSES[0], server_uuid=identities[0])
+    for server in SERVERS:
+        choice.instances.add(
+            address=ADDRESSES[server],
+            identity=identities[server],
+            role=REPLICA if server else SOURCE,
+            may_promote=True,
+            started=THIS_START if server or scenario.has_guard_run else 0,
+        )
+    source = Server(other_channel="leftover" if scenario.has_leftover_channel else "")
+    servers = source, *(Server(channel="running") for _ in SERVERS[1:])
+    agents = Agent(), *(Agent(is_running=scenario.has_guard_run) for _ in range(scenario.guards))
+    world = relay.store(World(scenario, servers, agents, b""), choice)
+    if "read_only" in scenario.option_file:
+        for server in SERVERS[1:]:
+            world = mysql.fence(world, server)
+    else:  # the replicas forget their read-only in a restart
+        for server in SERVERS[1:]:
+            world = mysql.execute(world, server, ["SET GLOBAL super_read_only = ON"])
+    world = mysql.execute(world, 0, statements.switching_on(relay.facts(world, 0), SAFE_SETTINGS))
+    return background.settle(world)
+
+
+def steps(world: World) -> list[Step]:
+    """List what can happen next without a further fault.
+
+    A step without an actor may happen, but nothing may depend on it. Timeouts and people are
+    slow compared with a step, so they act only when no command, guard or relay can do anything.
+    """
+    work = [*relay.steps(world), *operators.steps(world)]
+    for guard in world.guards:
+        work += guards.steps(world, guard)
+    found = _changes(world, work)
+    others = [
+        *faults.repairs(world, is_busy=bool(found)),
+        *operators.deaths(world),
+        *_catch_ups(world),
+    ]
+    if not found:
+        others += [*_timeouts(world), *operators.duties(world)]
+    return found + _changes(world, others)
+
+
+def fault_steps(world: World) -> list[Step]:
+    return _changes(world, (step for fault in world.scenario.faults for step in fault(world)))
+
+
+def _changes(world: World, found: Iterable[Step]) -> list[Step]:
+    settled = (Step(each.actor, each.text, _settled(each.world)) for each in found)
+    return [each for each in settled if each.world != world]
+
+
+def _settled(world: World) -> World:
+    return guards.note_replicas_starts(background.settle(world))
+
+
+def _timeouts(world: World) -> Iterator[Step]:
+    for index, agent in enumerate(world.agents):
+        name = agent_name(index)
+        if agent.run is not None and world.is_relay_up:
+            candidate = agent.run.candidate
+            is_quick = world.reaches(index, candidate) and not world.servers[candidate].lags
+            is_short = index == OPERATOR or not world.reaches(index, candidate)
+            is_stuck = is_quick and candidate == relay.source_of(world)
+            text, after = promotions.give_up(world, index, "the time is over")
+            yield Step(name if is_short or is_stuck else LONG_TIMEOUT, f"{name} {text}", after)
+        elif agent.failed:
+            after = world.with_agent(index, failed=frozenset())
+            yield Step(name, f"{name} may try its candidates again", after)
+
+
+def _catch_ups(world: World) -> Iterator[Step]:
+    """Let a lagging candidate catch up. For other replicas that is the same as having no lag."""
+    for server in SERVERS:
+        if world.servers[server].lags and world.is_locked(server):
+            yield Step("", f"{NAMES[server]} catches up", world.with_server(server, lags=False))

@@ -1,0 +1,252 @@
+"""Models a database server: executes kingbus's statements, and shows the result as `Facts`."""
+
+import re
+from collections.abc import Iterable
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.shared import relay_users, statements
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.facts import Facts
+from kingbus.servers.privileges import Grants
+from kingbus.servers.replica_status import NO_ERROR, ReplicaStatus, ThreadError
+from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
+from kingbus.state.identity import identity_of
+from tests.failover_search.world import (
+    ADDRESSES,
+    RELAY,
+    RELAY_ADDRESS,
+    THIS_START,
+    Server,
+    Transaction,
+    World,
+)
+
+SEMI_SYNC: Final = "enabled"
+SHORT_TIMEOUT: Final = "short timeout"
+READ_ONLY: Final = frozenset({"read_only", "super_read_only"})
+LAG_SECONDS: Final = 900
+_STRANGER: Final = 8
+_VERSIONS: Final = {False: "8.4.0", True: "10.11.6-MariaDB"}
+_SET: Final = re.compile(r"SET (GLOBAL|PERSIST) (?:rpl_semi_sync_[a-z]+_)?(\w+) = (\S+)")
+_RESET: Final = re.compile(r"RESET PERSIST (?:IF EXISTS )?(?:rpl_semi_sync_[a-z]+_)?(\w+)")
+_CHANNELS: Final = {
+    "running": ("Yes", NO_ERROR),
+    "stopped": ("No", NO_ERROR),
+    "stuck": ("Connecting", ThreadError(2003, "cannot connect")),
+    "refused": ("Connecting", ThreadError(1045, "access denied")),
+}
+
+Gtids = tuple[tuple[int, int], ...]
+"""Pairs of a writer and the number of a transaction."""
+
+
+class _AllGrants(Grants):
+    """Allows everything at once. Checking the real privileges would take a tenth of the search."""
+
+    def check(self, *_args: Any, **_options: Any) -> None:
+        pass
+
+
+class Appearance(NamedTuple):
+    """Everything from which a server's `Facts` follow. Unlike those, it can be a cache's key."""
+
+    is_mariadb: bool
+    number: int
+    server: Server
+    executed: Gtids
+    received: Gtids
+    is_pulled_from: bool
+    has_waiting_commit: bool
+    reaches_relay: bool
+
+
+def identity(number: int, *, is_mariadb: bool) -> str:
+    uuid = f"00000000-0000-0000-0000-{number + 1:012}"
+    return identity_of("", number + 1) if is_mariadb else uuid
+
+
+@cache
+def held_by(transactions: frozenset[Transaction], holder: int) -> Gtids:
+    """Number the transactions, and list those that a holder has executed.
+
+    Each writer's first transaction stands for the history that everybody has.
+    """
+    ordered = sorted(transactions, key=lambda t: (-len(t.holders), sorted(t.holders), t.outcome))
+    found = []
+    for writer in range(RELAY):
+        own = [each for each in ordered if each.writer == writer]
+        found.append((writer, 1))
+        found += [
+            (writer, number)
+            for number, each in enumerate(own, start=2)
+            if holder in each.holders and each.outcome != "waiting"
+        ]
+    return tuple(found)
+
+
+@cache
+def gtid_set(gtids: Gtids, *, is_mariadb: bool) -> GtidSet:
+    """Convert to a GTID set. Each MariaDB server writes in a replication domain of its own."""
+    if is_mariadb:
+        return GtidSet.parse(",".join(f"{w}-{w + 1}-{last}" for w, last in dict(gtids).items()))
+    return GtidSet.parse(",".join(f"{identity(w, is_mariadb=False)}:{n}" for w, n in gtids))
+
+
+def appearance(world: World, number: int, *, source: int) -> Appearance:
+    server = world.servers[number]
+    executed = () if server.damage in {"wiped", "stranger"} else held_by(world.transactions, number)
+    is_applier_waiting = bool(
+        SEMI_SYNC in server.on and server.channel == "running" and world.only_at(RELAY, number)
+    )
+    return Appearance(
+        world.scenario.is_mariadb,
+        number,
+        server,
+        executed,
+        held_by(world.transactions, RELAY) if server.lags else executed,
+        is_pulled_from=world.is_pulling and world.asks_for_semi_sync and number == source,
+        has_waiting_commit=is_applier_waiting or has_waiting_commit(world, number),
+        reaches_relay=world.relay_reaches(number),
+    )
+
+
+def has_waiting_commit(world: World, number: int) -> bool:
+    return any(t.writer == number and t.outcome == "waiting" for t in world.transactions)
+
+
+def semi_sync_settings(server: Server) -> dict[str, str]:
+    timeout = {"timeout": "10000"} if SHORT_TIMEOUT in server.on else {}
+    return SAFE_SETTINGS | timeout | {SEMI_SYNC: "ON" if SEMI_SYNC in server.on else "OFF"}
+
+
+@cache
+def facts_of(seen: Appearance) -> Facts:
+    server, persisted = seen.server, dict(seen.server.persisted)
+    semi_sync = SemiSync(
+        word="master" if seen.is_mariadb else "source",
+        settings=semi_sync_settings(server),
+        is_waiting=SEMI_SYNC in server.on,
+        clients=int(seen.is_pulled_from),
+        waiting=int(seen.has_waiting_commit),
+    )
+    switch = semi_sync.variable(SEMI_SYNC)
+    number = _STRANGER if server.damage == "stranger" else seen.number
+    return Facts(
+        address=ADDRESSES[seen.number],
+        dialect=Dialect.of_server(_VERSIONS[seen.is_mariadb]),
+        version=_VERSIONS[seen.is_mariadb],
+        uuid=identity(number, is_mariadb=seen.is_mariadb),
+        server_id=number + 1,
+        executed=gtid_set(seen.executed, is_mariadb=seen.is_mariadb),
+        guards=server.on & READ_ONLY,
+        persisted=frozenset(name for name in READ_ONLY if persisted.get(name)),
+        persisted_guard={None: "", True: "ON", False: "OFF"}[persisted.get("super_read_only")],
+        semi_sync=semi_sync,
+        persisted_semi_sync=frozenset([switch] if SEMI_SYNC in persisted else []),
+        links=tuple(_channels(seen)),
+        grants=_AllGrants(),
+        binlog_filters={},
+        started=THIS_START,
+        set_by_hand=frozenset(switch if each == SEMI_SYNC else each for each in server.set_by_hand),
+    )
+
+
+def _channels(seen: Appearance) -> Iterable[ReplicaStatus]:
+    server = seen.server
+    if server.channel:
+        is_waiting = server.channel == "running" and not seen.reaches_relay
+        receives, error = _CHANNELS["stuck" if is_waiting else server.channel]
+        yield ReplicaStatus(
+            address=RELAY_ADDRESS,
+            user=f"{relay_users.REPLICA}{seen.number + 1}",
+            receives=receives,
+            receive_error=error,
+            applies=server.channel != "stopped",
+            is_by_gtid=True,
+            received=gtid_set(seen.received, is_mariadb=seen.is_mariadb),
+            has_backlog=seen.received != seen.executed,
+            seconds_behind=LAG_SECONDS if server.lags else 0,
+        )
+    if server.other_channel:
+        runs = server.other_channel == "running"
+        yield ReplicaStatus(
+            name="other", address="other:3306", receives="Yes" if runs else "No", applies=runs
+        )
+
+
+def execute(world: World, number: int, sql: Iterable[str]) -> World:
+    """Run statements that set variables. Switching semi-sync off confirms the waiting commits."""
+    for statement in sql:
+        world = world.with_server(number, _after(world.servers[number], statement))
+        if SEMI_SYNC not in world.servers[number].on:
+            world = end_waiting_commits(world, number, "confirmed")
+    return world
+
+
+@cache
+def _after(server: Server, statement: str) -> Server:
+    persisted = dict(server.persisted)
+    if reset := _RESET.fullmatch(statement):
+        persisted.pop(reset[1], None)
+        return server._replace(persisted=frozenset(persisted.items()))
+    found = _SET.fullmatch(statement)
+    assert found, f"the model does not know the statement {statement}"
+    scope, name, value = found.groups()
+    if name == "timeout":
+        is_short = value != SAFE_SETTINGS["timeout"]
+        return server._replace(
+            on=server.on | {SHORT_TIMEOUT} if is_short else server.on - {SHORT_TIMEOUT}
+        )
+    if name in SAFE_SETTINGS:
+        assert value.strip("'") == SAFE_SETTINGS[name], statement
+        return server
+    if scope == "PERSIST":
+        persisted[name] = value == "ON"
+    return server._replace(
+        on=_switched(server.on, name, is_on=value == "ON"),
+        persisted=frozenset(persisted.items()),
+        set_by_hand=server.set_by_hand | {name},
+    )
+
+
+def _switched(on: frozenset[str], name: str, *, is_on: bool) -> frozenset[str]:
+    """Switch a setting. As in MySQL, `super_read_only` is never on without `read_only`."""
+    if is_on:
+        return on | (READ_ONLY if name == "super_read_only" else {name})
+    return on - (READ_ONLY if name == "read_only" else {name})
+
+
+def end_waiting_commits(world: World, number: int, outcome: str) -> World:
+    if not has_waiting_commit(world, number):
+        return world
+    return world._replace(
+        transactions=frozenset(
+            t._replace(outcome=outcome) if (t.writer, t.outcome) == (number, "waiting") else t
+            for t in world.transactions
+        )
+    )
+
+
+def fence(world: World, number: int) -> World:
+    """Disconnect the clients whose commits wait, and make the server read-only."""
+    dialect = Dialect.of_server(_VERSIONS[world.scenario.is_mariadb])
+    world = end_waiting_commits(world, number, "unknown")
+    return execute(world, number, [statements.fence(dialect)])
+
+
+def started(server: Server, option_file: frozenset[str]) -> Server:
+    """Start a server with the settings of its option file, and then the persisted ones."""
+    on = option_file
+    for name, is_on in sorted(server.persisted):
+        on = _switched(on, name, is_on=is_on)
+    return server._replace(is_up=True, on=on)
+
+
+def is_writable(server: Server) -> bool:
+    return server.is_up and "read_only" not in server.on
+
+
+def holds_commits(server: Server) -> bool:
+    return SEMI_SYNC in server.on and SHORT_TIMEOUT not in server.on

@@ -1,0 +1,217 @@
+"""Performs a promotion in the model, one step at a time, as `promotion.runner` does."""
+
+from contextlib import suppress
+from typing import Any
+
+from kingbus.admin.api import schema
+from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.channels import promotion_record
+from kingbus.procedures.promotion.scene import (
+    Kind,
+    Scene,
+    required_semi_sync,
+)
+from kingbus.procedures.shared import read_only, statements
+from kingbus.procedures.shared.observations import Before, Reach
+from kingbus.state.choice import FAILOVER, replaced
+from kingbus.state.instances import note_roles
+from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, DONE
+from tests.failover_search import mysql, relay, scenes
+from tests.failover_search.world import ADDRESSES, NAMES, NOW, OPERATOR, RELAY, Run, World
+
+Outcome = tuple[str, World]
+"""What an agent has done, and the world afterwards."""
+
+
+def start(world: World, agent: int, candidate: int) -> Outcome | None:
+    """Start a promotion, and take its first step; None if another one holds the lock."""
+    if world.is_locked(candidate):
+        return None
+    world = world.with_agent(agent, run=Run(candidate))
+    if not world.reaches(agent, candidate):
+        return give_up(world, agent, f"{NAMES[candidate]} does not answer")
+    return take_step(world, agent) or (f"waits to promote {NAMES[candidate]}", world)
+
+
+def take_step(world: World, agent: int) -> Outcome | None:
+    """Take the next step of the agent's promotion; None if the promotion has to wait."""
+    run, last = _run_of(world, agent), relay.promotion_in(world.record)
+    if run.record is not None:
+        is_called_off = last is None or last.id != run.record.id or last.state == CALLED_OFF
+        if is_called_off or (last is not None and last.state == DONE):
+            return "finds its promotion ended", _ended(world, agent, has_failed=is_called_off)
+        if run.is_calling_off:
+            return "ends the call-off", _ended(restore(world, agent), agent, has_failed=True)
+        if last is not None and last.state == CALLING_OFF:
+            return give_up(world, agent, "the promotion was called off")
+    if not world.reaches(agent, run.candidate):
+        return None
+    former = ADDRESSES.index(run.former or relay.state_for(world, run.candidate).former)
+    sight = scenes.Sight(
+        relay.view_key(world),
+        mysql.held_by(world.transactions, RELAY),
+        relay.appearance(world, run.candidate),
+        relay.comparison(world, run.candidate),
+        former,
+        relay.appearance(world, former) if world.reaches(agent, former) else None,
+        is_old_heard=world.relay_reaches(former),
+        is_old_locked=world.is_locked(former),
+        by_guard=agent != OPERATOR,
+    )
+    scene, run, kind = scenes.decide(sight, run)
+    world = world.with_agent(agent, run=run)
+    if isinstance(kind, str):
+        return give_up(world, agent, kind)
+    try:
+        if run.record is None:
+            return f"begins to promote {NAMES[run.candidate]}", _begin(world, agent, scene)
+        return _perform(world, agent, kind, scene)
+    except ConflictError as error:
+        return give_up(world, agent, str(error))
+
+
+def give_up(world: World, agent: int, why: str) -> Outcome:
+    """End a promotion that has failed, and begin to call it off if that is still possible."""
+    run = _run_of(world, agent)
+    text = f"gives up promoting {NAMES[run.candidate]}: {why}"
+    if run.record is not None:
+        with suppress(ConflictError):
+            calling_off = world.with_agent(
+                agent, run=Run(run.candidate, run.record, is_calling_off=True)
+            )
+            return text, advance(calling_off, CALLING_OFF, promotion=run.record.id)
+    return text, _ended(world, agent, has_failed=True)
+
+
+def advance(world: World, state: str, *, promotion: int = 0, **more: Any) -> World:
+    promotion = promotion or relay.parsed(world.record).promotion.id
+    request = schema.AdvancePromotion.model_validate({"id": promotion, "state": state, **more})
+    return relay.amend(world, lambda choice: promotion_record.advance(choice, request, now=NOW))
+
+
+def restore(world: World, agent: int) -> World:
+    """Undo the promotion at the servers that answer, as `promotion.call_off` does."""
+    record = relay.promotion_in(world.record)
+    assert record is not None
+    candidate = ADDRESSES.index(record.candidate)
+    for before in record.fenced:
+        server = ADDRESSES.index(before.address)
+        is_left = relay.has_lost_commits(world) or world.servers[server].damage == "stranger"
+        facts, state = relay.facts(world, server), relay.state_for(world, candidate)
+        is_left = is_left or read_only.would_reopen_unprotected(state, before, facts)
+        if world.reaches(agent, server) and not is_left:
+            world = mysql.execute(world, server, statements.restoring(facts, before))
+    is_on = mysql.SEMI_SYNC in world.servers[candidate].on
+    if world.reaches(agent, candidate) and is_on and not record.had_semi_sync:
+        sql = statements.switching_off(relay.facts(world, candidate))
+        world = mysql.execute(world, candidate, sql)
+    return advance(world, CALLED_OFF)
+
+
+def _run_of(world: World, agent: int) -> Run:
+    run = world.agents[agent].run
+    assert run is not None
+    return run
+
+
+def _ended(world: World, agent: int, *, has_failed: bool) -> World:
+    failed = world.agents[agent].failed
+    if has_failed and agent != OPERATOR:
+        failed |= {ADDRESSES[_run_of(world, agent).candidate]}
+    return world.with_agent(agent, run=None, failed=failed)
+
+
+def _begin(world: World, agent: int, scene: Scene) -> World:
+    run, choice = _run_of(world, agent), relay.parsed(world.record)
+    is_silent = scene.old.state is None if scene.abandons else scene.old.reach is Reach.LOST
+    request = schema.BeginPromotion(
+        candidate=scene.new.address,
+        replaces=scene.relay.source,
+        by_guard=scene.by_guard,
+        is_lost=is_silent and not scene.relay.is_changed,
+        had_semi_sync=mysql.SEMI_SYNC in world.servers[run.candidate].on,
+        abandons=choice.promotion.id if scene.abandons else 0,
+    )
+    is_lost = promotion_record.needs_reach(choice, request) and relay.reach(world) == "lost"
+    config = relay.CONFIGS[world.asks_for_semi_sync]
+    world = relay.amend(
+        world,
+        lambda each: promotion_record.begin(
+            each, config, request, is_lost=is_lost or scene.abandons, now=NOW
+        ),
+    )
+    return world.with_agent(agent, run=run._replace(record=relay.promotion_in(world.record)))
+
+
+def _perform(world: World, agent: int, kind: Kind, scene: Scene) -> Outcome | None:
+    run, new = _run_of(world, agent), scene.new
+    candidate = run.candidate
+    if kind in {Kind.START, Kind.SEMI_SYNC}:  # `next_step` asks about no other finished step
+        world = world.with_agent(agent, run=run._replace(done=run.done | {kind}))
+    match kind:
+        case Kind.WAIT:
+            return None
+        case Kind.FENCE:
+            return _fence(world, agent, scene)
+        case Kind.CHANGE:
+            return _change(world, candidate, scene)
+        case Kind.START | Kind.ATTACH:
+            world = world.with_server(candidate, channel="running", is_kept_stopped=False)
+        case Kind.RELEASE:
+            world = mysql.execute(world, candidate, statements.switching_off(new))
+        case Kind.SEMI_SYNC:
+            required = required_semi_sync(scene)
+            assert required is not None and new.semi_sync is not None
+            fitting = statements.fitting(
+                required, new.semi_sync, is_pulled_from=scene.relay.is_changed
+            )
+            world = mysql.execute(world, candidate, statements.switching_on(new, fitting))
+        case Kind.DETACH:
+            world = world.with_server(candidate, channel="", lags=False, is_kept_stopped=False)
+        case Kind.OPEN:
+            world = mysql.execute(world, candidate, statements.opening(new))
+        case Kind.DONE:
+            world = advance(_ended(world, agent, has_failed=False), DONE)
+            world = relay.edit(world, candidate, started=new.started)
+        case _:
+            raise AssertionError(f"the model does not know the step {kind.name}")
+    return f"takes the step {kind.name} at {NAMES[candidate]}", world
+
+
+def _fence(world: World, agent: int, scene: Scene) -> Outcome | None:
+    run, old = _run_of(world, agent), scene.old.state
+    assert old is not None and run.record is not None
+    server = ADDRESSES.index(old.address)
+    if all(each.address != old.address for each in run.record.fenced):
+        entry, before = relay.entries(world.record)[server], Before.of(old)
+        if old.address == scene.relay.source and not read_only.is_operators(entry, old):
+            world = relay.edit(world, server, awaits_opening=True)
+        were_on = sorted(before.were_on)
+        fenced = {"address": old.address, "were_on": were_on, "persisted": before.persisted}
+        world = advance(world, run.record.state, fenced=fenced)
+        return f"records that it will fence {NAMES[server]}", world
+    kills = scene.relay.is_changed or scene.is_cut_off
+    if mysql.has_waiting_commit(world, server) and not kills:
+        return None
+    world = world.with_agent(agent, run=run._replace(is_locked=world.scenario.is_mariadb))
+    return f"fences {NAMES[server]}", mysql.fence(world, server)
+
+
+def _change(world: World, candidate: int, scene: Scene) -> Outcome | None:
+    """Change the relay's source, unless the relay sees that the old source has more."""
+    before, source = relay.parsed(world.record), relay.source_of(world)
+    assert before.promotion.state == BEGUN
+    if relay.reach(world) != "lost" and world.only_at(source, RELAY):
+        return None
+    choice = replaced(
+        before,
+        scene.relay.executed,
+        address=scene.new.address,
+        server_uuid=scene.new.uuid,
+        reason=FAILOVER,
+    )
+    choice.is_replica = True
+    note_roles(before, choice)
+    world = relay.store(world, choice)._replace(is_pulling=False)
+    world = world.with_server(source, is_kept_read_only=False)
+    return f"changes the relay's source to {NAMES[candidate]}", world

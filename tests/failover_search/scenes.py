@@ -1,0 +1,86 @@
+"""Builds the `Scene` that a promotion observes, and asks the real `next_step` about it."""
+
+from dataclasses import replace
+from functools import cache
+from typing import NamedTuple
+
+from kingbus.procedures.promotion.scene import Kind, Scene, is_wiped, was_unprotected
+from kingbus.procedures.promotion.steps import next_step
+from kingbus.procedures.shared.observations import Old, PromotionError, Reach
+from kingbus.state.promotion import OPEN, SWITCHED
+from tests.failover_search import mysql, relay
+from tests.failover_search.world import ADDRESSES, Run
+
+
+class Sight(NamedTuple):
+    """All of the world that a promotion can see. `old` is None if the old source is silent."""
+
+    view: relay.ViewKey
+    relayed: mysql.Gtids
+    new: mysql.Appearance
+    comparison: relay.Comparison
+    former: int
+    old: mysql.Appearance | None
+    is_old_heard: bool
+    is_old_locked: bool
+    by_guard: bool
+
+
+@cache
+def decide(sight: Sight, run: Run) -> tuple[Scene, Run, Kind | str]:
+    """Return the scene, what the run now remembers, and its next step or its reason to give up."""
+    scene, run = _observe(sight, run)
+    if not scene.relay.is_changed and scene.relay.former != run.former:
+        return scene, run, "the relay has changed its source meanwhile"
+    try:
+        return scene, run, next_step(scene).kind
+    except PromotionError as error:
+        return scene, run, str(error)
+
+
+def _observe(sight: Sight, run: Run) -> tuple[Scene, Run]:
+    """Follow `Promotion._observe`."""
+    state = relay.state_of(
+        sight.view, run.candidate, sight.relayed, is_mariadb=sight.new.is_mariadb
+    )
+    old, last = _old_source(sight), state.promotion
+    run = run._replace(
+        record=run.record and last,
+        former=old.address,
+        is_locked=run.is_locked and old.state is not None,
+    )
+    if run.record is not None:
+        is_cut_off = run.record.is_cut_off
+    else:
+        is_own = last and last.state in OPEN and last.candidate == ADDRESSES[run.candidate]
+        is_cut_off = sight.by_guard or bool(last and is_own and last.is_cut_off)
+        if last and last.state == SWITCHED and not state.is_changed:
+            is_open = old.state and old.state.is_writable and not old.state.links
+            is_free = old.state is not None and not sight.is_old_locked
+            run = run._replace(abandons=not is_open and (sight.by_guard or is_free))
+    if old.state is not None and is_cut_off and is_wiped(state, old.state):
+        old = Old(reach=Reach.GONE, address=old.address)
+    if old.state is not None and run.was_unprotected is None:
+        started = relay.entries(sight.view[0])[sight.former].started
+        run = run._replace(was_unprotected=was_unprotected(old.state, verified_start=started))
+    scene = Scene(
+        relay=state,
+        verdict=relay.judgement_of(sight.comparison),
+        old=replace(old, is_locked=True) if run.is_locked else old,
+        new=mysql.facts_of(sight.new),
+        done=frozenset((kind, "") for kind in run.done),
+        is_cut_off=is_cut_off,
+        by_guard=sight.by_guard,
+        abandons=run.abandons,
+        was_unprotected=bool(run.was_unprotected),
+    )
+    return scene, run
+
+
+def _old_source(sight: Sight) -> Old:
+    address = ADDRESSES[sight.former]
+    if sight.old is None:
+        return Old(reach=Reach.HIDDEN if sight.is_old_heard else Reach.LOST, address=address)
+    if sight.old.server.damage == "stranger":
+        return Old(reach=Reach.GONE, address=address)
+    return Old(reach=Reach.ANSWERS, address=address, state=mysql.facts_of(sight.old))

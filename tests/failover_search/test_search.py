@@ -1,0 +1,27 @@
+"""The failover keeps its invariants under any two faults; `scripts/drill failovers` tries three."""
+
+from dataclasses import replace
+
+import pytest
+
+from kingbus.procedures.guard import rule
+from tests.failover_search.scenarios import SCENARIOS
+from tests.failover_search.search import Search
+from tests.failover_search.world import Rules
+
+
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda each: each.name)
+def test_no_two_faults_break_an_invariant(scenario):
+    violations = Search(scenario).run(faults=scenario.faults_in_test).violations
+    assert not violations, "\n".join(map(str, violations.values()))
+
+
+def test_a_guard_that_never_opens_a_restarted_source_yields_a_short_counterexample():
+    def tend(*arguments):
+        do = rule.tend(*arguments)
+        return rule.Do.WATCH if do is rule.Do.OPEN else do
+
+    scenario = replace(SCENARIOS[0], rules=Rules(rule.decide, tend))
+    (violation,) = Search(scenario).run(faults=1).violations.values()
+    assert violation.invariant == "a writable primary with semi sync appears"
+    assert violation.steps == ("FAULT: db1 crashes", "db1 starts")

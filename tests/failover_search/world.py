@@ -1,0 +1,170 @@
+"""The state of the model. All values are immutable and hashable, so equal states are merged."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, Self
+
+from kingbus.procedures.guard import rule
+from kingbus.procedures.guard.witness import Testimony
+from kingbus.procedures.promotion.scene import Kind
+from kingbus.procedures.shared.observations import Record
+
+ADDRESSES: Final = ("db1:3306", "db2:3306", "db3:3306")
+NAMES: Final = ("db1", "db2", "db3")
+SERVERS: Final = range(len(ADDRESSES))
+RELAY: Final = len(ADDRESSES)
+"""Stands for the relay among the holders of a transaction."""
+EVERYBODY: Final = frozenset({*SERVERS, RELAY})
+RELAY_ADDRESS: Final = "relay:3390"
+OPERATOR: Final = 0
+"""The operator's index in `World.agents`. All other agents are guards."""
+
+NOW: Final = 1000
+"""The clock stands still. Time passes by moving what is remembered into the past."""
+THIS_START: Final = 2
+EARLIER_START: Final = 1
+"""Every server shows `THIS_START`. A crash turns each note of its start into `EARLIER_START`."""
+
+
+class Rules(NamedTuple):
+    """The guard's rules, which `mutants` replaces with defective ones."""
+
+    decide: Callable[..., rule.Action]
+    tend: Callable[..., rule.Do]
+
+
+REAL_RULES: Final = Rules(rule.decide, rule.tend)
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class Scenario:
+    """A starting state, and the faults that may happen from there."""
+
+    name: str
+    faults: tuple[Callable[["World"], Iterable["Step"]], ...]
+    faults_in_test: int = 2
+    faults_in_drill: int = 2
+    is_relay_slow: bool = False
+    """Whether anything can happen between a source's return and the relay's next dump."""
+    is_mariadb: bool = False
+    option_file: frozenset[str] = frozenset({"read_only"})
+    """The settings that are on after any server's start, unless SET PERSIST overrides them."""
+    has_leftover_channel: bool = False
+    has_guard_run: bool = True
+    guards: int = 1
+    is_patient: bool = False
+    cool_down: int = 0
+    rules: Rules = REAL_RULES
+
+
+class Server(NamedTuple):
+    """One database server. `mysql` names the settings in `on`, `persisted` and `set_by_hand`."""
+
+    is_up: bool = True
+    on: frozenset[str] = frozenset()
+    persisted: frozenset[tuple[str, bool]] = frozenset()
+    set_by_hand: frozenset[str] = frozenset()
+    channel: str = ""
+    """The channel to the relay: "" for none, or running, stopped, refused or stuck."""
+    other_channel: str = ""
+    """A channel to another server: "" for none, or leftover or running."""
+    lags: bool = False
+    is_cut: bool = False
+    """The network between this server and the relay is down."""
+    is_kept_read_only: bool = False
+    """An operator has made the server read-only, and expects it to stay so."""
+    is_kept_stopped: bool = False
+    """An operator has stopped the channel, and expects it to stay so."""
+    damage: str = ""
+    """How the server has lost data: "" if it has not, or rolled-back, wiped or stranger."""
+
+
+class Transaction(NamedTuple):
+    """All transactions of one writer that have the same holders and the same outcome."""
+
+    writer: int
+    holders: frozenset[int]
+    outcome: str
+    """What the client knows: confirmed, waiting (for semi-sync), or unknown (disconnected)."""
+
+
+class Run(NamedTuple):
+    """What a running promotion remembers between its steps; see `promotion.runner.Promotion`."""
+
+    candidate: int
+    record: Record | None = None
+    former: str = ""
+    done: frozenset[Kind] = frozenset()
+    abandons: bool = False
+    was_unprotected: bool | None = None
+    is_locked: bool = False
+    is_calling_off: bool = False
+
+
+class Agent(NamedTuple):
+    """The operator or a guard."""
+
+    is_running: bool = True
+    unreachable: frozenset[int] = frozenset()
+    """The servers to which this agent's network is down."""
+    failed: frozenset[str] = frozenset()
+    testimony: Testimony = Testimony()
+    run: Run | None = None
+    awaits_repeated_exit: bool = False
+    """The guard was not running during an emergency exit of which the relay knows nothing."""
+
+
+class World(NamedTuple):
+    scenario: Scenario
+    servers: tuple[Server, ...]
+    agents: tuple[Agent, ...]
+    record: bytes
+    """The relay's `SourceChoice`, serialized."""
+    transactions: frozenset[Transaction] = frozenset()
+    """Those that somebody lacks. The history that everybody has is left out."""
+    is_relay_up: bool = True
+    is_pulling: bool = True
+    asks_for_semi_sync: bool = True
+    exit: str = ""
+    """The progress of the emergency exit: "", released (at the source) or complete."""
+
+    def with_server(self, index: int, server: Server | None = None, **changes: Any) -> Self:
+        changed = (server or self.servers[index])._replace(**changes)
+        return self._replace(servers=(*self.servers[:index], changed, *self.servers[index + 1 :]))
+
+    def with_agent(self, index: int, **changes: Any) -> Self:
+        changed = self.agents[index]._replace(**changes)
+        return self._replace(agents=(*self.agents[:index], changed, *self.agents[index + 1 :]))
+
+    def reaches(self, agent: int, server: int) -> bool:
+        return self.servers[server].is_up and server not in self.agents[agent].unreachable
+
+    def relay_reaches(self, server: int) -> bool:
+        return self.is_relay_up and self.servers[server].is_up and not self.servers[server].is_cut
+
+    def is_locked(self, server: int) -> bool:
+        """Tell whether a running promotion holds its lock at this server."""
+        return any(
+            agent.run and agent.run.candidate == server and self.reaches(index, server)
+            for index, agent in enumerate(self.agents)
+        )
+
+    def only_at(self, holder: int, lacking: int) -> list[Transaction]:
+        """List the transactions that one holder has and another lacks."""
+        return [t for t in self.transactions if holder in t.holders and lacking not in t.holders]
+
+    @property
+    def guards(self) -> range:
+        return range(OPERATOR + 1, len(self.agents))
+
+
+class Step(NamedTuple):
+    """A change of the world. The search assumes that an `actor` who can act will do so."""
+
+    actor: str
+    text: str
+    world: World
+
+
+def agent_name(agent: int) -> str:
+    return "the operator" if agent == OPERATOR else f"guard {agent}"
