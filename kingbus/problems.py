@@ -14,6 +14,8 @@ LOGIN_REFUSALS: Final = frozenset({"source-password", "source-privilege", "sourc
 """The codes of that problem. No other of a receiver's `problems` has one of them."""
 NO_TAKEOVER: Final = "takeover-unready"
 """The code of a voter that lacks spare connections at a semi-sync source."""
+LOCKOUT: Final = "lockout-risk"
+"""The code of a semi-sync source at which the relay may not use the reserved connection."""
 CHANGE_STARTED: Final = "started; this node cannot record the result after it has left"
 """Stored in an audit line in place of a refusal, when a node is asked to remove itself."""
 CLOCK_SECONDS_MAX: Final = 5.0

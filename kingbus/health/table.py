@@ -7,7 +7,7 @@ docs/reference/findings.md all follow from it.
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kingbus.problems import NO_TAKEOVER, OTHER, Problem, Severity
+from kingbus.problems import LOCKOUT, NO_TAKEOVER, OTHER, Problem, Severity
 from kingbus.texts import seed_command
 
 
@@ -521,6 +521,12 @@ _SOURCES: Final = {
         "warning",
         _SETTING,
         "the source waits for the relay now, but a semi-sync setting lets it lose commits",
+        _SWITCH_ON,
+    ),
+    LOCKOUT: Kind(
+        "warning",
+        _SETTING,
+        "the relay could not log in if waiting commits took every connection of the source",
         _SWITCH_ON,
     ),
     NO_TAKEOVER: Kind(

@@ -12,6 +12,7 @@ A procedure returns a report; its command parses the options and prints.
 | `contents` | finds tables that a copy lacks |
 | `roles` | reads the record; which servers may become replicas |
 | `semi_sync`, `semi_sync_off` | switch semi-sync on, and off in an emergency |
+| `semi_sync_trial` | tests that the relay's acknowledgements arrive at the source |
 | `attachment` | the statements that attach a replica |
 | `restore/` | brings a restored server to a chosen end |
 | `undo/` | takes transactions back on the running source |

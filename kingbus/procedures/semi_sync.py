@@ -1,25 +1,38 @@
 """`kingbus source semi-sync on`: makes the source's commits wait for the relay.
 
-The relay is switched first, or commits would wait for nobody.
+The relay is switched first, or commits would wait for nobody. The long timeout comes last, once
+an acknowledgement of the relay has arrived at the source.
 """
 
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
 from typing import Final
 
-from kingbus.api_types import SyncerStatusData
+from kingbus.admin.api.client import AdminApiError
+from kingbus.api_types import EditInstance, SyncerStatusData
 from kingbus.errors import KingbusError
+from kingbus.problems import LOCKOUT
 from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
+from kingbus.procedures.semi_sync_trial import prove_acknowledgement, undo_after_failure
 from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.shared.plugin import install_semi_sync
 from kingbus.procedures.shared.relay import is_safety_pending
+from kingbus.servers import reserved_connection
+from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
-from kingbus.servers.semi_sync import SAFE_SETTINGS
+from kingbus.servers.privileges import Grants
+from kingbus.servers.semi_sync import SAFE_SETTINGS, breach
 from kingbus.servers.server import Account, Server
 
 WAIT_SECONDS: Final = 30.0
+LAG_SECONDS_MAX: Final = 1
+"""A relay that is further behind would make the first commits wait until it has caught up."""
+WARNING_SECONDS_MAX: Final = 3.0
+"""How long the command waits for the relay to notice its new privilege."""
+_PRIVILEGES: Final = "SELECT grantee, privilege_type FROM information_schema.user_privileges"
 
 
 def source_of(status: SyncerStatusData) -> str:
@@ -40,8 +53,17 @@ def switch_on(
     def attached() -> str | None:
         now, semi_sync = status(), server.semi_sync()
         if now["status"] == "running" and semi_sync is not None and semi_sync.clients:
-            if semi_sync.clients >= semi_sync.needed:
-                return None
+            if semi_sync.clients > semi_sync.needed:
+                # An acknowledgement that arrives could then be another replica's.
+                waiting = replace(
+                    semi_sync, settings={**semi_sync.settings, "enabled": "ON"}, is_waiting=True
+                )
+                shared = breach(server.address, waiting, others=semi_sync.clients - 1)
+                assert shared is not None, "the other replicas are enough"
+                return f"{shared.cause} ({shared.action})"
+            if semi_sync.clients == semi_sync.needed:
+                is_behind = (now.get("seconds_behind_source") or 0) > LAG_SECONDS_MAX
+                return "the relay has not caught up with the source yet" if is_behind else None
             return (
                 f"commits would wait for {semi_sync.needed} semi-sync replicas: attach more, or "
                 f"run at the source: {semi_sync.needing(semi_sync.clients)}"
@@ -50,10 +72,20 @@ def switch_on(
 
     def safe() -> str | None:
         now = status()
-        if now.get("commits_are_safe") and not (now.get("known_loss") or is_safety_pending(now)):
+        # The relay may last have seen the short timeout of the trial.
+        timeout = (now.get("source_semi_sync") or SAFE_SETTINGS).get("timeout")
+        is_stored = timeout == SAFE_SETTINGS["timeout"] and not is_safety_pending(now)
+        if now.get("commits_are_safe") and is_stored and not now.get("known_loss"):
             return None
         texts = [f"{each['text']} ({each['action']})" for each in now.get("problems", ())]
         return "; ".join(texts) or "the relay has not seen yet that commits are safe"
+
+    def acknowledge(*, is_on: bool) -> None:
+        member.api.patch_binlog_syncer_config({"semi_sync": is_on}, channel=channel)
+
+    def unwarned() -> str | None:
+        is_warned = any(each["code"] == LOCKOUT for each in status().get("problems", ()))
+        return "the relay's next check of its privileges" if is_warned else None
 
     before = status()
     if before["status"] == "stopped":
@@ -69,21 +101,79 @@ def switch_on(
         state = look(server)
         rights.check(state, rights.SWITCH + (rights.INSTALL if state.semi_sync is None else ()))
         if state.guards:
-            raise KingbusError(f"the source {state.address} is read-only, and confirms no commits")
-        if not before["semi_sync"]:
-            member.api.patch_binlog_syncer_config({"semi_sync": True}, channel=channel)
-            report("the relay acknowledges")
-        if state.semi_sync is None:
-            install_semi_sync(server, state)
-            report(f"installed the semi-sync plugin at {state.address}")
-        wait_until(member, attached, report)
+            raise _read_only_error(state)
+        with ExitStack() as undo:
+            if not before["semi_sync"]:
+                undo_after_failure(undo, lambda: acknowledge(is_on=False), "the relay", report)
+                acknowledge(is_on=True)
+                report("the relay acknowledges")
+            if state.semi_sync is None:
+                install_semi_sync(server, state)
+                report(f"installed the semi-sync plugin at {state.address}")
+            wait_until(member, attached, report)
+            prove_acknowledgement(server, undo, report)
+            undo.pop_all()
+        # Before the long timeout, since a GRANT that waits for the relay blocks every login.
+        is_granted = _grant_reserved_connection(server, before["mysql_user"], report)
         settings = protect(server)
         wait_until(member, safe, report)
+    if is_granted:
+        with suppress(TimeIsOverError):
+            Loop(member, WARNING_SECONDS_MAX, lambda _: None).run(unwarned)
+    _note_start(member, channel, state)
     report(f"semi-sync is on at {state.address}, and confirmed commits are safe")
-    if state.dialect.can_persist:
-        return []
-    lines = (f"{name} = {value}" for name, value in settings.items())
-    return [f"for its next start, put into the source's configuration: {', '.join(lines)}"]
+    notes = [
+        f"{each['text']}. Run as an administrator {each.get('step') or each['action']}"
+        for each in status().get("problems", ())
+        if each["code"] == LOCKOUT
+    ]
+    if not state.dialect.can_persist:
+        lines = (f"{name} = {value}" for name, value in settings.items())
+        notes.append(f"for its next start, put into the source's configuration: {', '.join(lines)}")
+    return notes
+
+
+def _note_start(member: Member, channel: str, source: Facts) -> None:
+    """Record the source's start time, so that a guard that starts later recognizes a restart."""
+    with suppress(AdminApiError):  # a guard records it too
+        body: EditInstance = {"address": source.address, "started": source.started}
+        member.api.put_instances(body, channel=channel)
+
+
+def _read_only_error(state: Facts) -> KingbusError:
+    opening = "; ".join(statements.opening(state))
+    return KingbusError(
+        f"the source {state.address} is read-only, and confirms no commits",
+        hint=f"if it is meant to be the primary, run there: {opening}. Then repeat this command. "
+        "Keep `read_only = ON` in its configuration file, which only decides how it starts",
+    )
+
+
+def _grant_reserved_connection(server: Server, user: str, report: Callable[[str], None]) -> bool:
+    """Let the relay's accounts log in at a full source. Returns whether all are known to have that.
+
+    The nodes may log in from different hosts, so every account of that name counts.
+    """
+    dialect, own = server.dialect(), [str(row[0]) for row in server.rows("SHOW GRANTS")]
+    name = reserved_connection.least_privilege(dialect)
+    may_grant = any(" ON *.* " in line and "GRANT OPTION" in line for line in own)
+    grants: dict[str, list[str]] = {}
+    # A login sees the privileges of other accounts only if it may read the schema `mysql`.
+    for grantee, privilege in server.rows(_PRIVILEGES):
+        account = grantee[1:-1].replace("'@'", "@")
+        if account.rpartition("@")[0] == user:
+            grants.setdefault(account, []).append(f"GRANT {privilege} ON *.* TO {account}")
+    for account, lines in grants.items():
+        if reserved_connection.is_admitted(Grants(lines=lines), dialect):
+            continue
+        if not may_grant:
+            return False
+        try:
+            server.perform(reserved_connection.granting(account, dialect))
+        except ServerRefusedError:
+            return False  # the relay reports the statements, for a user who may run them
+        report(f"granted {name} to {account}, so that the relay can log in at a full source")
+    return bool(grants)
 
 
 def protect(server: Server) -> dict[str, str]:

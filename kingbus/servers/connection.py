@@ -25,6 +25,7 @@ from kingbus.mysql.constants import Command
 from kingbus.mysql.errors import ProtocolError
 from kingbus.net import idle_reads
 from kingbus.pb.command_pb2 import TlsOptions
+from kingbus.problems import Problem
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import (
     SourceDownError,
@@ -217,6 +218,14 @@ class SourceConnection:
 
     async def started(self) -> int:
         return await self._run(self._questions.started)
+
+    async def is_over_limit(self) -> bool:
+        """Tell whether this connection may be the one that is reserved for administrators."""
+        return await self._run(self._questions.is_over_limit)
+
+    async def lockout(self) -> Problem | None:
+        """Report if this account may not use the connection that is reserved for administrators."""
+        return await self._run(self._questions.lockout)
 
     async def make_spare(self) -> SpareAccount:
         """After `ask`: from now on, `ask` sends nothing that a waiting commit can block."""

@@ -5,7 +5,7 @@ from typing import Final
 from kingbus.errors import KingbusError
 
 _DENIED: Final = frozenset((1044, 1142, 1143, 1227))
-_TOO_MANY_CONNECTIONS: Final = 1040
+TOO_MANY_CONNECTIONS: Final = 1040
 _UNSUPPORTED: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
 
 
@@ -24,7 +24,7 @@ class ServerError(KingbusError):
     @property
     def is_full(self) -> bool:
         """Whether the server has no connection left."""
-        return self.code == _TOO_MANY_CONNECTIONS
+        return self.code == TOO_MANY_CONNECTIONS
 
     @property
     def is_unsupported(self) -> bool:

@@ -29,11 +29,15 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position, key_of
 from kingbus.binlog.mariadb_order import fallen_of, position_in_state
 from kingbus.mysql.versions import flavor_of, version_of
+from kingbus.problems import Problem
 from kingbus.servers import expiry
+from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerError, SourceBusyError, SourceRefusedError
 from kingbus.servers.group import Group, group_of
+from kingbus.servers.privileges import Grants
 from kingbus.servers.reader import LOGS_APPLIED, VARIABLE_CHARS_MAX, Reader
 from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.reserved_connection import lockout
 from kingbus.servers.server_info import (
     Pulse,
     Replication,
@@ -199,6 +203,28 @@ class Questions(Reader):
             self.rows(f"SET ROLE {roles}")
             return False
         return True
+
+    def is_over_limit(self) -> bool:
+        """Tell whether the server has more connections than `max_connections`, counting this one.
+
+        A source that does not say is taken to have room, and so is a relay, whose limit is 0.
+        """
+        try:
+            count = self.named("STATUS LIKE 'Threads_connected'").get("threads_connected", "")
+            limit = self._value("SELECT @@GLOBAL.MAX_CONNECTIONS")
+        except SourceRefusedError:
+            return False
+        return count.isdecimal() and 0 < int(limit) < int(count)
+
+    def lockout(self) -> Problem | None:
+        """Report if this account may not use the reserved connection; None also if unknown."""
+        rows = self.first_allowed("SHOW GRANTS")
+        if not rows:
+            return None
+        # MariaDB appends the hash of the password.
+        lines = [str(line).split(" IDENTIFIED ")[0] for row in rows for line in row.values()]
+        grants = Grants(lines=lines, account=self._value("SELECT CURRENT_USER()"))
+        return lockout(self._address, grants, Dialect.of_server(self.version))
 
     def end_former_dump(self, server_id: int) -> None:
         """End this replica's last semi-sync dump at MariaDB, and mark the session as the next.

@@ -24,6 +24,10 @@ OFF_BY_HAND: Final = 2
 """An unused bit of `marker`. On MySQL 5.7 it tells guards that an operator switched it off."""
 SWITCH_ON: Final = "kingbus source semi-sync on --as USER"
 ACKNOWLEDGE: Final = "kingbus source set --semi-sync"
+CONNECT_DIRECTLY: Final = (
+    "give the relay the source's own address: `kingbus source stop`, "
+    "`kingbus source set --addr HOST:PORT`, `kingbus source start`"
+)
 BEFORE_MOVING: Final = (
     f"Run `{ACKNOWLEDGE}` before you move the source's last semi-sync replica under the relay, or "
     "commits stall until the timeout and then go on unprotected"
@@ -163,7 +167,7 @@ def breach(address: str, semi_sync: SemiSync | None, *, others: int) -> Problem 
         return problem(
             "semi-sync-timed-out",
             "the source has fallen back to asynchronous replication, until the relay has caught up",
-            f"so that it does not happen again, at the source: `{_longest_timeout(semi_sync)}`",
+            f"so that it does not happen again: `{SWITCH_ON}`",
         )
     if others >= semi_sync.needed:
         more = ""
@@ -246,11 +250,6 @@ def weakness(address: str, semi_sync: SemiSync | None, *, is_in_group: bool) -> 
         text=f"the source's semi-sync settings can lose commits: {effects}",
         action=SWITCH_ON,
     )
-
-
-def _longest_timeout(semi_sync: SemiSync) -> str:
-    """The statement after which commits wait for the relay as long as possible."""
-    return _set(semi_sync, "timeout", str(TIMEOUT_MILLISECONDS_MAX))
 
 
 def _set(semi_sync: SemiSync, setting: str, value: str) -> str:

@@ -8,7 +8,7 @@ the receiver.
 After a session:
 
 * Temporary trouble (network, shutdown, checksum), or the decision to wait: retry after 1 s, later
-  up to 10 s.
+  up to 10 s. A semi-sync source that does not answer is tried every second, since its commits wait.
 * The decision to stop, and errors of the stream that an operator must deal with (1236, a lost tail,
   an anonymous transaction): status `error`, with a retry every 30 s, since the cause may disappear
   at the source. For `fatal` errors of the stream the delay doubles up to 10 min, because each retry
@@ -454,6 +454,8 @@ class Receiver:
                 await self._note_error()
                 await trio.sleep(timings.operator_retry)
                 continue
+            if config.semi_sync and self._unanswered:
+                backoff.reset()  # commits wait from the moment that the source is back
             # Jitter: clusters that lost the same source should not all reconnect at once.
             with trio.CancelScope() as self._pausing:
                 await trio.sleep(backoff.next() * self._random.uniform(0.75, 1.25))

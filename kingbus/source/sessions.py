@@ -233,6 +233,7 @@ class Sessions:
             role_problem=self.following.problem,
             lapse=self.lapses.last,
             pulses=() if server is None else server.pulses,
+            lockout=None if server is None else server.lockout,
             read_only=server is not None and server.read_only,
             silent_seconds=self.silent_seconds,
             dump=None if self._pump is None else _facts_of(self._pump),

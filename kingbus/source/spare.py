@@ -1,7 +1,9 @@
 """Spare connections at a semi-sync source, so that acknowledging never needs a new login.
 
-Commits that wait for the relay keep their connections, until the source has none left. A waiting
-CREATE USER or GRANT also holds the lock that logins need. So every voter logs in beforehand.
+A CREATE USER or GRANT that waits for the relay holds the lock that all logins need, so no privilege
+lets a new leader in. Every voter therefore logs in beforehand. The spare connections also serve at
+a full source whose reserved connection is taken, or which the relay's account may not use. They
+never keep the reserved connection themselves; see `Inquiry.connect`.
 
 A session still tries a new login first, since only that shows where the address leads now.
 """

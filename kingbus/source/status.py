@@ -8,11 +8,12 @@ from typing import Final
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
-from kingbus.servers.semi_sync import SemiSync, breach, weakness
+from kingbus.servers.semi_sync import TIMEOUT_SECONDS_MIN, SemiSync, breach, weakness
 from kingbus.servers.server_info import Pulse
 from kingbus.source.choice.codes import Code
 from kingbus.source.monitor.lapses import Lapse, lost_protection
-from kingbus.source.monitor.stalls import stall
+from kingbus.source.monitor.safety import is_holding
+from kingbus.source.monitor.stalls import is_unreleased, lost_acknowledgements, stall
 from kingbus.state.promotion import BEGUN, CALLING_OFF, open_promotion
 from kingbus.texts import for_channel, shell_word
 
@@ -117,6 +118,8 @@ class SessionFacts:
     role_problem: str = ""
     """Why the relay pulls from a member of a group that has another role than the followed one."""
     lapse: Lapse | None = None
+    lockout: Problem | None = None
+    """Set if the relay's account may not use the source's reserved connection."""
     pulses: tuple[Pulse, ...] = ()
     """The last few, the newest last."""
     unsent: GtidSet = field(default_factory=GtidSet)
@@ -148,13 +151,13 @@ def status_of(outcome: Outcome, session: SessionFacts, around: Surroundings) -> 
     choice, channel, is_running = around.choice, around.channel, outcome.is_running
     if is_running and choice is not None and choice.address != session.address:
         return ReceiverStatus(status="connecting", address=choice.address, choice=choice)
-    is_safe = broken = weak = None
+    is_safe = broken = weak = lockout = None
     if around.wants_semi_sync:
         is_safe, broken = semi_sync_guarantee(session) if is_running else (False, None)
-        weak = _weakness(session)
+        weak, lockout = _weakness(session), _lockout(session)
     elif is_running:
         broken = lost_protection(session.address, session.pulses)
-    stalled = _stall(session, around) if is_running else None
+    stalled = _stall(session, around) if is_running and not is_holding(broken) else None
     error = _trouble(outcome, session, around) or _warnings(outcome, session)
     acknowledged = session.dump.acknowledged if session.dump is not None else None
     quiet = quiet_at(outcome, session, around.now)
@@ -178,6 +181,7 @@ def status_of(outcome: Outcome, session: SessionFacts, around: Surroundings) -> 
                 outcome.stop,
                 broken,
                 weak,
+                lockout,
                 *_on_record(choice),
             )
             if problem is not None
@@ -249,9 +253,14 @@ def _trouble(outcome: Outcome, session: SessionFacts, around: Surroundings) -> s
     return "; ".join([text, *around.reasons]) if text else ""
 
 
-def _stall(session: SessionFacts, around: Surroundings) -> Problem | None:
+def _is_quiet(session: SessionFacts) -> bool:
+    """Tell whether the source has just said that it has nothing more than the relay has stored."""
     quiet = None if session.dump is None else session.dump.quiet_seconds
-    unsent = session.unsent if quiet is not None and quiet < QUIET_SECONDS else GtidSet()
+    return quiet is not None and quiet < QUIET_SECONDS
+
+
+def _stall(session: SessionFacts, around: Surroundings) -> Problem | None:
+    unsent = session.unsent if _is_quiet(session) else GtidSet()
     return stall(
         session.address, session.pulses, acknowledges=around.wants_semi_sync, unsent=unsent
     )
@@ -302,9 +311,20 @@ def semi_sync_guarantee(session: SessionFacts) -> tuple[bool | None, Problem | N
     clients = min(pulse.semi_sync.clients if pulse.semi_sync else 0 for pulse in pulses)
     others = clients - 1 if len(pulses) > 1 else 0
     broken = breach(address, pulses[-1].semi_sync, others=others)
-    if broken is None and len(pulses) == 1 and clients > 1:
+    if _is_quiet(session) and dump.acknowledged.position:
+        broken = lost_acknowledgements(address, session.pulses) or broken
+    # Commits that wait, while none is released, may be waiting for a lost acknowledgement.
+    if broken is None and ((len(pulses) == 1 and clients > 1) or is_unreleased(pulses)):
         return None, None
     return broken is None and dump.acknowledged.is_used, broken
+
+
+def _lockout(session: SessionFacts) -> Problem | None:
+    """Report the risk of a lockout, if commits would wait so long that an operator must end it."""
+    semi_sync = session.pulses[-1].semi_sync if session.pulses else None
+    if semi_sync is None or not semi_sync.is_enabled or session.read_only:
+        return None
+    return session.lockout if semi_sync.timeout_seconds >= TIMEOUT_SECONDS_MIN else None
 
 
 def _weakness(session: SessionFacts) -> Problem | None:

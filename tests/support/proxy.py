@@ -9,6 +9,8 @@ from collections import deque
 from typing import Self
 
 _BLOCK_BYTES = 64 * 1024
+_DUMP_COMMANDS = (b"\x00\x12", b"\x00\x1e")
+"""The sequence number and the first byte of COM_BINLOG_DUMP and COM_BINLOG_DUMP_GTID."""
 
 
 class Proxy:
@@ -30,6 +32,11 @@ class Proxy:
         """The newest pieces that clients sent."""
         self.capture: bytearray | None = None
         """If set, it gets all that the server sends."""
+        self.is_refusing = False
+        """Whether it closes every new connection at once."""
+        self.drops_acknowledgements = False
+        """Whether it drops what a client without TLS sends after a dump command, as MySQL Router
+        does."""
         self._flowing = threading.Event()
         self._flowing.set()
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -91,6 +98,9 @@ class Proxy:
                 client, _ = self._listener.accept()
             except OSError:
                 return
+            if self.is_refusing:
+                client.close()
+                continue
             try:
                 server = socket.create_connection(next(self._targets), timeout=10)
             except OSError:
@@ -114,12 +124,16 @@ class Proxy:
                 hello = one.recv(length, socket.MSG_WAITALL)
                 hello = hello[:1] + self.greeting + hello[hello.find(0) :]
                 other.sendall(len(hello).to_bytes(4, "little") + hello)
+            is_dump = False
             while data := one.recv(_BLOCK_BYTES):
                 if limited:
                     self._flowing.wait()
                     if self.capture is not None:
                         self.capture += data
+                elif is_dump and self.drops_acknowledgements:
+                    continue
                 else:
+                    is_dump = is_dump or data[3:5] in _DUMP_COMMANDS
                     self.last_sent.append(data)
                     self.uploaded += len(data)
                 other.sendall(data)

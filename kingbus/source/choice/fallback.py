@@ -9,6 +9,7 @@ import trio
 from kingbus import log
 from kingbus.errors import KingbusError
 from kingbus.servers.connection import SourceConnection
+from kingbus.servers.errors import ServerError
 from kingbus.servers.server_info import SourceInfo
 
 _log = log.get_logger("receiver")
@@ -17,6 +18,11 @@ HEAD_START_SECONDS: Final = 0.2
 """How long the login runs alone, before a spare connection is tried beside it."""
 PING_SECONDS_MAX: Final = 1.0
 """How long to wait for a spare connection's pending ping after the login has failed."""
+FULL_SECONDS: Final = 3.0
+"""How long the login is repeated at a source that has no free connection."""
+FULL_PAUSE_SECONDS: Final = 0.02
+"""The pause between those logins. Every client that is being turned away holds the reserved
+connection for a moment, so the relay may need many attempts to get it."""
 
 Opened: TypeAlias = tuple[SourceConnection, SourceInfo]
 TakeSpare: TypeAlias = Callable[[], Awaitable[SourceConnection | None]]
@@ -35,8 +41,21 @@ class Fallback:
         self._log_in = log_in
         self._take_spare = take_spare
         self._ask = ask
-        self.was_needed = False
-        """Whether a spare connection was taken, so that few are left."""
+        self.is_short = False
+        """Whether connections are short: a spare one was taken, or the source was full."""
+
+    async def _log_in_when_free(self, head_start: trio.CancelScope) -> SourceConnection:
+        """Log in, and repeat that for a while if the source has no free connection."""
+        give_up_at = trio.current_time() + FULL_SECONDS
+        while True:
+            try:
+                return await self._log_in()
+            except ServerError as error:
+                if not error.is_full or trio.current_time() >= give_up_at:
+                    raise
+            self.is_short = True
+            head_start.cancel()
+            await trio.sleep(FULL_PAUSE_SECONDS)
 
     async def open(self) -> Opened:
         """Return the connection that answers first. Raises the login's error if neither does."""
@@ -51,8 +70,8 @@ class Fallback:
             with taking:
                 spare = await self._take_spare()
             if spare is not None:
-                self.was_needed = True
-                reason = str(failures[0]) if failures else "the login takes long"
+                self.is_short = True
+                reason = str(failures[0]) if failures else "no new login has succeeded yet"
                 _log.info("using a spare connection", reason=reason)
                 with suppress(KingbusError):
                     opened.append(await self._ask(spare))
@@ -62,7 +81,7 @@ class Fallback:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(by_spare)
                 try:
-                    opened.append(await self._ask(await self._log_in()))
+                    opened.append(await self._ask(await self._log_in_when_free(head_start)))
                     nursery.cancel_scope.cancel()
                 except KingbusError as error:
                     failures.append(error)

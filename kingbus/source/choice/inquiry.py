@@ -25,7 +25,13 @@ from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret, Secret, SecretError
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
-from kingbus.servers.errors import SourceDownError, SourceUnfitError, SourceUnreachableError
+from kingbus.servers.errors import (
+    TOO_MANY_CONNECTIONS,
+    SourceBusyError,
+    SourceDownError,
+    SourceUnfitError,
+    SourceUnreachableError,
+)
 from kingbus.servers.group import candidates_of
 from kingbus.servers.server_info import ANSWER_SECONDS, POSITION, SourceInfo
 from kingbus.servers.session_plan import other_mode, unfit_config, unfit_flavor
@@ -96,6 +102,8 @@ class Login:
     """The server may have the password even if `config` does not lead to it."""
     fallback: Fallback | None = None
     """Opens the connections, if spare ones may stand in for new ones."""
+    is_for_dump: bool = False
+    """Whether the connection may keep the one that the source reserves for administrators."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,6 +122,22 @@ def passing_server_id() -> int:
 
 async def _register_in_passing(connection: SourceConnection) -> None:
     await connection.register(server_id=passing_server_id(), host=socket.gethostname(), port=0)
+
+
+async def _leave_reserved(connection: SourceConnection) -> None:
+    """Close a new connection and raise SourceBusyError if it exceeds the server's limit.
+
+    A server has only one reserved connection. While commits wait, the leader's dump needs it, or
+    else an operator does. So every other login gives it back, as if the login had been refused.
+    """
+    try:
+        if await connection.is_over_limit():
+            raise SourceBusyError(
+                f"{connection.address}: Too many connections", TOO_MANY_CONNECTIONS
+            )
+    except BaseException:
+        connection.close()
+        raise
 
 
 async def until_ready(examine: Callable[[], Awaitable[Examined]]) -> Examined:
@@ -266,6 +290,9 @@ class Inquiry:
             if is_chosen and self.down_since is None:
                 self.down_since = trio.current_time()
             raise
+        is_source = login.address == self._records.choice(config).address
+        if is_source and config.semi_sync and not login.is_for_dump:
+            await _leave_reserved(connection)
         if is_chosen:
             self.down_since = None
         return connection
@@ -289,7 +316,8 @@ class Inquiry:
         return await self.ask(login, await self.connect(login))
 
     def with_spares(self, login: Login, take: TakeSpare) -> Login:
-        """The same login, but a spare connection is used whenever it fails or hangs."""
+        """Make the login for a semi-sync dump, which uses a spare connection if it has to."""
+        login = replace(login, is_for_dump=True)
         log_in, ask = partial(self.connect, login), partial(self.ask, login)
         return replace(login, fallback=Fallback(log_in=log_in, take_spare=take, ask=ask))
 
@@ -495,7 +523,7 @@ class Inquiry:
         prover = Prover(self._relay, known, info, reach, server_id=passing_server_id())
         try:
             with trio.move_on_after(compare_seconds):
-                await prover.run(lambda: login.fallback is not None and login.fallback.was_needed)
+                await prover.run(lambda: login.fallback is not None and login.fallback.is_short)
         finally:
             if unused:
                 connection.close()

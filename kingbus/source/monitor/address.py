@@ -16,6 +16,7 @@ from kingbus.backoff import Backoff
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.problems import Problem
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import Pulse, SourceInfo
@@ -79,6 +80,8 @@ class AddressMonitor:
         """The last `PULSES_KEPT` of a session, the newest last."""
         self.read_only = False
         """Whether the session's server is read-only; False without a session."""
+        self.lockout: Problem | None = None
+        """Set if the session's account may not use the server's reserved connection."""
 
     # -- logging in ---------------------------------------------------------------------------
 
@@ -178,4 +181,4 @@ class AddressMonitor:
 
     def session_ended(self) -> None:
         """Drop what only held during the session."""
-        self.pulses, self.read_only = (), False
+        self.pulses, self.read_only, self.lockout = (), False, None

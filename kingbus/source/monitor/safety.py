@@ -31,6 +31,11 @@ class Safety:
         return cls(is_safe=choice.is_safe, unsafe=choice.unsafe)
 
 
+def is_holding(breach: Problem | None) -> bool:
+    """Tell whether semi-sync fails in a way that holds commits back instead of confirming them."""
+    return breach is not None and breach.code == "commits-wait"
+
+
 def with_semi_sync(
     before: Safety, *, holds: bool | None, breach: Problem | None, has_caught_up: bool
 ) -> Safety:
@@ -38,6 +43,8 @@ def with_semi_sync(
 
     `has_caught_up`: the relay has all that the source confirmed before semi-sync held.
     """
+    if is_holding(breach):  # nothing is promised any more, but no commit is known to be lost
+        return Safety(unsafe=before.unsafe)
     if breach is not None:
         return Safety(unsafe=breach.cause)
     return Safety(is_safe=True) if holds and has_caught_up else before

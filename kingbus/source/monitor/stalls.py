@@ -5,11 +5,48 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.problems import Problem
-from kingbus.servers.semi_sync import ACKNOWLEDGE, SWITCH_ON
+from kingbus.servers.semi_sync import ACKNOWLEDGE, CONNECT_DIRECTLY, SWITCH_ON
 from kingbus.servers.server_info import Pulse
 
 PULSES_KEPT: Final = 4
 """The polls that are kept span three seconds. A change of the leader holds commits for one."""
+
+
+def is_unreleased(pulses: Sequence[Pulse]) -> bool:
+    """Tell whether commits waited at each of these pulses, and none was released between them."""
+    states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync is not None]
+    return 0 < len(states) == len(pulses) and all(
+        state.waiting and state.acknowledged == states[0].acknowledged for state in states
+    )
+
+
+def lost_acknowledgements(address: str, pulses: Sequence[Pulse]) -> Problem | None:
+    """Report a source that does not get the acknowledgements of a relay that has sent them all.
+
+    One acknowledgement would release its commits, or end its asynchronous replication.
+    """
+    states = [pulse.semi_sync for pulse in pulses if pulse.semi_sync and not pulse.read_only]
+    if len(states) < PULSES_KEPT or not all(
+        state.is_enabled and state.needed == 1 and state.clients for state in states
+    ):
+        return None
+    cause = "the relay's acknowledgements do not arrive at the source"
+    if is_unreleased(pulses) and states[-1].holds_commits:
+        code, effect = "commits-wait", f"commits wait at the source {address}"
+    elif not any(state.is_waiting for state in states):
+        code, effect = "semi-sync-timed-out", "confirmed commits are not safe"
+    else:
+        return None
+    return Problem(
+        code=code,
+        subject=address,
+        text=f"{effect}: {cause}",
+        cause=cause,
+        action=CONNECT_DIRECTLY,
+        advice="a proxy such as MySQL Router passes the binary log on, but no acknowledgements. "
+        f"So {CONNECT_DIRECTLY}. If the relay has that address already, the same commands give it "
+        "a new connection",
+    )
 
 
 def stall(
@@ -50,10 +87,7 @@ def stall(
             "it does not get them into its binary log",
             "free space on the disk of the source's binary log; its error log has the cause",
         )
-    is_unreleased = len(states) == len(pulses) and all(
-        state.waiting and state.acknowledged == states[0].acknowledged for state in states
-    )
-    if is_unreleased and states[-1].holds_commits:
+    if is_unreleased(pulses) and states[-1].holds_commits:
         return problem(
             "none has been acknowledged for seconds",
             "check the members' disks and the network from the source",

@@ -30,6 +30,7 @@ from kingbus.source.choice.flavors import sets_of
 from kingbus.source.choice.flavors.mariadb import with_applied
 from kingbus.source.monitor.address import AddressMonitor
 from kingbus.source.monitor.group_role import OtherMemberError, role_choice
+from kingbus.source.monitor.stalls import is_unreleased
 from kingbus.state.by_position import passed_on
 from kingbus.state.command import version_needed
 
@@ -117,6 +118,8 @@ class SourceWatch:
         self._tells = False
         """Whether it was reported on this connection, with which the source forgets it."""
         self._file = 0
+        self._privilege_at = 0.0
+        """When the account's privilege for the reserved connection is checked next."""
 
     async def run(self) -> None:
         """Never returns, and ignores errors of the source.
@@ -149,6 +152,7 @@ class SourceWatch:
         while True:
             pulse = await connection.pulse()
             self._monitor.note_pulse(pulse)
+            await self._check_privilege(connection)
             await self._pulsed(pulse)
             is_installed = pulse.semi_sync is not None and not self._info.has_semi_sync
             if is_installed and self._acknowledges():
@@ -159,6 +163,18 @@ class SourceWatch:
                 await self._switched_on(pulse)
             if trio.current_time() >= due_at:
                 return
+
+    async def _check_privilege(self, connection: SourceConnection) -> None:
+        """Find out whether the relay could log in if waiting commits took every connection.
+
+        A missing privilege is checked with every pulse, so that the status soon follows a GRANT.
+        Nothing is asked while commits are stuck, since a waiting GRANT would block the query.
+        """
+        pulses, now = self._monitor.pulses, trio.current_time()
+        is_used = self._acknowledges() and pulses and pulses[-1].semi_sync is not None
+        if is_used and now >= self._privilege_at and not is_unreleased(pulses[-2:]):
+            self._monitor.lockout = await connection.lockout()
+            self._privilege_at = now if self._monitor.lockout else now + ASK_SECONDS
 
     async def _switched_on(self, pulse: Pulse) -> None:
         """Wait until a source that did not ask for acknowledgements does, so that the log knows."""

@@ -8,7 +8,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.servers.semi_sync import SemiSync
 from kingbus.servers.server_info import Pulse
 from kingbus.source.monitor.lapses import lost_protection
-from kingbus.source.monitor.stalls import PULSES_KEPT, stall
+from kingbus.source.monitor.stalls import PULSES_KEPT, lost_acknowledgements, stall
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 NONE, SEVEN, EIGHT = GtidSet(), GtidSet.parse(f"{A}:7"), GtidSet.parse(f"{A}:8")
@@ -81,3 +81,13 @@ def test_a_source_that_goes_on_without_its_semi_sync_replicas_is_unprotected():
     assert "semi-sync on" in lost_protection("a:1", CALM["timed out"]).action
     needs_two = pulse(clients=0, is_waiting=False, wait_for_replica_count="2")
     assert lost_protection("a:1", [needs_two] * 2).action.endswith("replica_count = 1")
+
+
+def test_acknowledgements_count_as_lost_only_if_one_would_have_changed_the_source():
+    found = {name for name, pulses in CALM.items() if lost_acknowledgements("a:1", pulses)}
+    assert not found
+    assert lost_acknowledgements("a:1", [HELD] * PULSES_KEPT).code == "commits-wait"
+    fallen_back = [pulse(is_waiting=False)] * PULSES_KEPT
+    assert lost_acknowledgements("a:1", fallen_back).code == "semi-sync-timed-out"
+    needs_another = [pulse(clients=2, waiting=3, wait_for_replica_count="2")] * PULSES_KEPT
+    assert lost_acknowledgements("a:1", needs_another) is None

@@ -1,0 +1,103 @@
+"""Finds out whether the relay's acknowledgements arrive at the source, before commits rely on them.
+
+A proxy such as MySQL Router passes a dump on, but nothing that the relay sends back. MySQL does not
+count the acknowledgements that it receives, only the commits that they release. So the trial needs
+a commit that waits, and gives it a short timeout.
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from typing import Final
+
+from kingbus.errors import KingbusError
+from kingbus.procedures.shared import statements
+from kingbus.servers.errors import ServerLostError
+from kingbus.servers.facts import Facts
+from kingbus.servers.look import look
+from kingbus.servers.privileges import Need
+from kingbus.servers.semi_sync import CONNECT_DIRECTLY, SemiSync
+from kingbus.servers.server import Server
+
+TIMEOUT_MILLISECONDS: Final = 1000
+"""Applications wait this long, once, if no acknowledgement arrives."""
+TRIAL_SECONDS: Final = 5.0
+PAUSE_SECONDS: Final = 0.1
+
+_COMMIT: Final = "FLUSH ENGINE LOGS"
+"""Every server logs this statement as a transaction, and it changes no data, also on replicas."""
+_MAY_COMMIT: Final = (
+    Need(purpose="test the acknowledgements while no application writes", both=("RELOAD",)),
+)
+
+
+def undo_after_failure(
+    undo: ExitStack, put_back: Callable[[], None], what: str, report: Callable[[str], None]
+) -> None:
+    """Have `undo` call `put_back`, whose own failure is reported and hides no other error."""
+
+    def attempt() -> None:
+        try:
+            put_back()
+        except KingbusError as error:
+            report(f"could not put the settings of {what} back: {error}")
+        else:
+            report(f"put the settings of {what} back")
+
+    undo.callback(attempt)
+
+
+def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str], None]) -> None:
+    """Return once an acknowledgement has released a commit; otherwise raise KingbusError.
+
+    The caller has seen that a commit needs the relay's acknowledgement. `undo` gets what puts the
+    source's settings back. A source that holds its commits already keeps its timeout, since a
+    shorter one could confirm commits that the relay lacks.
+    """
+    state = look(server)
+    before = state.semi_sync
+    assert before is not None, "the plugin is installed"
+    if before.is_enabled and not before.is_waiting:
+        state.require(_MAY_COMMIT)  # only a commit that times out would restore that state
+    if not (before.is_enabled and before.is_waiting):
+        trial, back = _switching(state, before)
+        undo_after_failure(undo, lambda: server.perform(back), "the source", report)
+        server.perform(trial)
+    first = now = server.semi_sync() or before
+    may_commit = state.grants.meet(_MAY_COMMIT, state.dialect)
+    give_up_at = time.monotonic() + TRIAL_SECONDS
+    while time.monotonic() < give_up_at:
+        if may_commit and now.is_waiting and not now.waiting:
+            with closing(server.twin()) as committer, suppress(ServerLostError):
+                committer.ask(_COMMIT, seconds=TRIAL_SECONDS)
+        else:
+            time.sleep(PAUSE_SECONDS)
+        now = server.semi_sync() or now
+        if now.is_waiting and now.acknowledged > first.acknowledged:
+            return
+        time.sleep(PAUSE_SECONDS)
+    if now.is_waiting and not now.waiting and now.unacknowledged == first.unacknowledged:
+        state.require(_MAY_COMMIT)
+        raise KingbusError(
+            f"no commit has waited at {state.address}, so the acknowledgements could not be tested",
+            hint="repeat this while an application writes",
+        )
+    raise KingbusError(
+        f"the relay's acknowledgements do not arrive at {state.address}, so commits would hang",
+        hint="a proxy such as MySQL Router does not pass them on. "
+        f"So {CONNECT_DIRECTLY}. Then repeat this command",
+    )
+
+
+def _switching(state: Facts, before: SemiSync) -> tuple[list[str], list[str]]:
+    """List the statements that begin the trial, and the statements that undo them."""
+    timeout, off = f"SET GLOBAL {before.variable('timeout')} =", statements.switch(before, "OFF")
+    trial = [
+        *statements.marking(state),
+        off,  # after a timeout the source would not wait
+        f"{timeout} {TIMEOUT_MILLISECONDS}",
+        statements.switch(before, "ON"),
+    ]
+    # A source that had fallen back stays so: switching it off and on would make commits wait again.
+    back = [*([] if before.is_enabled else [off]), f"{timeout} {before.settings['timeout']}"]
+    return trial, back

@@ -1,0 +1,63 @@
+"""The privilege with which the relay logs in at a source that has no free connection. Pure.
+
+Commits that wait for semi-sync keep their connections, so they can use up `max_connections` while
+the relay is away. A server admits one more connection for an account with this privilege.
+"""
+
+from dataclasses import replace
+from typing import Final
+
+from kingbus.problems import LOCKOUT, Problem
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.privileges import Grants, Need
+from kingbus.texts import sql_string
+
+_CONNECTION_ADMIN: Final = Need(
+    purpose="use the reserved connection",
+    mysql=("CONNECTION_ADMIN",),
+    mariadb=("CONNECTION ADMIN",),
+)
+
+
+def least_privilege(dialect: Dialect) -> str:
+    """Name the least privilege that admits an account to this server's reserved connection."""
+    if not dialect.is_mariadb and dialect.version >= (8, 0, 14):
+        return "SERVICE_CONNECTION_ADMIN"
+    return _CONNECTION_ADMIN.names(dialect)[0]
+
+
+def is_admitted(grants: Grants, dialect: Dialect) -> bool:
+    """Tell whether an account with these privileges may use the reserved connection."""
+    if dialect.is_mariadb:
+        # A role's privileges are not relied on. Its lines name a grantee without a host.
+        grants = replace(grants, lines=[line for line in grants.lines if "@" in line])
+    return grants.allow(least_privilege(dialect)) or grants.meet((_CONNECTION_ADMIN,), dialect)
+
+
+def granting(account: str, dialect: Dialect) -> list[str]:
+    """List the statements that give the privilege to an account, which is written `user@host`.
+
+    The statements are logged, so that a promoted replica has the privilege too. A GRANT would stop
+    a replica that lacks the account, so such a replica first gets a locked account of that name.
+    """
+    user, _, host = account.rpartition("@")
+    name = f"{sql_string(user)}@{sql_string(host)}"
+    grant = f"GRANT {least_privilege(dialect)} ON *.* TO {name}"
+    can_lock = dialect.version >= ((10, 4, 2) if dialect.is_mariadb else (5, 7, 8))
+    return [f"CREATE USER IF NOT EXISTS {name} ACCOUNT LOCK", grant] if can_lock else [grant]
+
+
+def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
+    """Report that the relay's account lacks the privilege; None if the account has it."""
+    if is_admitted(grants, dialect):
+        return None
+    statements = "; ".join(granting(grants.account, dialect))
+    return Problem(
+        code=LOCKOUT,
+        subject=address,
+        text="after a restart of the source or a network fault, waiting commits can take every "
+        f"connection and lock the relay out: its account lacks {least_privilege(dialect)}",
+        action=f"at the source: {statements}",
+        advice=f"at the source, as an administrator: `{statements}`. The first statement changes "
+        "nothing there, and keeps a replica that lacks the account from stopping at the GRANT",
+    )

@@ -1,0 +1,161 @@
+"""Drills: semi-sync does not stop a source that is full, or that gets no acknowledgements."""
+
+import contextlib
+import re
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pymysql
+import pytest
+
+from tests.support import servers
+from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, Installation
+from tests.support.problem_drills import Operator, drills
+from tests.support.scenes.standbys import primary, relay, standby, wait_received
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, REPLICATION_USER, MySQLServer
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+pytestmark = pytest.mark.mysql
+
+INSERT = "INSERT INTO shop.orders (item) VALUES ('x')"
+SWITCH_ON = "kingbus source semi-sync on --as USER"
+PASSWORD = {"KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
+SERVERS = [
+    MYSQL_9,
+    *(pytest.param(each, marks=pytest.mark.thorough) for each in (MARIADB, MYSQL_80, MYSQL_57)),
+]
+
+
+def installation(name: str) -> Installation:
+    if name == MYSQL_9:
+        return servers.modern()
+    return servers.mariadb() if name == MARIADB else servers.release(name)
+
+
+@contextlib.contextmanager
+def requests(source: MySQLServer) -> Iterator[list[int]]:
+    """Run more clients than the source has connections, each with a login for every commit.
+
+    Yields a list that gets 0 for each confirmed commit, and otherwise the error's number.
+    """
+    results: list[int] = []
+    ended = threading.Event()
+
+    def run() -> None:
+        while not ended.wait(0.1):
+            try:
+                with pymysql.connect(
+                    host=source.host,
+                    port=source.port,
+                    user="app",
+                    autocommit=True,
+                    ssl_disabled=True,
+                ) as connection:
+                    connection.query(INSERT)
+                results.append(0)
+            except pymysql.err.Error as error:
+                results.append(error.args[0])
+
+    with ThreadPoolExecutor(30) as pool:
+        for _ in range(30):
+            pool.submit(run)
+        try:
+            yield results
+        finally:
+            ended.set()
+            source.kill9()
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_the_relay_gets_back_into_a_source_that_waiting_commits_have_filled(
+    world: World, name: str
+) -> None:
+    """A firewall resets all of the relay's connections, including the spare ones."""
+    source = primary(world, installation(name), "max_connections=20")
+    source.execute("CREATE USER app")
+    source.execute("GRANT INSERT ON shop.* TO app")
+    link = world.proxy(source)
+    cluster = world.cluster(count=3)
+    cluster.start_receiver(source, port=link.port, flavor="mariadb" if name == MARIADB else "mysql")
+    wait_received(cluster.leader(), source)
+    assert "granted" in Operator(cluster.leader(), PASSWORD).follows(SWITCH_ON, user=ADMIN_USER)
+
+    with requests(source) as results:
+        wait_for(lambda: 0 in results, what="a commit")
+        link.is_refusing = True
+        link.cut()
+        results.clear()
+        wait_for(lambda: results[-200:] == [1040] * 200, what="the source to be full")
+        link.is_refusing = False
+        results.clear()
+        wait_for(lambda: results.count(0) > 40, what="commits to go on", explain=cluster.logs)
+
+
+@drills("lockout-risk")
+@pytest.mark.parametrize("name", SERVERS)
+def test_a_login_that_may_not_grant_is_told_the_statements(world: World, name: str) -> None:
+    """The statements reach the replicas, and do not stop one that lacks the relay's account."""
+    source = primary(world, installation(name))
+    source.execute(f"CREATE USER ana IDENTIFIED BY '{ADMIN_PASSWORD}'")
+    source.execute("GRANT ALL ON *.* TO ana")
+    replica = standby(world, source, 2)
+    for statement in ("SET sql_log_bin = 0", f"DROP USER {REPLICATION_USER}"):
+        replica.execute(statement)
+    _, node = relay(world, source)
+    operator = Operator(node, PASSWORD)
+
+    printed = operator.follows(SWITCH_ON, user="ana")
+    seen = operator.sees("lockout-risk")
+    assert seen.action in printed
+    [entry] = node.ask("GET", "/instances")[:1]
+    assert entry["started"]
+    operator.follows(seen, source)
+    operator.is_ok()
+    wait_for(lambda: replica.gtid_executed() == source.gtid_executed(), what="the replica")
+    shown = f"SHOW GRANTS FOR {REPLICATION_USER}"
+    privilege = seen.action.partition("GRANT ")[2].partition(" ON ")[0]
+    assert privilege in str(replica.execute(shown))
+
+
+@drills("commits-wait")
+@pytest.mark.parametrize("name", SERVERS)
+def test_acknowledgements_that_a_proxy_drops(world: World, name: str) -> None:
+    """The proxy drops them before semi-sync is switched on, and again afterwards."""
+    source = primary(world, installation(name))
+    link = world.proxy(source)
+    _, node = relay(world, source, port=link.port, tls={"mode": "disabled"})
+    operator = Operator(node, PASSWORD)
+
+    def settings() -> dict[str, str]:
+        return dict(source.execute("SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync%'"))
+
+    if name != MARIADB:
+        word = "master" if name == MYSQL_57 else "source"
+        source.execute(f"INSTALL PLUGIN rpl_semi_sync_{word} SONAME 'semisync_{word}.so'")
+    before, link.drops_acknowledgements = settings(), True
+    refused = operator.types(SWITCH_ON.replace("USER", ADMIN_USER))
+    assert refused.returncode == 1 and "do not arrive" in refused.stderr, refused
+    assert settings() == before
+    assert not node.receiver_status()["semi_sync"]
+    source.execute(INSERT)
+
+    link.drops_acknowledgements = False
+    operator.follows(SWITCH_ON, user=ADMIN_USER)
+    link.drops_acknowledgements = True
+    with source.connect() as connection, ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(connection.query, INSERT)
+        try:
+            wait_for(lambda: "do not arrive" in str(operator.problems()), what="the cause")
+            seen = operator.sees("commits-wait")
+            status = node.receiver_status()
+            assert not (status["commits_are_safe"] or status["safety_is_stored"] or waiting.done())
+            for command in re.findall("`(.+?)`", seen.advice):
+                operator.follows(command.replace("HOST:PORT", f"{source.host}:{source.port}"))
+            wait_for(waiting.done, what="the commit to be confirmed", explain=node.output)
+        finally:
+            if not waiting.done():
+                source.kill9()
+    assert waiting.result() == 1
+    operator.is_ok()
