@@ -312,6 +312,9 @@ class FakeConnection:
     def __init__(self, info: SourceInfo) -> None:
         self._info = info
 
+    async def is_over_limit(self) -> bool:
+        return False
+
     async def ask(self, **_: object) -> SourceInfo:
         return self._info
 
