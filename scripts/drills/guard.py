@@ -111,19 +111,19 @@ class _Sites(Generic[S]):
         make: Callable[[str, Path, Layout], S],
         *,
         draws: bool = True,
-        has_leftovers: bool = True,
+        are_clones: bool = False,
     ) -> None:
         self._job = job
         self._make = make
         self._draws = draws and not os.environ.get(catalogue.VARIABLE)
-        self._has_leftovers = has_leftovers
+        self._are_clones = are_clones
         self._site: S | None = None
 
     @contextlib.contextmanager
     def use(self, seed: int, fault: Fault | RelayFault | Series | Interruption) -> Iterator[S]:
         layout = TIDY
         if self._draws:
-            layout = Layout.of(seed, fault.flavor, SERVERS, has_leftovers=self._has_leftovers)
+            layout = Layout.of(seed, fault.flavor, SERVERS, are_clones=self._are_clones)
         try:
             if self._site is None or (self._site.flavor, self._site.layout) != (
                 fault.flavor,
@@ -213,8 +213,7 @@ def _interruption_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perfor
 
 
 def _instance_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
-    # `instance seed` refuses a server that has a channel from another source.
-    sites = _Sites(job, InstanceSite, has_leftovers=False)
+    sites = _Sites(job, InstanceSite, are_clones=True)
 
     def perform(seed: int) -> seeds.Result:
         series = Series.of(seed, kind=given.only, flavor=given.flavor)

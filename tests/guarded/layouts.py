@@ -26,8 +26,12 @@ class Layout:
     configurations: tuple[tuple[str, Configuration], ...] = ()
 
     @classmethod
-    def of(cls, seed: int, flavor: str, names: Sequence[str], *, has_leftovers: bool) -> Self:
-        """Draw entries with which each server can be a source and a candidate."""
+    def of(cls, seed: int, flavor: str, names: Sequence[str], *, are_clones: bool) -> Self:
+        """Draw entries with which each server can be a source and a candidate.
+
+        Servers that `are_clones` of each other get the same entries and no forgotten channel,
+        because `instance seed` refuses another character set, or a channel from another source.
+        """
         installation = installation_of(flavor)
         chance = random.Random(f"layout {(seed - 1) // SEEDS_OF_A_LAYOUT}")
 
@@ -35,11 +39,13 @@ class Layout:
             return (
                 entry.can_be_candidate(installation)
                 and (DRAWS_LAX_FLUSHING or not entry.is_lax)
-                and (has_leftovers or not entry.leftover)
+                and not (are_clones and entry.leftover)
                 and not entry.verifies_tls  # The site's relay has no certificate to verify.
             )
 
         drawn = [catalogue.draw(chance, installation, where=is_wanted) for _ in names]
+        if are_clones:
+            drawn = [drawn[0]] * len(names)
         # Applications reach all servers through one address, so all or none must speak TLS.
         shared = [entry.name for each in drawn for entry in each.entries if entry.requires_tls]
         drawn = [

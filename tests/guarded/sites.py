@@ -40,6 +40,8 @@ _DESK = "desk"
 _HOSTS = (*NODES, *SERVERS, *GUARDS, PROXY, _DESK)
 OPERATOR = "operator"
 _NOBODY = "02:00:00:00:00:00"
+_ADVISED = re.compile(r"(?:CREATE USER|GRANT [A-Z_, ]+ ON) [^;`\n]+")
+"""Finds the statements with which a command advises granting a privilege."""
 
 
 def _address(host: str) -> str:
@@ -222,8 +224,7 @@ class Site:
         """Run the command, and at the source the statements that it advises for a privilege."""
         command = "source", "semi-sync", *words, "--as", OPERATOR
         done = self.kingbus(*command)
-        quoted = re.findall("`([^`]+)`", done.stdout + done.stderr)
-        statements = [each for text in quoted if "GRANT " in text for each in text.split("; ")]
+        statements = _ADVISED.findall(done.stdout + done.stderr)
         assert statements or done.returncode == 0, done.stderr
         for statement in statements:
             self.note(f"as an administrator: {statement}")
