@@ -165,8 +165,9 @@ def _answer(asked: Future[SyncerStatusData]) -> SyncerStatusData:
 def _untold(error: KingbusError) -> str:
     return (
         f"the relay does not answer this command ({error}), so its log may still say that commits "
-        "are safe. Guards that are running now will not fail over. Start no other guard until the "
-        "relay is back and you have repeated this command"
+        "are safe. Guards that are running now will not fail over. Keep any other guard from "
+        "starting, also together with the relay, until you have repeated this command with the "
+        "relay back"
     )
 
 

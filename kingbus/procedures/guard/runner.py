@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
+from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import GuardReport, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
@@ -166,11 +167,13 @@ class Guard:
         for watcher in self._watchers.values():
             watcher.is_relay_away = False
         doubt = self._testimony.about(source).doubt(now, view.get("seconds_since_outage"))
-        if doubt and view.get("semi_sync"):
+        if doubt and view.get("semi_sync", True):  # a leader of 0.3.0 does not say
             self._tell(view, doubt)
             obstacle = view["obstacle"] or f"confirmed commits are not safe: {doubt}"
             return view | {"obstacle": obstacle}
-        if view["reach"] == "heard":
+        if not doubt:  # an exit could tell the relay now
+            self._testimony.change(source, lambda each: each if each.seen else each.settled(now))
+        elif view["reach"] == "heard":
             self._testimony.change(source, lambda each: each.settled(now))
         return view
 
@@ -185,7 +188,8 @@ class Guard:
             )
         except AdminApiError as error:
             # A leader of 0.4.0 cannot store it, but judges for itself once it hears the source.
-            if error.status not in _NOT_ALLOWED or view["reach"] != "heard":
+            is_too_old = error.status in _NOT_ALLOWED or error.code == NO_SUCH_OPERATION
+            if not (is_too_old and view["reach"] == "heard"):
                 return
         self._testimony.change(source, lambda each: each.settled(now))
 

@@ -54,7 +54,7 @@ class Testimony:
         return UNWATCHED if self.safe_until + NOTICE_SECONDS < now - seconds_since_outage else ""
 
     def settled(self, now: float) -> "Testimony":
-        """Start anew, because the relay knows all that this guard knows, or pulls by itself."""
+        """Start anew, because the relay answers and knows all that this guard knows."""
         return replace(self, safe_until=now, seen="")
 
     def is_worth_keeping(self, now: float) -> bool:

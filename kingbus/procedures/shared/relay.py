@@ -33,6 +33,7 @@ from kingbus.state.instances import Instance
 
 ASK_SECONDS_MAX: Final = 10.0
 HEAR_SECONDS_MAX: Final = 0.8
+_UNKNOWN_FIELD: Final = 400
 _FORBIDDEN: Final = 403
 _NOT_FOUND: Final = 404
 _NO_SOURCE: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_sync": None}
@@ -99,7 +100,22 @@ class Relay:
         row = self.instances(relay).get(source.address)
         if row and "awaits_opening" in row and not is_operators(Instance.of(row), source):
             body: EditInstance = {"address": source.address, "awaits_opening": True}
-            self._member.api.put_instances(body, channel=self._channel)
+            try:
+                self._member.api.put_instances(body, channel=self._channel)
+            except AdminApiError as error:
+                if error.status != _UNKNOWN_FIELD:  # a member of 0.4.0 does not forward it
+                    raise
+
+    def note_reopened(self, relay: RelayState, address: str) -> None:
+        """Record that a call-off has undone its fence, so that a later read-only is an operator's.
+
+        The receiver records that too, but only once it reaches the source.
+        """
+        with suppress(AdminApiError):
+            row = self.instances(relay).get(address)
+            if row and row.get("awaits_opening"):
+                body: EditInstance = {"address": address, "awaits_opening": False}
+                self._member.api.put_instances(body, channel=self._channel)
 
     def note_start(self, relay: RelayState, source: Facts) -> None:
         """Record the start of a source that is writable and protected, to recognize a restart."""

@@ -169,7 +169,7 @@ def ranked(judgements: Iterable[Judgement]) -> list[Judgement]:
             return group, -each.priority, older
         seconds = each.seconds_behind or 0
         lag = max(seconds, CLOSE_SECONDS), -each.priority, seconds, each.missing
-        return group, -min(each.priority, lowest_ready), older, *lag
+        return group, -lowest_ready, older, *lag
 
     def warned(each: Judgement) -> Judgement:
         warning = newer_than(versions, each.address, each.version)
