@@ -123,7 +123,7 @@ def switch_on(
     _note_start(member, channel, state)
     report(f"semi-sync is on at {state.address}, and confirmed commits are safe")
     notes = [
-        f"{each['text']}. Run as an administrator {each.get('step') or each['action']}"
+        f"{each['text']}. Run this {each['action']}"
         for each in status().get("problems", ())
         if each["code"] == LOCKOUT
     ]

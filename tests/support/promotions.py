@@ -12,11 +12,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pymysql
 
 from kingbus.procedures.shared import rights
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.reserved_connection import least_privilege
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.installations import MARIADB, Installation
 from tests.support.privileges import create_user
-from tests.support.servers import ADMIN_PASSWORD, MySQLServer
+from tests.support.servers import ADMIN_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -80,6 +82,8 @@ class Estate:
         source.execute("CREATE USER %s IDENTIFIED BY %s", *APPLICATION.values())
         source.execute("GRANT SELECT, INSERT ON shop.* TO %s", APPLICATION["user"])
         create_user(source, PROMOTER, rights.ALWAYS + rights.SOMETIMES, is_logged=True)
+        dialect = Dialect.of_server(source.execute("SELECT VERSION()")[0][0])
+        source.execute(f"GRANT {least_privilege(dialect)} ON *.* TO {REPLICATION_USER}")
         if not self.is_mariadb:
             source.execute(f"INSTALL PLUGIN {prefix} SONAME 'semisync_{self.word}.so'")
         source.execute(f"SET GLOBAL {prefix}_timeout = {TIMEOUT}")

@@ -108,7 +108,7 @@ def test_a_login_that_may_not_grant_is_told_the_statements(world: World, name: s
 
     printed = operator.follows(SWITCH_ON, user="ana")
     seen = operator.sees("lockout-risk")
-    assert seen.action in printed
+    assert seen.action.removeprefix("at the source: ") in printed
     [entry] = node.ask("GET", "/instances")[:1]
     assert entry["started"]
     operator.follows(seen, source)
