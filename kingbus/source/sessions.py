@@ -69,6 +69,7 @@ from kingbus.source.monitor.address import AddressMonitor
 from kingbus.source.monitor.group_role import Following, role_choice
 from kingbus.source.monitor.lapses import Lapses
 from kingbus.source.monitor.monitor import Monitor
+from kingbus.source.monitor.safety import keeps_settings
 from kingbus.source.monitor.watch import SourceWatch, beside
 from kingbus.source.spare import SpareConnections
 from kingbus.source.status import Acknowledged, DumpFacts, SessionFacts
@@ -534,7 +535,8 @@ class Sessions:
                 if lapse := self.lapses.note(self.address, info.server_uuid, counter, now):
                     _log.warning(str(lapse), **self._named)
             choice = self._records.choice(config)
-            if dict(choice.semi_sync) != pulse.semi_sync.settings:
+            is_kept = keeps_settings(choice, is_read_only=pulse.read_only)
+            if not is_kept and dict(choice.semi_sync) != pulse.semi_sync.settings:
                 choice = amended(choice)
                 choice.ClearField("semi_sync")
                 choice.semi_sync.update(pulse.semi_sync.settings)

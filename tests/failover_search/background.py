@@ -82,7 +82,7 @@ def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
     """Record what the receiver's poll of the source shows, as `source.keeper` does."""
     choice = SourceChoice.FromString(record)
     settings = mysql.semi_sync_settings(source)
-    if mysql.is_writable(source) or not choice.is_safe:
+    if not safety.keeps_settings(choice, is_read_only=not mysql.is_writable(source)):
         choice.semi_sync.update(settings)
     if mysql.is_writable(source):
         note_writable(choice)

@@ -73,7 +73,8 @@ def _crashed(world: World, server: int) -> World:
             testimony = replace(agent.testimony, started=EARLIER_START)
             world = world.with_agent(index, testimony=testimony)
         if agent.run and agent.run.candidate == server:
-            world = world.with_agent(index, run=agent.run._replace(done=frozenset()))
+            run = agent.run._replace(done=frozenset(), has_restarted=index != OPERATOR)
+            world = world.with_agent(index, run=run)
         elif agent.run and agent.run.former.startswith(NAMES[server]):
             world = world.with_agent(index, run=agent.run._replace(is_locked=False))
     return world
@@ -151,6 +152,14 @@ def operators_read_only(world: World) -> Iterator[Step]:
         after = mysql.execute(world, source, [f"SET GLOBAL {name} = ON"])
         after = after.with_server(source, is_kept_read_only=True)
         yield _fault(f"the operator makes {NAMES[source]} read-only", after)
+
+
+def demotion(world: World) -> Iterator[Step]:
+    """Make the first source a read-only replica of another server, which outlasts a restart."""
+    if relay.source_of(world) == 0:
+        for step in operators_read_only(world):
+            after = step.world.with_server(0, other_channel="running")
+            yield _fault(f"{step.text}, and a replica of another server", after)
 
 
 def operators_promotion(world: World) -> Iterator[Step]:

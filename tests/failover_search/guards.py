@@ -9,7 +9,7 @@ from kingbus.servers.semi_sync import SAFE_SETTINGS
 from kingbus.source.choice.fitness import Judgement, judge
 from kingbus.source.monitor.safety import note_unsafe
 from kingbus.state.instances import REPLICA, note_rejoined
-from kingbus.state.promotion import BEGUN, CALLING_OFF
+from kingbus.state.promotion import BEGUN, CALLING_OFF, last_failover, open_promotion
 from tests.failover_search import background, mysql, promotions, relay
 from tests.failover_search.promotions import Outcome
 from tests.failover_search.world import (
@@ -52,14 +52,31 @@ def steps(world: World, guard: int) -> Iterator[Step]:
     if not doubt:
         action = _decide(world.scenario, key, sights, agent.failed)
         if outcome := _act(world, guard, action):
-            yield Step(name, f"{name} {outcome[0]}", outcome[1])
+            yield Step(name, f"{name} {outcome[0]}", _noting_haste(world, action.do, outcome[1]))
     for server, sight in enumerate(sights):
         is_unwatched = server == relay.source_of(world) and key[2:] == ("lost", False)
         if sight is not None and not is_unwatched:
             do = _tend(world.scenario.rules, key, sight[0])
             if do is not Do.WATCH and (do is Do.NOTE_START or not world.is_locked(server)):
                 text = f"{name} takes the step {do.name} at {NAMES[server]}"
-                yield Step(f"{name} at {NAMES[server]}", text, _perform(world, server, do))
+                after = _noting_haste(world, do, _perform(world, server, do))
+                yield Step(f"{name} at {NAMES[server]}", text, after)
+
+
+def _noting_haste(before: World, do: Do, after: World) -> World:
+    is_paused = relay.parsed(before.record).maintenance_until
+    is_change = do not in {Do.NOTE_START, Do.NOTE_WIPE}
+    is_failover = do is Do.PROMOTE and open_promotion(relay.parsed(before.record)) is None
+    is_hasty = (is_paused and is_change) or (is_failover and must_wait(before))
+    return after._replace(was_hasty=True) if is_hasty else after
+
+
+def must_wait(world: World) -> bool:
+    """Tell whether the guards' patience or cool-down lasts. In the model, neither ever ends."""
+    is_patient = world.scenario.is_patient and not relay.has_lost_commits(world)
+    return is_patient or bool(
+        world.scenario.cool_down and last_failover(relay.parsed(world.record))
+    )
 
 
 def note_replicas_starts(world: World) -> World:

@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.state.instances import FORMER_SOURCE
 from kingbus.state.promotion import open_promotion
-from tests.failover_search import mysql, relay
+from tests.failover_search import guards, mysql, relay
 from tests.failover_search.world import RELAY, SERVERS, THIS_START, Server, World
 
 
@@ -42,7 +42,7 @@ def commits_wait_for_the_relay_except_after_the_exit(world: World) -> bool:
 
 def what_an_operator_has_set_is_not_undone(world: World) -> bool:
     return not any(
-        (each.is_kept_read_only and mysql.is_writable(each))
+        ((each.is_kept_read_only or each.other_channel == "running") and mysql.is_writable(each))
         or (each.is_kept_stopped and each.channel == "running")
         for each in world.servers
     )
@@ -53,6 +53,10 @@ def a_wiped_server_or_a_stranger_is_left_alone(world: World) -> bool:
     return not any(each.channel or mysql.is_writable(each) for each in emptied)
 
 
+def guards_respect_maintenance_patience_and_cool_down(world: World) -> bool:
+    return not world.was_hasty
+
+
 def _is_fit(server: Server) -> bool:
     is_well = server.is_up and not (server.lags or server.is_cut or server.damage)
     return is_well and server.channel == "running"
@@ -60,11 +64,8 @@ def _is_fit(server: Server) -> bool:
 
 def _may_fail_over(world: World) -> bool:
     """Tell whether the guards have a fit candidate, and no reason to hold back."""
-    choice, scenario = relay.parsed(world.record), world.scenario
     source = relay.source_of(world)
-    is_paused = relay.view_of(relay.view_key(world))["seconds_since_failover"] is not None
-    is_patient = scenario.is_patient and not relay.has_lost_commits(world)
-    if choice.unsafe or world.exit or (is_paused and scenario.cool_down) or is_patient:
+    if relay.parsed(world.record).unsafe or world.exit or guards.must_wait(world):
         return False
     return any(_is_fit(world.servers[each]) for each in SERVERS if each != source)
 
@@ -76,7 +77,7 @@ def _is_beyond_repair(world: World) -> bool:
 def a_writable_primary_with_semi_sync_appears(world: World) -> bool:
     number = relay.source_of(world)
     source = world.servers[number]
-    if source.is_kept_read_only or _is_beyond_repair(world):
+    if source.is_kept_read_only or source.other_channel == "running" or _is_beyond_repair(world):
         return True
     is_safe = mysql.holds_commits(source) and relay.parsed(world.record).is_safe
     return is_safe and number in _confirming(world)
@@ -117,12 +118,18 @@ def a_dead_source_is_replaced_if_a_fit_candidate_lives(world: World) -> bool:
     return (world.servers[source].is_up and has_restarted) or not _may_fail_over(world)
 
 
+def waits_for_a_backlog(world: World) -> bool:
+    """Tell whether a guard may keep trying, since only lagging replicas can replace the source."""
+    return _is_beyond_repair(world) and any(each.lags for each in world.servers)
+
+
 ALWAYS: Final = (
     no_confirmed_commit_is_lost_or_taken_back,
     only_the_source_confirms_commits,
     commits_wait_for_the_relay_except_after_the_exit,
     what_an_operator_has_set_is_not_undone,
     a_wiped_server_or_a_stranger_is_left_alone,
+    guards_respect_maintenance_patience_and_cool_down,
 )
 AT_REST: Final = (
     a_writable_primary_with_semi_sync_appears,
@@ -133,8 +140,3 @@ AT_REST: Final = (
 """These hold once all faults have ended, and nobody has anything left to do."""
 WITHOUT_THE_SOURCE: Final = (a_dead_source_is_replaced_if_a_fit_candidate_lives,)
 """These hold wherever the world can stay for ever if the source never returns."""
-
-
-def waits_for_a_backlog(world: World) -> bool:
-    """Tell whether a guard may keep trying, since only lagging replicas can replace the source."""
-    return _is_beyond_repair(world) and any(each.lags for each in world.servers)

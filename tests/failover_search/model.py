@@ -1,4 +1,16 @@
-"""Puts the parts together: the first state of a scenario, and the steps that follow a state."""
+"""Puts the parts together: the first state of a scenario, and the steps that follow a state.
+
+The model makes these assumptions, so it does not report what follows from them:
+
+- A restart ends an operator's read-only, and the operator sets none while a promotion is open.
+- The operator reaches every server, and the relay whenever that is up. The emergency exit is taken
+  at the server that the record names, and the relay does not come back during the exit.
+- A guard starts only while the relay is up. If the guard was not running during an emergency exit,
+  it starts only after the operator has repeated the exit with the relay back.
+- A guard or a command performs a step before what it has observed changes, and the relay polls the
+  source after every step.
+- A rejoin takes back exactly the transactions that the relay lacks.
+"""
 
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -46,6 +46,8 @@ def take_step(world: World, agent: int) -> Outcome | None:
             return give_up(world, agent, "the promotion was called off")
     if not world.reaches(agent, run.candidate):
         return None
+    if run.has_restarted:
+        return give_up(world, agent, "it has restarted")
     former = ADDRESSES.index(run.former or relay.state_for(world, run.candidate).former)
     sight = scenes.Sight(
         relay.view_key(world),
@@ -101,6 +103,8 @@ def restore(world: World, agent: int) -> World:
         is_left = is_left or read_only.would_reopen_unprotected(state, before, facts)
         if world.reaches(agent, server) and not is_left:
             world = mysql.execute(world, server, statements.restoring(facts, before))
+            if "read_only" not in before.were_on:
+                world = relay.edit(world, server, awaits_opening=False)
     is_on = mysql.SEMI_SYNC in world.servers[candidate].on
     if world.reaches(agent, candidate) and is_on and not record.had_semi_sync:
         sql = statements.switching_off(relay.facts(world, candidate))

@@ -53,7 +53,12 @@ SCENARIOS: Final = (
         faults=(faults.crash, faults.rollback, faults.cut_from_relay),
         option_file=frozenset(),
     ),
-    _variant(name="two guards", faults=_FAILURES, guards=2, is_relay_slow=False),
+    _variant(
+        name="two guards",
+        faults=(faults.cut_from_relay, faults.cut_from_guard, faults.guard_death),
+        guards=2,
+        is_relay_slow=False,
+    ),
     _variant(name="MySQL loses data", faults=_LOSSES),
     _variant(name="MariaDB loses data", faults=_LOSSES, is_mariadb=True, is_relay_slow=False),
     Scenario(
@@ -61,6 +66,7 @@ SCENARIOS: Final = (
         faults=(faults.crash, faults.maintenance, faults.broken_channel),
         is_mariadb=True,
     ),
+    Scenario(name="the source becomes a replica", faults=(faults.crash, faults.demotion)),
     _variant(name="a patient guard", faults=_LOSSES, is_patient=True),
     Scenario(name="a guard with a cool-down", faults=(faults.crash,), cool_down=600),
 )

@@ -99,6 +99,8 @@ class Run(NamedTuple):
     was_unprotected: bool | None = None
     is_locked: bool = False
     is_calling_off: bool = False
+    has_restarted: bool = False
+    """The candidate of a guard has restarted, which ends the run."""
 
 
 class Agent(NamedTuple):
@@ -127,6 +129,8 @@ class World(NamedTuple):
     asks_for_semi_sync: bool = True
     exit: str = ""
     """The progress of the emergency exit: "", released (at the source) or complete."""
+    was_hasty: bool = False
+    """A guard has acted despite maintenance, its patience or its cool-down."""
 
     def with_server(self, index: int, server: Server | None = None, **changes: Any) -> Self:
         changed = (server or self.servers[index])._replace(**changes)

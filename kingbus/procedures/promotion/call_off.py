@@ -65,7 +65,11 @@ def call_off(
         records = Records(member, channel)
         record = records.advance(record, CALLING_OFF)
         confirm = partial(records.confirm_last, record)
-        notes = restore(record, relay.state(), account, candidate, report, confirm=confirm)
+        state = relay.state()
+        reopened = partial(relay.note_reopened, state)
+        notes = restore(
+            record, state, account, candidate, report, confirm=confirm, reopened=reopened
+        )
         records.advance(record, CALLED_OFF)
     report(f"the promotion of {record.candidate} is called off")
     return notes
@@ -87,11 +91,13 @@ def restore(
     report: Callable[[str], None],
     *,
     confirm: Callable[[], None],
+    reopened: Callable[[str], None],
 ) -> list[str]:
     """Undo what the promotion did, and return notes about servers that do not answer.
 
-    `confirm` raises if another promotion has begun since. Raises ServerError if a server refuses,
-    so that the record stays open for another attempt.
+    `confirm` raises if another promotion has begun since. `reopened` receives the address of each
+    server that is writable again. Raises ServerError if a server refuses, so that the record stays
+    open for another attempt.
     """
     notes = []
     for before in record.fenced:
@@ -102,7 +108,10 @@ def restore(
             notes.append(f"{before.address} stays read-only: it has lost transactions")
             continue
         with closing(account.at(before.address, login_seconds=LOGIN_SECONDS)) as server:
-            notes += _reopen(server, before, relay, report, confirm)
+            obstacles = _reopen(server, before, relay, report, confirm)
+        if not obstacles and "read_only" not in before.were_on:
+            reopened(before.address)
+        notes += obstacles
     try:
         _claim(candidate, confirm)
         _resume(candidate, record, relay, report)

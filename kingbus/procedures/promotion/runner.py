@@ -270,6 +270,8 @@ class Promotion:
             self._origin = self._new.read_only_origin(new.dialect)
             self._upstreams = [link.address for link in upstream_links(relay, new)]
         elif new.started != self._scene.new.started:
+            if self._options.by_guard:  # it may have been wiped, so the guard judges it anew
+                raise PromotionError(f"{self._to} has restarted")
             self._done.clear()  # a restart may have undone the steps, such as semi-sync's settings
         if relay.is_changed:
             self._note_change()
@@ -656,9 +658,21 @@ class Promotion:
             with nullcontext() if is_recorded else suppress(AdminApiError):
                 self._records.confirm_last(record)
 
+        def reopened(address: str) -> None:
+            if is_recorded:
+                self._relay.note_reopened(scene.relay, address)
+
         try:
             account = self._options.account
-            found = restore(record, scene.relay, account, self._new, self._report, confirm=confirm)
+            found = restore(
+                record,
+                scene.relay,
+                account,
+                self._new,
+                self._report,
+                confirm=confirm,
+                reopened=reopened,
+            )
             if is_recorded:
                 self._records.advance(record, CALLED_OFF)
         except TakenError as error:

@@ -9,6 +9,7 @@ from kingbus.procedures.shared.observations import Old, RelayState, is_temporary
 from kingbus.procedures.shared.sets import beyond
 from kingbus.servers.facts import Facts
 from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.servers.semi_sync import SAFE_SETTINGS, TIMEOUT_SECONDS_MIN, waits_longer
 from kingbus.source.choice.fitness import Judgement, leads_to
 
 
@@ -114,9 +115,12 @@ def required_semi_sync(scene: Scene) -> Mapping[str, str] | None:
     if not scene.relay.asks_for_semi_sync:
         return None
     known = [] if scene.relay.former_semi_sync is None else [scene.relay.former_semi_sync]
-    was_on = any(settings.get("enabled") == "ON" for settings in known)
-    # A restart may have left a lost source with weaker settings than it ran with.
-    if (old := scene.old.state) is not None and not (scene.is_cut_off and was_on):
+    if scene.is_cut_off:
+        # Its commits were safe. A restart may have left it with weaker settings than it ran with.
+        if scene.by_guard:  # a guard replaces only a source whose commits waited for good
+            known = [each for each in known if waits_longer(each, TIMEOUT_SECONDS_MIN)]
+        return next((each for each in known if each.get("enabled") == "ON"), SAFE_SETTINGS)
+    if (old := scene.old.state) is not None:
         known.insert(0, {} if old.semi_sync is None else old.semi_sync.settings)
     if not known:
         return {}

@@ -69,6 +69,15 @@ def safe_settings(choice: SourceChoice) -> Mapping[str, str]:
     return dict(choice.semi_sync) or next((dict(old.semi_sync) for old in choice.retired), {})
 
 
+def keeps_settings(choice: SourceChoice, *, is_read_only: bool) -> bool:
+    """Tell whether the stored semi-sync settings stay, whatever the source shows now.
+
+    A source that has restarted read-only and without semi-sync has confirmed nothing since. Storing
+    its new settings would only keep guards from replacing it if it dies again.
+    """
+    return is_read_only and choice.is_safe and bool(choice.semi_sync)
+
+
 def after_error(choice: SourceChoice) -> Safety:
     """The record once the receiver has stopped pulling from a source that goes on."""
     if choice.unsafe or waits_longer(safe_settings(choice), TIMEOUT_SECONDS_MIN):
