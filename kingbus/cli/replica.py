@@ -178,7 +178,7 @@ def _statements(
         dialect,
         user=user,
         password=password,
-        channel=for_channel,
+        channel=for_channel or None,
         tls=tls,
         net_timeout=net_timeout,
     )

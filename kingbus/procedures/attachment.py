@@ -52,12 +52,15 @@ def attaching(
     *,
     user: str,
     password: str,
-    channel: str = "",
+    channel: str | None = None,
     tls: bool | Mapping[str, str] = False,
     net_timeout: int | None = None,
     moves: bool = True,
 ) -> list[str]:
-    """Replicate from this node. If it `moves` and has source lists, it follows the others too."""
+    """Replicate from this node. If it `moves` and has source lists, it follows the others too.
+
+    Without a `channel` the statements name none, which MySQL refuses if it has several.
+    """
     moves &= dialect.has_source_lists
     attach = dialect.attach(node.host, node.port, user, password, tls=tls, moves=moves)
     start, settings = dialect.start, []
@@ -66,11 +69,11 @@ def attaching(
         attach += f", {dialect.source_word}_HEARTBEAT_PERIOD={round(net_timeout / 3, 1)}"
     if dialect.is_mariadb and sources.get("primary_ids"):
         settings.append(_demotion(sources["primary_ids"]))
-    if channel:
+    if channel is not None:
         attach, start = (dialect.for_channel(each, channel) for each in (attach, start))
     if not moves:
         return [*settings, attach, start]
-    return [*settings, attach, listing(channel, sources["group_name"], node), start]
+    return [*settings, attach, listing(channel or "", sources["group_name"], node), start]
 
 
 def listing(

@@ -20,7 +20,7 @@ from kingbus.procedures.shared import events, statements
 from kingbus.procedures.shared.observations import PromotionError, TakenError
 from kingbus.procedures.shared.old_source import OldSource, in_background
 from kingbus.procedures.shared.record import schedule_body, schedule_of
-from kingbus.servers.errors import ServerLostError
+from kingbus.servers.errors import ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import LOCK_SECONDS, Server
@@ -85,6 +85,8 @@ class Steps:
         except (ServerLostError, TakenError):
             return False
         except KingbusError as error:
+            if isinstance(error, ServerRefusedError) and error.is_full:
+                return False  # a connection may be free at the next look
             if error.explain() != self._failure[1]:
                 undone = _UNDONE.get(do, "recorded")
                 self.report(f"{entry.address} is not {undone}: {error.explain()}")

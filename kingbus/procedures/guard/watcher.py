@@ -121,7 +121,8 @@ class Watcher:
             self._before = facts  # otherwise it is the evidence, until the record has the wipe
         if self.steps.take(do, view, entry, facts):
             return 0.0
-        return FRESH_SECONDS - LOOK_SECONDS if facts.is_full else LOOK_SECONDS
+        is_idle = facts.is_full and do is rule.Do.WATCH and facts.started == entry.started
+        return FRESH_SECONDS - LOOK_SECONDS if is_idle else LOOK_SECONDS
 
     def _report_withheld(self, error: KingbusError) -> None:
         """Report once that the guard keeps its password from this server."""

@@ -188,7 +188,14 @@ def attaching(
     """Replicate from a node of the relay instead of through `links`."""
     dialect, name = server.dialect, channel_for(server)
     *_, attach, starts = attachment.attaching(
-        sources, node, dialect, user=user, password=password, channel=name, tls=tls, moves=False
+        sources,
+        node,
+        dialect,
+        user=user,
+        password=password,
+        channel=name or None,
+        tls=tls,
+        moves=False,
     )
     if dialect.is_mariadb:
         # A former source has more in its binary log than it has applied.
