@@ -169,6 +169,9 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
         if not may_grant:
             return False
         try:
+            if dialect.is_mariadb or dialect.version < (8,):
+                # Otherwise the GRANT could create an account without a password at a replica.
+                server.ask("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'")
             server.perform(reserved_connection.granting(account, dialect))
         except ServerRefusedError:
             return False  # the relay reports the statements, for a user who may run them

@@ -44,7 +44,14 @@ def granting(account: str, dialect: Dialect) -> list[str]:
     name = f"{sql_string(user)}@{sql_string(host)}"
     grant = f"GRANT {least_privilege(dialect)} ON *.* TO {name}"
     can_lock = dialect.version >= ((10, 4, 2) if dialect.is_mariadb else (5, 7, 8))
-    return [f"CREATE USER IF NOT EXISTS {name} ACCOUNT LOCK", grant] if can_lock else [grant]
+    if not can_lock:
+        return [grant]
+    if dialect.is_mariadb or dialect.version >= (8,):
+        return [f"CREATE USER IF NOT EXISTS {name} ACCOUNT LOCK", grant]
+    # MySQL 5.7 logs the statement only if it creates an account.
+    passing = "'kingbus_temporary'@'localhost'"
+    creating = f"CREATE USER IF NOT EXISTS {name}, {passing} ACCOUNT LOCK"
+    return [creating, f"DROP USER IF EXISTS {passing}", grant]
 
 
 def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
@@ -58,6 +65,6 @@ def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
         text="after a restart of the source or a network fault, waiting commits can take every "
         f"connection and lock the relay out: its account lacks {least_privilege(dialect)}",
         action=f"at the source: {statements}",
-        advice=f"at the source, as an administrator: `{statements}`. The first statement changes "
-        "nothing there, and keeps a replica that lacks the account from stopping at the GRANT",
+        advice=f"at the source, as an administrator: `{statements}`. CREATE USER leaves the account "
+        "there as it is, and keeps a replica that lacks the account from stopping at the GRANT",
     )
