@@ -166,10 +166,10 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
     for account, lines in grants.items():
         if reserved_connection.is_admitted(Grants(lines=lines), dialect):
             continue
-        if not may_grant:
+        if not (may_grant and reserved_connection.protects_replicas(dialect)):
             return False
         try:
-            if dialect.is_mariadb or dialect.version < (8,):
+            if dialect.is_mariadb:
                 # Otherwise the GRANT could create an account without a password at a replica.
                 server.ask("SET SESSION sql_mode = 'NO_AUTO_CREATE_USER'")
             server.perform(reserved_connection.granting(account, dialect))

@@ -34,6 +34,14 @@ def is_admitted(grants: Grants, dialect: Dialect) -> bool:
     return grants.allow(least_privilege(dialect)) or grants.meet((_CONNECTION_ADMIN,), dialect)
 
 
+def protects_replicas(dialect: Dialect) -> bool:
+    """Tell whether `granting` is harmless at a replica that lacks the account.
+
+    MySQL 5.7 does not log a CREATE USER IF NOT EXISTS for an account that exists.
+    """
+    return dialect.version >= ((10, 4, 2) if dialect.is_mariadb else (8,))
+
+
 def granting(account: str, dialect: Dialect) -> list[str]:
     """List the statements that give the privilege to an account, which is written `user@host`.
 
@@ -43,15 +51,8 @@ def granting(account: str, dialect: Dialect) -> list[str]:
     user, _, host = account.rpartition("@")
     name = f"{sql_string(user)}@{sql_string(host)}"
     grant = f"GRANT {least_privilege(dialect)} ON *.* TO {name}"
-    can_lock = dialect.version >= ((10, 4, 2) if dialect.is_mariadb else (5, 7, 8))
-    if not can_lock:
-        return [grant]
-    if dialect.is_mariadb or dialect.version >= (8,):
-        return [f"CREATE USER IF NOT EXISTS {name} ACCOUNT LOCK", grant]
-    # MySQL 5.7 logs the statement only if it creates an account.
-    passing = "'kingbus_temporary'@'localhost'"
-    creating = f"CREATE USER IF NOT EXISTS {name}, {passing} ACCOUNT LOCK"
-    return [creating, f"DROP USER IF EXISTS {passing}", grant]
+    creating = [f"CREATE USER IF NOT EXISTS {name} ACCOUNT LOCK"]
+    return [*creating, grant] if protects_replicas(dialect) else [grant]
 
 
 def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
@@ -59,12 +60,16 @@ def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
     if is_admitted(grants, dialect):
         return None
     statements = "; ".join(granting(grants.account, dialect))
+    caution = (
+        "CREATE USER changes nothing there, and keeps a replica that lacks the account running"
+        if protects_replicas(dialect)
+        else "First make sure that every replica has this account, or the statement stops it"
+    )
     return Problem(
         code=LOCKOUT,
         subject=address,
         text="after a restart of the source or a network fault, waiting commits can take every "
         f"connection and lock the relay out: its account lacks {least_privilege(dialect)}",
         action=f"at the source: {statements}",
-        advice=f"at the source, as an administrator: `{statements}`. CREATE USER leaves the account "
-        "there as it is, and keeps a replica that lacks the account from stopping at the GRANT",
+        advice=f"at the source, as an administrator: `{statements}`. {caution}",
     )

@@ -80,7 +80,10 @@ def test_the_relay_gets_back_into_a_source_that_waiting_commits_have_filled(
     cluster = world.cluster(count=3)
     cluster.start_receiver(source, port=link.port, flavor="mariadb" if name == MARIADB else "mysql")
     wait_received(cluster.leader(), source)
-    assert "granted" in Operator(cluster.leader(), PASSWORD).follows(SWITCH_ON, user=ADMIN_USER)
+    printed = Operator(cluster.leader(), PASSWORD).follows(SWITCH_ON, user=ADMIN_USER)
+    assert ("granted" in printed) == (name != MYSQL_57)
+    for statement in re.findall("`(GRANT .+?)`", printed):
+        source.execute(statement)
 
     with requests(source) as results:
         wait_for(lambda: 0 in results, what="a commit")
@@ -101,8 +104,9 @@ def test_a_login_that_may_not_grant_is_told_the_statements(world: World, name: s
     source.execute(f"CREATE USER ana IDENTIFIED BY '{ADMIN_PASSWORD}'")
     source.execute("GRANT ALL ON *.* TO ana")
     replica = standby(world, source, 2)
-    for statement in ("SET sql_log_bin = 0", f"DROP USER {REPLICATION_USER}"):
-        replica.execute(statement)
+    if name != MYSQL_57:  # there the advice says that every replica needs the account
+        replica.execute("SET sql_log_bin = 0")
+        replica.execute(f"DROP USER {REPLICATION_USER}")
     _, node = relay(world, source)
     operator = Operator(node, PASSWORD)
 
