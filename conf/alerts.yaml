@@ -444,7 +444,7 @@ groups:
   - alert: KingbusSourceSetting
     expr: |-
       max by (job, code, severity) (
-        kingbus_problem{code=~"source-setting|semi-sync-weak"} > 0
+        kingbus_problem{code=~"source-setting|semi-sync-weak|lockout-risk"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
     for: 10m
     labels:
@@ -452,7 +452,9 @@ groups:
     annotations:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "source-setting" }}a setting at the source keeps
         transactions away from the relay{{ end }}{{ if eq $labels.code "semi-sync-weak" }}the source waits
-        for the relay now, but a semi-sync setting lets it lose commits{{ end }}'
+        for the relay now, but a semi-sync setting lets it lose commits{{ end }}{{ if eq $labels.code
+        "lockout-risk" }}the relay could not log in if waiting commits took every connection of the source{{
+        end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusSourceRole
     expr: |-

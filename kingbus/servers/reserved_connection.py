@@ -12,6 +12,7 @@ from kingbus.servers.dialect import Dialect
 from kingbus.servers.privileges import Grants, Need
 from kingbus.texts import sql_string
 
+_UNUSED_PASSWORD: Final = "Unused-While-Locked-1"
 _CONNECTION_ADMIN: Final = Need(
     purpose="use the reserved connection",
     mysql=("CONNECTION_ADMIN",),
@@ -51,7 +52,8 @@ def granting(account: str, dialect: Dialect) -> list[str]:
     user, _, host = account.rpartition("@")
     name = f"{sql_string(user)}@{sql_string(host)}"
     grant = f"GRANT {least_privilege(dialect)} ON *.* TO {name}"
-    creating = [f"CREATE USER IF NOT EXISTS {name} ACCOUNT LOCK"]
+    # A replica that validates passwords would refuse an empty one, even for a locked account.
+    creating = [f"CREATE USER IF NOT EXISTS {name} IDENTIFIED BY '{_UNUSED_PASSWORD}' ACCOUNT LOCK"]
     return [*creating, grant] if protects_replicas(dialect) else [grant]
 
 
@@ -61,7 +63,7 @@ def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
         return None
     statements = "; ".join(granting(grants.account, dialect))
     caution = (
-        "CREATE USER changes nothing there, and keeps a replica that lacks the account running"
+        "The first statement changes nothing there, and keeps a replica without the account running"
         if protects_replicas(dialect)
         else "First make sure that every replica has this account, or the statement stops it"
     )
