@@ -20,7 +20,7 @@ from kingbus.procedures.shared.observations import (
     Reach,
 )
 from kingbus.servers.privileges import SEE_REPLICATION
-from kingbus.source.choice.fitness import Flaw, judge, leads_to, unlogged
+from kingbus.source.choice.fitness import CLOSE_SECONDS, Flaw, judge, leads_to, unlogged
 from kingbus.state.promotion import SWITCHED
 from kingbus.texts import shell_word
 
@@ -34,7 +34,9 @@ def check(scene: Scene) -> None:
     """Raise PromotionError if the promotion must not go on."""
     old, relay = scene.old, scene.relay
     check_candidate(scene)
-    is_back = relay.status == "running" and not (relay.is_changed or scene.abandons)
+    # A source that an earlier promotion could not open is given up only for a close candidate.
+    is_given_up = scene.abandons and (scene.verdict.seconds_behind or 0) <= CLOSE_SECONDS
+    is_back = relay.status == "running" and not (relay.is_changed or is_given_up)
     # Even a read-only one is better than a candidate that may need minutes: a guard opens it.
     if scene.by_guard and is_back and old.state is not None:
         raise PromotionError(f"the relay reaches {relay.source} again")
