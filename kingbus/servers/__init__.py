@@ -4,6 +4,7 @@
 |---|---|
 | `client`, `errors`, `privileges` | the blocking client of commands, its errors, its privileges |
 | `session_settings` | the settings of every session that kingbus opens for itself |
+| `login_policy` | which servers may get the password of that client |
 | `reader` | the queries that commands and the receiver share |
 | `server` | that client with the operator's login |
 | `look`, `locks` | reads the facts of a server |
