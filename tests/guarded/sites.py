@@ -40,8 +40,10 @@ _DESK = "desk"
 _HOSTS = (*NODES, *SERVERS, *GUARDS, PROXY, _DESK)
 OPERATOR = "operator"
 _NOBODY = "02:00:00:00:00:00"
-_ADVISED = re.compile(r"(?:CREATE USER|GRANT [A-Z_, ]+ ON) [^;`\n]+")
-"""Finds the statements with which a command advises granting a privilege."""
+_ADVISED = re.compile(
+    r"(?:CREATE USER|GRANT [A-Z_, ]+ ON|SET GLOBAL thread_pool_stall_limit) [^;`\n]+"
+)
+"""Finds the statements with which a command advises a privilege or a setting."""
 
 
 def _address(host: str) -> str:
