@@ -81,7 +81,7 @@ def switch_off(
             is_told = known is not None and _warn_relay(member, channel, known, state)
         except AdminApiError as error:
             raise _was_replaced(address, rejoin) from error
-        if not is_told and state.semi_sync is not None and state.semi_sync.is_enabled:
+        if not is_told:  # even if a restart has switched it off, since the operator opens it next
             time.sleep(max(0.0, notice_until - time.monotonic()))
             is_stuck = is_stuck or _is_stuck(server)
         _release(server, state, is_stuck=is_stuck)

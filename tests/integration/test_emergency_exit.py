@@ -87,3 +87,6 @@ def test_the_exit_says_how_to_open_a_restarted_source_and_refuses_a_replica(worl
         assert done.returncode == 0, done
         site.source.execute(re.findall(r"SET GLOBAL read_only = OFF", done.stderr)[0])
         assert site.pair.write(site.source)
+        site.source.kill9()
+        site.node.start()
+        wait_for(lambda: "is lost, and is not replaced" in site.said(), what="the guard's refusal")

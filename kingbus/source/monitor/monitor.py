@@ -212,7 +212,7 @@ class Monitor:
                 wait = "wait for a guard to make it writable"
                 if in_maintenance(choice, time.time()):
                     wait = f"run `kingbus source maintenance off` and {wait}"
-                action = f"If it has restarted, {wait}. {action}"
+                action = f"If only a restart has made it read-only, {wait}. {action}"
             yield Problem(
                 code="demoted",
                 is_mild=is_fed and not config.semi_sync,
