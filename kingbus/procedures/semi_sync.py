@@ -27,8 +27,6 @@ from kingbus.servers.privileges import Grants
 from kingbus.servers.semi_sync import SAFE_SETTINGS, breach
 from kingbus.servers.server import Account, Server
 
-STALL_MILLISECONDS: Final = 10
-"""The lowest time after which a thread pool replaces a blocked worker. The default is 500."""
 WAIT_SECONDS: Final = 30.0
 LAG_SECONDS_MAX: Final = 1
 """A relay that is further behind would make the first commits wait until it has caught up."""
@@ -119,25 +117,16 @@ def switch_on(
         is_granted = _grant_reserved_connection(server, before["mysql_user"], report)
         settings = protect(server)
         wait_until(member, safe, report)
-        pool = server.variables(("thread_handling", "thread_pool_stall_limit"))
     if is_granted:
         with suppress(TimeIsOverError):
             Loop(member, WARNING_SECONDS_MAX, lambda _: None).run(unwarned)
     _note_start(member, channel, state)
     report(f"semi-sync is on at {state.address}, and confirmed commits are safe")
     notes = [
-        f"{each['text']}. Run this {each['action']}"
+        f"{each['text']}. Do this {each['action']}"
         for each in status().get("problems", ())
         if each["code"] == LOCKOUT
     ]
-    is_pooled = pool.get("thread_handling") == "pool-of-threads"
-    if is_pooled and int(pool.get("thread_pool_stall_limit", 0)) > STALL_MILLISECONDS:
-        notes.append(
-            "waiting commits block the workers of the source's thread pool, which can then keep a "
-            "new leader of the relay waiting for many seconds. Run there, and put into its "
-            "configuration: "
-            f"`SET GLOBAL thread_pool_stall_limit = {STALL_MILLISECONDS}`"
-        )
     if not state.dialect.can_persist:
         lines = (f"{name} = {value}" for name, value in settings.items())
         notes.append(f"for its next start, put into the source's configuration: {', '.join(lines)}")

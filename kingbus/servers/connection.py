@@ -111,12 +111,14 @@ class SourceConnection:
         seconds: float = ANSWER_SECONDS,
         contexts: SourceContexts | None = None,
         traits: ClientTraits | None = None,
+        port: int = 0,
     ) -> "SourceConnection":
         """Connects and logs in. `compression` is empty, zlib or zstd; the source must support it.
         `contexts` keeps those of TLS from one connection to the next. For `is_trusted` see
         `clear_login`. A connection with `traits` is for a client's statements, and not compressed.
 
-        The source has `seconds` for each step and, later, for each answer.
+        The source has `seconds` for each step and, later, for each answer. A `port` is dialled in
+        place of the address's own; see `extra_port`.
 
         Raises SourceUnreachableError, SourceRefusedError (with the source's own text) and
         SourceUnfitError (TLS files).
@@ -125,6 +127,7 @@ class SourceConnection:
             target = Address.parse(address)
         except ValueError as error:
             raise SourceUnfitError(f"source address {address!r} {error}") from None
+        target = Address(host=target.host, port=port) if port else target
         is_encrypted = tls.mode != "disabled"
         options: dict[str, Any] = {
             "host": target.host,
@@ -222,6 +225,10 @@ class SourceConnection:
     async def is_over_limit(self) -> bool:
         """Tell whether this connection may be the one that is reserved for administrators."""
         return await self._run(self._questions.is_over_limit)
+
+    async def extra_port(self) -> int:
+        """Ask for the port that bypasses the server's thread pool; 0 if there is none to use."""
+        return await self._run(self._questions.extra_port)
 
     async def lockout(self) -> Problem | None:
         """Report if this account may not use the connection that is reserved for administrators."""

@@ -28,6 +28,7 @@ from pymysql.connections import Connection
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, Position, key_of
 from kingbus.binlog.mariadb_order import fallen_of, position_in_state
+from kingbus.inputs.addresses import Address
 from kingbus.mysql.versions import flavor_of, version_of
 from kingbus.problems import Problem
 from kingbus.servers import expiry
@@ -37,7 +38,7 @@ from kingbus.servers.group import Group, group_of
 from kingbus.servers.privileges import Grants
 from kingbus.servers.reader import LOGS_APPLIED, VARIABLE_CHARS_MAX, Reader
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.reserved_connection import lockout
+from kingbus.servers.reserved_connection import lockout, pool_lockout
 from kingbus.servers.server_info import (
     Pulse,
     Replication,
@@ -216,6 +217,24 @@ class Questions(Reader):
             return False
         return count.isdecimal() and 0 < int(limit) < int(count)
 
+    def extra_port(self) -> int:
+        """Ask a MariaDB with a thread pool for its `extra_port`; 0 for any other server.
+
+        That port is of no use if the address leads through a proxy or a forwarded port.
+        """
+        port = self._pool_ports()
+        return port[1] if port and port[0] == Address.parse(self._address).port else 0
+
+    def _pool_ports(self) -> tuple[int, int] | None:
+        """Read `port` and `extra_port` if the server is a MariaDB with a thread pool."""
+        # The comment is run only by MariaDB, and nothing here waits for a lock.
+        query = "SELECT 0 /*M! + (@@thread_handling = 'pool-of-threads'), @@port, @@extra_port */"
+        with _unless_refused():
+            is_pooled, *ports = self.rows(query)[0]
+            if int(is_pooled):
+                return int(ports[0]), int(ports[1])
+        return None
+
     def lockout(self) -> Problem | None:
         """Report if this account may not use the reserved connection; None also if unknown."""
         rows = self.first_allowed("SHOW GRANTS")
@@ -224,7 +243,10 @@ class Questions(Reader):
         # MariaDB appends the hash of the password.
         lines = [str(line).split(" IDENTIFIED ")[0] for row in rows for line in row.values()]
         grants = Grants(lines=lines, account=self._value("SELECT CURRENT_USER()"))
-        return lockout(self._address, grants, Dialect.of_server(self.version))
+        found = lockout(self._address, grants, Dialect.of_server(self.version))
+        if found is None and self._pool_ports() and not self.extra_port():
+            return pool_lockout(self._address)
+        return found
 
     def end_former_dump(self, server_id: int) -> None:
         """End this replica's last semi-sync dump at MariaDB, and mark the session as the next.

@@ -75,3 +75,24 @@ def lockout(address: str, grants: Grants, dialect: Dialect) -> Problem | None:
         action=f"at the source: {statements}",
         advice=f"at the source, as an administrator: `{statements}`. {caution}",
     )
+
+
+def pool_lockout(address: str) -> Problem:
+    """Report a source with a thread pool that the relay cannot bypass.
+
+    Each waiting commit blocks a worker, and the pool adds only a few workers a second. The relay's
+    login then queues behind the applications for longer than it waits.
+    """
+    settings = "`extra_port = 3307` and `extra_max_connections = 5`"
+    action = (
+        f"at the source and every candidate: put {settings} into the configuration, and restart. "
+        "The nodes must reach both ports directly"
+    )
+    return Problem(
+        code=LOCKOUT,
+        subject=address,
+        text="after a restart of the source or a network fault, waiting commits can block its "
+        "thread pool and keep the relay out: there is no extra_port that the relay can use",
+        action=action.replace("`", ""),
+        advice=action,
+    )

@@ -40,10 +40,8 @@ _DESK = "desk"
 _HOSTS = (*NODES, *SERVERS, *GUARDS, PROXY, _DESK)
 OPERATOR = "operator"
 _NOBODY = "02:00:00:00:00:00"
-_ADVISED = re.compile(
-    r"(?:CREATE USER|GRANT [A-Z_, ]+ ON|SET GLOBAL thread_pool_stall_limit) [^;`\n]+"
-)
-"""Finds the statements with which a command advises a privilege or a setting."""
+_ADVISED = re.compile(r"(?:CREATE USER|GRANT [A-Z_, ]+ ON) [^;`\n]+")
+"""Finds the statements with which a command advises granting a privilege."""
 
 
 def _address(host: str) -> str:
@@ -173,6 +171,8 @@ class Site:
         if has_semi_sync and self.flavor == "mariadb":
             wanted = "enabled=ON", "wait_point=AFTER_SYNC", "timeout=4294967295"
             lines += [f"rpl_semi_sync_master_{each}" for each in wanted]
+        if drawn.decides("thread_handling", server.installation):  # as the status advises
+            lines += ["extra_port=3307", "extra_max_connections=5"]
         server.set_extra(lines)
 
     def signal(self, name: str, number: signal.Signals) -> None:

@@ -9,7 +9,7 @@ import math
 import secrets
 import socket
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
@@ -27,6 +27,7 @@ from kingbus.security.secrets import SOURCE_PASSWORD, ClusterSecret, Secret, Sec
 from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
 from kingbus.servers.errors import (
     TOO_MANY_CONNECTIONS,
+    ServerError,
     SourceBusyError,
     SourceDownError,
     SourceUnfitError,
@@ -56,6 +57,8 @@ from kingbus.state.identity import identity_of
 LAG_TRIES: Final = 3
 LAG_PAUSE_SECONDS: Final = 0.3
 """A source sends a transaction a moment before its gtid_executed shows it: ask again."""
+EXTRA_PORT_SECONDS: Final = 1.0
+"""A firewall may drop connections to that port, so the ordinary one is tried after this time."""
 REACH_TRIES: Final = 24
 """Connections that may be needed to reach the same server again through a balancer."""
 MEMBERS_SECONDS_MAX: Final = 1.0
@@ -84,6 +87,7 @@ class Connect(Protocol):
         is_trusted: bool,
         compression: str,
         seconds: float,
+        port: int = 0,
     ) -> SourceConnection: ...
 
 
@@ -124,17 +128,20 @@ async def _register_in_passing(connection: SourceConnection) -> None:
     await connection.register(server_id=passing_server_id(), host=socket.gethostname(), port=0)
 
 
-async def _leave_reserved(connection: SourceConnection) -> None:
+async def _leave_reserved(connection: SourceConnection) -> int:
     """Close a new connection and raise SourceBusyError if it exceeds the server's limit.
 
     A server has only one reserved connection. While commits wait, the leader's dump needs it, or
     else an operator does. So every other login gives it back, as if the login had been refused.
+
+    Otherwise return the server's `extra_port`, which is the dump's way past a thread pool.
     """
     try:
         if await connection.is_over_limit():
             raise SourceBusyError(
                 f"{connection.address}: Too many connections", TOO_MANY_CONNECTIONS
             )
+        return await connection.extra_port()
     except BaseException:
         connection.close()
         raise
@@ -188,6 +195,8 @@ class Inquiry:
         self._attached = attached
         self._attached_now = attached_now
         self._connect = connect
+        self._extra_ports: dict[str, int] = {}
+        """The source's port that bypasses its thread pool, as of this node's last login there."""
 
     def note_size(self, variables: Mapping[str, str]) -> None:
         """Remember max_binlog_size, if it is among the source's variables."""
@@ -276,23 +285,30 @@ class Inquiry:
         """A connection that is logged in; the caller closes it."""
         config, choice = login.config, self._relay.state.choice
         is_chosen = choice is not None and login.address == choice.address
+        log_in = partial(
+            self._connect,
+            login.address,
+            user=config.user,
+            password=self._password(config) if login.password is None else login.password,
+            tls=config.tls,
+            is_trusted=login.is_trusted or self._is_stored(login),
+            compression=config.compression,
+            seconds=config.connect_timeout or ANSWER_SECONDS,
+        )
+        connection = None
+        if login.is_for_dump and (port := self._extra_ports.get(login.address)):
+            # Commits that wait for this dump may block every worker of the thread pool.
+            with trio.move_on_after(EXTRA_PORT_SECONDS), suppress(ServerError):
+                connection = await log_in(port=port)
         try:
-            connection = await self._connect(
-                login.address,
-                user=config.user,
-                password=self._password(config) if login.password is None else login.password,
-                tls=config.tls,
-                is_trusted=login.is_trusted or self._is_stored(login),
-                compression=config.compression,
-                seconds=config.connect_timeout or ANSWER_SECONDS,
-            )
+            connection = connection or await log_in()
         except SourceDownError:
             if is_chosen and self.down_since is None:
                 self.down_since = trio.current_time()
             raise
         is_source = login.address == self._records.choice(config).address
         if is_source and config.semi_sync and not login.is_for_dump:
-            await _leave_reserved(connection)
+            self._extra_ports = {login.address: await _leave_reserved(connection)}
         if is_chosen:
             self.down_since = None
         return connection

@@ -312,6 +312,9 @@ class FakeConnection:
     def __init__(self, info: SourceInfo) -> None:
         self._info = info
 
+    async def extra_port(self) -> int:
+        return 0
+
     async def is_over_limit(self) -> bool:
         return False
 
