@@ -535,7 +535,9 @@ class Sessions:
                 if lapse := self.lapses.note(self.address, info.server_uuid, counter, now):
                     _log.warning(str(lapse), **self._named)
             choice = self._records.choice(config)
-            is_kept = keeps_settings(choice, is_read_only=pulse.read_only)
+            is_kept = keeps_settings(
+                choice, is_read_only=pulse.read_only, is_enabled=pulse.semi_sync.is_enabled
+            )
             if not is_kept and dict(choice.semi_sync) != pulse.semi_sync.settings:
                 choice = amended(choice)
                 choice.ClearField("semi_sync")

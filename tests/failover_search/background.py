@@ -33,14 +33,15 @@ def settle(world: World) -> World:
     source = relay.source_of(world)
     if world.is_pulling and not world.relay_reaches(source):
         world = world._replace(is_pulling=False)
-    elif not (world.is_pulling or world.scenario.is_relay_slow):
-        world = world._replace(is_pulling=relay.reach(world) == "reached")
+    elif not world.scenario.is_relay_slow and relay.reach(world) == "reached":
+        world = world._replace(is_pulling=True)
     pulled = source if world.is_pulling else None
     transactions = _flow(world.transactions, world.servers, pulled, is_relay_up=world.is_relay_up)
-    world = world._replace(transactions=transactions)
+    if transactions != world.transactions:
+        world = world._replace(transactions=transactions)
     if world.is_pulling:
         polled = _polled(world.record, world.servers[source], asks=world.asks_for_semi_sync)
-        world = world._replace(record=polled)
+        world = world if polled == world.record else world._replace(record=polled)
     for guard in world.guards:
         if world.agents[guard].is_running:
             world = witness(world, guard)
@@ -82,7 +83,8 @@ def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
     """Record what the receiver's poll of the source shows, as `source.keeper` does."""
     choice = SourceChoice.FromString(record)
     settings = mysql.semi_sync_settings(source)
-    if not safety.keeps_settings(choice, is_read_only=not mysql.is_writable(source)):
+    is_read_only, is_enabled = not mysql.is_writable(source), mysql.SEMI_SYNC in source.on
+    if not safety.keeps_settings(choice, is_read_only=is_read_only, is_enabled=is_enabled):
         choice.semi_sync.update(settings)
     if mysql.is_writable(source):
         note_writable(choice)

@@ -204,8 +204,7 @@ def _tend_replica(entry: Instance, facts: Facts, ours: frozenset[str]) -> Do:
     if links and not entry.held:
         # With semi-sync on, the applier waits for acknowledgements that nobody sends. The setting
         # comes from a source's option file, or from a call-off that could not reach the candidate.
-        semi_sync = facts.semi_sync
-        if semi_sync and semi_sync.lacks_acknowledger and (has_restarted or semi_sync.waiting):
+        if facts.semi_sync and facts.semi_sync.lacks_acknowledger:
             return Do.REJOIN
         if has_restarted and all(link.is_stopped for link in links):
             return Do.REJOIN

@@ -485,9 +485,8 @@ class Promotion:
     ) -> None:
         """Record how the server is, and which events must run at the candidate."""
         assert self._record is not None, "it begins before the first step"
-        if any(before.address == state.address for before in self._record.fenced):
-            return
-        schedule = events.schedule_at(source.server, state) if is_primary else None
+        is_first = all(before.address != state.address for before in self._record.fenced)
+        schedule = events.schedule_at(source.server, state) if is_primary and is_first else None
         if (
             schedule is not None
             and schedule.events
@@ -495,9 +494,11 @@ class Promotion:
         ):
             for server in (scene.new, state) if state.dialect.is_mariadb else (scene.new,):
                 rights.check(server, rights.MOVE_EVENTS)
+        # Before every fence, because a restart may have ended an operator's read-only.
         if state.address == scene.relay.source:
             self._relay.note_fence(scene.relay, state)
-        self._record = self._records.note_fence(self._record, Before.of(state), schedule)
+        if is_first:
+            self._record = self._records.note_fence(self._record, Before.of(state), schedule)
 
     def _attach(self, scene: Scene, links: Sequence[ReplicaStatus]) -> None:
         new, turn = scene.new, self._attachments

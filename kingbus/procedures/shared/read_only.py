@@ -22,10 +22,11 @@ def is_operators(entry: Instance, facts: Facts) -> bool:
 def would_reopen_unprotected(relay: RelayState, before: Before, facts: Facts) -> bool:
     """Tell whether undoing a fence would let the source confirm commits without the relay.
 
-    That happens if the source has restarted during the promotion and has forgotten semi-sync, while
-    the relay's log still says that no commit can be lost.
+    That happens if the source has restarted during the promotion and has forgotten semi-sync. The
+    relay's log then still has the earlier settings, or says that no commit can be lost.
     """
-    is_relied_on = relay.asks_for_semi_sync and relay.keeps_promotions and not relay.known_loss
+    was_on = (relay.former_semi_sync or {}).get("enabled") == "ON" or not relay.known_loss
+    is_relied_on = relay.asks_for_semi_sync and relay.keeps_promotions and was_on
     is_on = facts.semi_sync is not None and facts.semi_sync.is_enabled
     would_open = not facts.is_writable and "read_only" not in before.were_on
     return before.address == relay.source and is_relied_on and would_open and not is_on

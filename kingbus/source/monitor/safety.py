@@ -69,13 +69,15 @@ def safe_settings(choice: SourceChoice) -> Mapping[str, str]:
     return dict(choice.semi_sync) or next((dict(old.semi_sync) for old in choice.retired), {})
 
 
-def keeps_settings(choice: SourceChoice, *, is_read_only: bool) -> bool:
+def keeps_settings(choice: SourceChoice, *, is_read_only: bool, is_enabled: bool) -> bool:
     """Tell whether the stored semi-sync settings stay, whatever the source shows now.
 
     A source that has restarted read-only and without semi-sync has confirmed nothing since. Storing
-    its new settings would only keep guards from replacing it if it dies again.
+    its new settings would keep guards from replacing it if it dies again. A promotion or a call-off
+    would also take them for the operator's wish, and open a source without semi-sync.
     """
-    return is_read_only and choice.is_safe and bool(choice.semi_sync)
+    was_enabled = choice.semi_sync.get("enabled") == "ON"
+    return is_read_only and was_enabled and (choice.is_safe or not is_enabled)
 
 
 def after_error(choice: SourceChoice) -> Safety:

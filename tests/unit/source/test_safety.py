@@ -85,3 +85,20 @@ def test_a_source_that_was_just_promoted_has_its_predecessors_settings(own, pred
     assert bool(safety.guard_obstacle(now, SourceConfig(started=True, semi_sync=True))) != may
     assert bool(safety.known_loss(now, SourceConfig(semi_sync=True), unseen_seconds=11)) != may
     assert safety.after_error(now).is_safe == may
+
+
+@pytest.mark.parametrize(
+    ("record", "stored", "is_enabled", "is_kept"),
+    [
+        (SAFE, FOR_GOOD, True, True),
+        (UNSAFE, FOR_GOOD, False, True),
+        (UNSAFE, TEN_SECONDS, True, False),
+        (UNSAFE, OFF, True, False),
+    ],
+)
+def test_a_restart_of_a_read_only_source_does_not_erase_its_settings(
+    record, stored, is_enabled, is_kept
+):
+    now = choice(record, stored)
+    assert safety.keeps_settings(now, is_read_only=True, is_enabled=is_enabled) is is_kept
+    assert not safety.keeps_settings(now, is_read_only=False, is_enabled=is_enabled)

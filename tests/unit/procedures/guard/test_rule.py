@@ -196,7 +196,7 @@ def test_a_candidate_with_a_long_backlog_is_promoted_but_is_not_called_ready():
         ({}, {}, Do.NOTE_START),
         ({}, {"guards": frozenset()}, Do.FENCE),
         ({}, {"semi_sync": ON}, Do.REJOIN),
-        ({"started": 2}, {"semi_sync": ON}, Do.WATCH),
+        ({"started": 2}, {"semi_sync": ON}, Do.REJOIN),
         ({"started": 2}, {"semi_sync": replace(ON, waiting=1)}, Do.REJOIN),
         ({}, {"links": (ReplicaStatus(address="relay:1"),)}, Do.REJOIN),
         ({"started": 2}, {"links": (ReplicaStatus(address="relay:1"),)}, Do.WATCH),
