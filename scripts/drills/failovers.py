@@ -1,22 +1,24 @@
 """Search all states of a failover under any three faults, in a model without real servers.
 
 The model in tests/failover_search runs the real rules of the guard and of a promotion, and the real
-record. The main scenarios get three faults, and their variants two. Each violation is printed with
-the steps that lead to it.
+record. The main scenarios get three faults, and the others one or two. Each violation is printed
+with the steps that lead to it.
 
-With --rules, each condition of the guard's rules is disabled in turn, and the drill prints the
-invariant that then fails. The model cannot show the need for every condition; see
-docs/testing.md.
+With --rules, each of the guard's rules is removed in turn, and the drill prints the invariant that
+then fails under at most two faults. A rule without which nothing fails counts as a violation.
 """
 
 import argparse
 import gc
+from typing import Final
 
 from scripts.runner.summary import conclude
 from tests.failover_search.mutants import Trial, mutants
 from tests.failover_search.scenarios import SCENARIOS
 from tests.failover_search.search import Search
 from tests.failover_search.world import Scenario
+
+FAULTS_FOR_RULES: Final = 2
 
 
 def search(scenarios: list[Scenario], faults: int) -> int:
@@ -32,24 +34,35 @@ def search(scenarios: list[Scenario], faults: int) -> int:
 
 
 def try_rules(scenarios: list[Scenario], faults: int) -> int:
+    """Try each mutant in one scenario after another, those with few faults first."""
+    pending = list(mutants())
+    rules = len(pending)
     trials = [
-        Trial(scenario, count)
-        for scenario in scenarios
-        for count in range(1, min(faults, scenario.faults_in_test) + 1)
+        (count, scenario)
+        for count in range(1, faults + 1)
+        for scenario in sorted(scenarios, key=lambda each: len(each.faults))
+        if count <= min(scenario.faults_in_drill, FAULTS_FOR_RULES)
     ]
-    trials.sort(key=lambda each: each.size)
-    tried = needed = 0
-    for mutant in sorted(mutants(), key=lambda each: each.line):
-        found = next(filter(None, (each.violation(mutant) for each in trials)), None)
-        outcome = f"needed so that {found.invariant}" if found else "NOT SHOWN by the search"
-        print(f"{mutant.function}:{mutant.line}: {mutant.condition}\n    {outcome}", flush=True)
-        tried, needed = tried + 1, needed + bool(found)
-    print(f"the search shows that {needed} of {tried} conditions are needed")
-    return 0
+    for count, scenario in trials:
+        if not pending:
+            break
+        trial = Trial(scenario, count)
+        if trial.real_violations:
+            print("Even with all rules:", *trial.real_violations, sep="\n")
+            return conclude(rules, "rule", len(trial.real_violations))
+        for mutant in list(pending):
+            if found := trial.violation(mutant):
+                print(
+                    f"{mutant}\n    needed so that {found.invariant} ({scenario.name})", flush=True
+                )
+                pending.remove(mutant)
+    for mutant in pending:
+        print(f"{mutant}\n    NOT SHOWN to be needed: add a scenario, or remove the rule")
+    return conclude(rules, "rule", len(pending))
 
 
 def main(parser: argparse.ArgumentParser, words: list[str]) -> int:
-    parser.add_argument("--rules", action="store_true", help="disable each condition in turn")
+    parser.add_argument("--rules", action="store_true", help="remove each rule in turn")
     parser.add_argument("--faults", type=int, default=3, help="at most so many faults (default: 3)")
     parser.add_argument("--only", default="", help="only the scenarios with this in their name")
     options = parser.parse_args(words)

@@ -56,7 +56,7 @@ def _is_operator_free(world: World) -> bool:
     return world.agents[OPERATOR].run is None and not world.exit
 
 
-def _crashed(world: World, server: int) -> World:
+def crashed(world: World, server: int) -> World:
     world = mysql.end_waiting_commits(world, server, "unknown").with_server(
         server,
         is_up=False,
@@ -83,7 +83,7 @@ def _crashed(world: World, server: int) -> World:
 def crash(world: World) -> Iterator[Step]:
     for server in _distinct(world):
         if world.servers[server].is_up:
-            yield _fault(f"{NAMES[server]} crashes", _crashed(world, server))
+            yield _fault(f"{NAMES[server]} crashes", crashed(world, server))
 
 
 def cut_from_relay(world: World) -> Iterator[Step]:
@@ -188,7 +188,7 @@ def _crashed_with_loss(world: World, server: int, damage: str) -> World:
     lost = Transaction(relay.source_of(world), EVERYBODY - {server}, "confirmed")
     kept = {each._replace(holders=each.holders - {server}) for each in world.transactions}
     transactions = frozenset({lost, *(each for each in kept if each.holders)})
-    after = _crashed(world, server)._replace(transactions=transactions)
+    after = crashed(world, server)._replace(transactions=transactions)
     return after.with_server(server, damage=damage)
 
 
@@ -218,7 +218,7 @@ def broken_channel(world: World) -> Iterator[Step]:
         yield _fault(f"the user of {name} is dropped", world.with_server(server, channel="refused"))
         if world.scenario.is_mariadb:
             yield _fault(f"the node of {name} is lost", world.with_server(server, channel="stuck"))
-        stopped = _crashed(world, server).with_server(server, channel="stopped")
+        stopped = crashed(world, server).with_server(server, channel="stopped")
         yield _fault(f"{name} crashes, and will not start its channel", stopped)
         if relay.entries(world.record)[server].started == THIS_START:
             stopped = world.with_server(server, channel="stopped", is_kept_stopped=True)

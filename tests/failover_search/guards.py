@@ -1,14 +1,16 @@
 """Asks the real rules what a guard does next, and performs that in the model."""
 
 from collections.abc import Iterator
+from dataclasses import fields
 from functools import cache
+from typing import Any
 
 from kingbus.procedures.guard.rule import Action, Do
 from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import SAFE_SETTINGS
 from kingbus.source.choice.fitness import Judgement, judge
 from kingbus.source.monitor.safety import note_unsafe
-from kingbus.state.instances import REPLICA, note_rejoined
+from kingbus.state.instances import REPLICA, Instance, note_rejoined
 from kingbus.state.promotion import BEGUN, CALLING_OFF, last_failover, open_promotion
 from tests.failover_search import background, mysql, promotions, relay
 from tests.failover_search.promotions import Outcome
@@ -106,7 +108,9 @@ def _decide(
     scenario: Scenario, key: relay.ViewKey, sights: _Sights, failed: frozenset[str]
 ) -> Action:
     judgements = [
-        _judge(key[0], *sight) if sight else Judgement(address=address, verdict="unreachable")
+        _judge(_entry_key(key[0], sight[0].number), *sight)
+        if sight
+        else Judgement(address=address, verdict="unreachable")
         for address, sight in zip(ADDRESSES, sights, strict=True)
     ]
     action: Action = scenario.rules.decide(
@@ -120,15 +124,25 @@ def _decide(
 
 
 @cache
-def _judge(record: bytes, seen: mysql.Appearance, compared: relay.Comparison) -> Judgement:
-    entry = relay.entries(record)[seen.number]
+def _entry_key(record: bytes, server: int) -> tuple[tuple[str, Any], ...]:
+    """Turn an entry into a cache's key. Its only unhashable field is empty in the model."""
+    entry = relay.entries(record)[server]
+    return tuple((e.name, getattr(entry, e.name)) for e in fields(entry) if e.name != "tls")
+
+
+@cache
+def _judge(
+    entry_key: tuple[tuple[str, Any], ...], seen: mysql.Appearance, compared: relay.Comparison
+) -> Judgement:
+    entry = Instance(**dict(entry_key))
     return judge(entry, mysql.facts_of(seen), relay.judgement_of(compared), ours=_OURS)
 
 
 @cache
 def _tend(rules: Rules, key: relay.ViewKey, seen: mysql.Appearance) -> Do:
     entry = relay.entries(key[0])[seen.number]
-    do: Do = rules.tend(relay.view_of(key), entry, mysql.facts_of(seen), _OURS)
+    facts, before = mysql.facts_of(seen), mysql.facts_before(seen)
+    do: Do = rules.tend(relay.view_of(key), entry, facts, _OURS, before)
     return do
 
 
@@ -156,6 +170,8 @@ def _perform(world: World, server: int, do: Do) -> World:
         case Do.NOTE_WIPE:
             return relay.edit(world, server, is_wiped=True)
         case Do.PROTECT:
+            world = world.with_server(server, on=world.servers[server].on - {mysql.NO_PLUGIN})
+            facts = relay.facts(world, server)
             return mysql.execute(world, server, statements.switching_on(facts, SAFE_SETTINGS))
         case Do.OPEN:
             return mysql.execute(world, server, statements.opening(facts))

@@ -1,14 +1,16 @@
 """What must hold. Each function returns True if it does, and its name is the printed message.
 
-To add an invariant, write such a function and list it at the end of this file.
+To add an invariant, write such a function and list it at the end of this file, or in a scenario.
 """
 
 from typing import Final
 
 from kingbus.state.instances import FORMER_SOURCE
-from kingbus.state.promotion import open_promotion
+from kingbus.state.promotion import CALLING_OFF, open_promotion
 from tests.failover_search import guards, mysql, relay
 from tests.failover_search.world import RELAY, SERVERS, THIS_START, Server, World
+
+_WIPES: Final = frozenset({"wiped", "reset", "dumped"})
 
 
 def _confirming(world: World) -> list[int]:
@@ -67,7 +69,12 @@ def _may_fail_over(world: World) -> bool:
     source = relay.source_of(world)
     if relay.parsed(world.record).unsafe or world.exit or guards.must_wait(world):
         return False
-    return any(_is_fit(world.servers[each]) for each in SERVERS if each != source)
+    entries = relay.entries(world.record)
+    return any(
+        _is_fit(world.servers[each]) and entries[each].may_promote
+        for each in SERVERS
+        if each != source
+    )
 
 
 def _is_beyond_repair(world: World) -> bool:
@@ -101,11 +108,16 @@ def no_promotion_stays_open(world: World) -> bool:
 
 def a_wipe_is_recorded(world: World) -> bool:
     return all(
-        entry.is_wiped or server.damage != "wiped" or number == relay.source_of(world)
+        entry.is_wiped or server.damage not in _WIPES or number == relay.source_of(world)
         for number, (server, entry) in enumerate(
             zip(world.servers, relay.entries(world.record), strict=True)
         )
     )
+
+
+def a_source_that_has_lost_commits_becomes_read_only(world: World) -> bool:
+    source = world.servers[relay.source_of(world)]
+    return not (relay.has_lost_commits(world) and mysql.is_writable(source))
 
 
 def a_dead_source_is_replaced_if_a_fit_candidate_lives(world: World) -> bool:
@@ -123,6 +135,35 @@ def waits_for_a_backlog(world: World) -> bool:
     return _is_beyond_repair(world) and any(each.lags for each in world.servers)
 
 
+# -- invariants that single scenarios list ----------------------------------------------------
+
+
+def only_a_wiped_server_is_recorded_as_wiped(world: World) -> bool:
+    pairs = zip(world.servers, relay.entries(world.record), strict=True)
+    return all(server.damage in _WIPES for server, entry in pairs if entry.is_wiped)
+
+
+def a_load_or_a_backup_is_not_disturbed(world: World) -> bool:
+    return all(
+        (each.damage not in {"loading", "seeding"} or mysql.is_writable(each))
+        and (each.damage != "backup" or each.channel == "stuck")
+        for each in world.servers
+    )
+
+
+def no_guard_attempts_a_failover(world: World) -> bool:
+    return not any(world.agents[each].run or world.agents[each].failed for each in world.guards)
+
+
+def the_operators_failover_is_not_called_off_while_the_source_is_dead(world: World) -> bool:
+    return world.servers[0].is_up or relay.parsed(world.record).promotion.state != CALLING_OFF
+
+
+def the_start_of_a_source_counts_as_verified_only_once_the_relay_pulls(world: World) -> bool:
+    is_verified = relay.entries(world.record)[0].started == THIS_START
+    return world.is_pulling or relay.source_of(world) != 0 or not is_verified
+
+
 ALWAYS: Final = (
     no_confirmed_commit_is_lost_or_taken_back,
     only_the_source_confirms_commits,
@@ -136,6 +177,7 @@ AT_REST: Final = (
     every_other_server_becomes_a_read_only_replica,
     no_promotion_stays_open,
     a_wipe_is_recorded,
+    a_source_that_has_lost_commits_becomes_read_only,
 )
 """These hold once all faults have ended, and nobody has anything left to do."""
 WITHOUT_THE_SOURCE: Final = (a_dead_source_is_replaced_if_a_fit_candidate_lives,)

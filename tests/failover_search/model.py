@@ -4,7 +4,8 @@ The model makes these assumptions, so it does not report what follows from them:
 
 - A restart ends an operator's read-only, and the operator sets none while a promotion is open.
 - The operator reaches every server, and the relay whenever that is up. The emergency exit is taken
-  at the server that the record names, and the relay does not come back during the exit.
+  at the server that the record names, and the relay does not come back during the exit. The exit
+  warns the relay and switches semi-sync off in one step.
 - A guard starts only while the relay is up. If the guard was not running during an emergency exit,
   it starts only after the operator has repeated the exit with the relay back.
 - A guard or a command performs a step before what it has observed changes, and the relay polls the
@@ -50,8 +51,13 @@ def first_state(scenario: Scenario) -> World:
             may_promote=True,
             started=THIS_START if server or scenario.has_guard_run else 0,
         )
-    source = Server(other_channel="leftover" if scenario.has_leftover_channel else "")
-    servers = source, *(Server(channel="running") for _ in SERVERS[1:])
+    servers = tuple(
+        Server(
+            channel="running" if server else "",
+            other_channel="leftover" if server == scenario.leftover_channel_at else "",
+        )
+        for server in SERVERS
+    )
     agents = Agent(), *(Agent(is_running=scenario.has_guard_run) for _ in range(scenario.guards))
     world = relay.store(World(scenario, servers, agents, b""), choice)
     if "read_only" in scenario.option_file:

@@ -1,10 +1,12 @@
-"""Disables each condition of the guard's rules in turn, and finds the invariant that then fails.
+"""Removes each of the guard's rules in turn, and finds the invariant that then fails.
 
-The syntax tree of `rule.py` is changed in memory, so nothing here quotes its lines.
+A rule is one way to an action or a refusal in `rule.py`: an `if` statement, or a function's last
+`return`. The syntax tree is changed in memory, so nothing here quotes the file's lines.
 """
 
 import ast
 import inspect
+import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -14,59 +16,72 @@ from tests.failover_search.search import Search, Violation
 from tests.failover_search.world import REAL_RULES, Rules, Scenario
 
 _ONLY_FOR_MESSAGES: Final = frozenset({"readiness", "_reason"})
+_INSTEAD_OF_THE_LAST_RETURN: Final = {
+    "Action": "Action(Do.WATCH)",
+    "Do": "Do.WATCH",
+    "bool": "False",
+    "list[ReplicaStatus]": "[]",
+    "tuple[list[str], str]": "[each.address for each in others], ''",
+}
+"""What a function answers without its last rule, by its type. The last of `choose` is a refusal."""
 
 
 @dataclass(frozen=True)
 class Mutant:
-    """The rules without one condition."""
+    """The rules without one of them."""
 
     function: str
     line: int
-    condition: str
+    text: str
     rules: Rules
+
+    def __str__(self) -> str:
+        return f"{self.function}:{self.line}: {self.text}"
 
 
 def mutants() -> Iterator[Mutant]:
-    """Yield a mutant without each `if`, and without each operand of an `and` or an `or`."""
     tree = ast.parse(inspect.getsource(rule))
     functions = [each for each in tree.body if isinstance(each, ast.FunctionDef)]
     for function in functions:
         if function.name in _ONLY_FOR_MESSAGES:
             continue
-        for node in list(ast.walk(function)):
-            for condition in _disable_in_turn(node):
-                names = dict(vars(rule))  # the mutant shares `Do` and `Action` with the original
-                module = ast.fix_missing_locations(ast.Module([*functions], type_ignores=[]))
-                exec(compile(module, rule.__file__, "exec"), names)
-                rules = Rules(names["decide"], names["tend"])
-                yield Mutant(function.name, condition.lineno, ast.unparse(condition), rules)
+        for line, text in _remove_in_turn(function):
+            names = dict(vars(rule))  # the mutant shares `Do` and `Action` with the original
+            module = ast.fix_missing_locations(ast.Module([*functions], type_ignores=[]))
+            exec(compile(module, rule.__file__, "exec"), names)
+            yield Mutant(function.name, line, text, Rules(names["decide"], names["tend"]))
 
 
-def _disable_in_turn(node: ast.AST) -> Iterator[ast.expr]:
-    """Yield each of the node's conditions, while a constant stands in its place."""
-    if isinstance(node, ast.BoolOp):
-        for index, operand in enumerate(list(node.values)):
-            node.values[index] = ast.Constant(isinstance(node.op, ast.And))
-            yield operand
-            node.values[index] = operand
-    elif isinstance(node, ast.If | ast.IfExp):
-        test, node.test = node.test, ast.Constant(value=False)
-        yield test
-        node.test = test
+def _remove_in_turn(function: ast.FunctionDef) -> Iterator[tuple[int, str]]:
+    """Yield the line and the text of each rule, while the function lacks that rule."""
+    branches = [each for each in ast.walk(function) if isinstance(each, ast.If)]
+    for branch in sorted(branches, key=lambda each: each.lineno):
+        test = branch.test  # it is still evaluated, because it may assign a name
+        branch.test = ast.BoolOp(ast.And(), [test, ast.Constant(value=False)])
+        yield branch.lineno, f"if {ast.unparse(test)}"
+        branch.test = test
+    last = function.body[-1]
+    assert isinstance(last, ast.Return) and function.returns is not None
+    answer = _INSTEAD_OF_THE_LAST_RETURN[ast.unparse(function.returns)]
+    function.body[-1] = ast.Return(ast.parse(answer, mode="eval").body)
+    yield last.lineno, ast.unparse(last)
+    function.body[-1] = last
 
 
 class Trial:
     """Judges mutants in one scenario.
 
     The real rules are searched first, and their answers are kept. A mutant that gives the same
-    answers would visit the same states, and so needs no search.
+    answers would visit the same states, and so needs no search. A trial proves nothing unless
+    `real_violations` is empty.
     """
 
     def __init__(self, scenario: Scenario, faults: int) -> None:
         self._scenario, self._faults = scenario, faults
         self._calls: list[tuple[int, Sequence[Any], dict[str, Any], object]] = []
         recording = Rules(*(self._recording(index) for index in range(len(REAL_RULES))))
-        self.size = len(Search(replace(scenario, rules=recording)).run(faults).worlds)
+        search = Search(replace(scenario, rules=recording)).run(faults)
+        self.real_violations = list(search.violations.values())
 
     def _recording(self, index: int) -> Callable[..., Any]:
         def call(*arguments: Any, **options: Any) -> Any:
@@ -85,7 +100,9 @@ class Trial:
             ):
                 return None
             search = Search(scenario, stops_at_first=True).run(self._faults)
-        except (AttributeError, LookupError, NameError, TypeError, ValueError) as error:
+        except (AttributeError, IndexError) as error:
+            if traceback.extract_tb(error.__traceback__)[-1].filename != rule.__file__:
+                raise  # a defect of the model shows nothing about the rule
             return Violation(scenario.name, "the rules raise no exception", (repr(error),))
         return next(iter(search.violations.values()), None)
 

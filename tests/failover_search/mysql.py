@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import cache
 from typing import Any, Final, NamedTuple
 
@@ -15,6 +16,7 @@ from kingbus.servers.semi_sync import SAFE_SETTINGS, SemiSync
 from kingbus.state.identity import identity_of
 from tests.failover_search.world import (
     ADDRESSES,
+    EARLIER_START,
     RELAY,
     RELAY_ADDRESS,
     THIS_START,
@@ -25,9 +27,11 @@ from tests.failover_search.world import (
 
 SEMI_SYNC: Final = "enabled"
 SHORT_TIMEOUT: Final = "short timeout"
+NO_PLUGIN: Final = "no plugin"
 READ_ONLY: Final = frozenset({"read_only", "super_read_only"})
 LAG_SECONDS: Final = 900
 _STRANGER: Final = 8
+_LOST_TRANSACTION: Final = 99
 _VERSIONS: Final = {False: "8.4.0", True: "10.11.6-MariaDB"}
 _SET: Final = re.compile(r"SET (GLOBAL|PERSIST) (?:rpl_semi_sync_[a-z]+_)?(\w+) = (\S+)")
 _RESET: Final = re.compile(r"RESET PERSIST (?:IF EXISTS )?(?:rpl_semi_sync_[a-z]+_)?(\w+)")
@@ -96,7 +100,8 @@ def gtid_set(gtids: Gtids, *, is_mariadb: bool) -> GtidSet:
 
 def appearance(world: World, number: int, *, source: int) -> Appearance:
     server = world.servers[number]
-    executed = () if server.damage in {"wiped", "stranger"} else held_by(world.transactions, number)
+    is_empty = server.damage in {"wiped", "stranger", "reset"}
+    executed = () if is_empty else held_by(world.transactions, number)
     is_applier_waiting = bool(
         SEMI_SYNC in server.on and server.channel == "running" and world.only_at(RELAY, number)
     )
@@ -133,17 +138,21 @@ def facts_of(seen: Appearance) -> Facts:
     )
     switch = semi_sync.variable(SEMI_SYNC)
     number = _STRANGER if server.damage == "stranger" else seen.number
+    executed = gtid_set(seen.executed, is_mariadb=seen.is_mariadb)
     return Facts(
         address=ADDRESSES[seen.number],
         dialect=Dialect.of_server(_VERSIONS[seen.is_mariadb]),
         version=_VERSIONS[seen.is_mariadb],
         uuid=identity(number, is_mariadb=seen.is_mariadb),
         server_id=number + 1,
-        executed=gtid_set(seen.executed, is_mariadb=seen.is_mariadb),
+        executed=executed,
+        purged=executed if server.damage == "dumped" else GtidSet(),
+        loading="a dump is being loaded" if server.damage == "loading" else "",
+        backup_lock="a backup holds its lock" if server.damage == "backup" else "",
         guards=server.on & READ_ONLY,
         persisted=frozenset(name for name in READ_ONLY if persisted.get(name)),
         persisted_guard={None: "", True: "ON", False: "OFF"}[persisted.get("super_read_only")],
-        semi_sync=semi_sync,
+        semi_sync=None if NO_PLUGIN in server.on else semi_sync,
         persisted_semi_sync=frozenset([switch] if SEMI_SYNC in persisted else []),
         links=tuple(_channels(seen)),
         grants=_AllGrants(),
@@ -151,6 +160,18 @@ def facts_of(seen: Appearance) -> Facts:
         started=THIS_START,
         set_by_hand=frozenset(switch if each == SEMI_SYNC else each for each in server.set_by_hand),
     )
+
+
+def facts_before(seen: Appearance) -> Facts | None:
+    """Return a guard's last look at a replica before its GTIDs changed; None if they have not."""
+    if seen.server.damage not in {"reset", "dumped", "unsynced"}:
+        return None
+    healthy = seen.server._replace(damage="", channel="running")
+    executed = (*(seen.executed or held_by(frozenset(), seen.number)), (0, _LOST_TRANSACTION))
+    if seen.server.damage == "dumped":
+        executed = seen.executed
+    facts = facts_of(seen._replace(server=healthy, executed=executed, received=executed))
+    return replace(facts, started=EARLIER_START) if seen.server.damage == "unsynced" else facts
 
 
 def _channels(seen: Appearance) -> Iterable[ReplicaStatus]:

@@ -1,6 +1,8 @@
 """Performs a promotion in the model, one step at a time, as `promotion.runner` does."""
 
+import json
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
 from kingbus.admin.api import schema
@@ -50,12 +52,13 @@ def take_step(world: World, agent: int) -> Outcome | None:
         return give_up(world, agent, "it has restarted")
     former = ADDRESSES.index(run.former or relay.state_for(world, run.candidate).former)
     sight = scenes.Sight(
-        relay.view_key(world),
+        relay.without_guards_notes(relay.view_key(world)),
         mysql.held_by(world.transactions, RELAY),
         relay.appearance(world, run.candidate),
         relay.comparison(world, run.candidate),
         former,
         relay.appearance(world, former) if world.reaches(agent, former) else None,
+        old_start=relay.entries(world.record)[former].started,
         is_old_heard=world.relay_reaches(former),
         is_old_locked=world.is_locked(former),
         by_guard=agent != OPERATOR,
@@ -87,8 +90,12 @@ def give_up(world: World, agent: int, why: str) -> Outcome:
 
 def advance(world: World, state: str, *, promotion: int = 0, **more: Any) -> World:
     promotion = promotion or relay.parsed(world.record).promotion.id
-    request = schema.AdvancePromotion.model_validate({"id": promotion, "state": state, **more})
+    request = _advancing(json.dumps({"id": promotion, "state": state, **more}))
     return relay.amend(world, lambda choice: promotion_record.advance(choice, request, now=NOW))
+
+
+_advancing = cache(schema.AdvancePromotion.model_validate_json)
+_beginning = cache(schema.BeginPromotion)
 
 
 def restore(world: World, agent: int) -> World:
@@ -128,7 +135,7 @@ def _ended(world: World, agent: int, *, has_failed: bool) -> World:
 def _begin(world: World, agent: int, scene: Scene) -> World:
     run, choice = _run_of(world, agent), relay.parsed(world.record)
     is_silent = scene.old.state is None if scene.abandons else scene.old.reach is Reach.LOST
-    request = schema.BeginPromotion(
+    request = _beginning(
         candidate=scene.new.address,
         replaces=scene.relay.source,
         by_guard=scene.by_guard,
@@ -170,6 +177,8 @@ def _perform(world: World, agent: int, kind: Kind, scene: Scene) -> Outcome | No
                 required, new.semi_sync, is_pulled_from=scene.relay.is_changed
             )
             world = mysql.execute(world, candidate, statements.switching_on(new, fitting))
+        case Kind.DETACH if world.servers[candidate].damage == "hanging":
+            return give_up(world, agent, "STOP REPLICA hangs")
         case Kind.DETACH:
             world = world.with_server(candidate, channel="", lags=False, is_kept_stopped=False)
         case Kind.OPEN:
@@ -186,10 +195,11 @@ def _fence(world: World, agent: int, scene: Scene) -> Outcome | None:
     run, old = _run_of(world, agent), scene.old.state
     assert old is not None and run.record is not None
     server = ADDRESSES.index(old.address)
+    entry = relay.entries(world.record)[server]
+    if old.address == scene.relay.source and not read_only.is_operators(entry, old):
+        world = relay.edit(world, server, awaits_opening=True)
     if all(each.address != old.address for each in run.record.fenced):
-        entry, before = relay.entries(world.record)[server], Before.of(old)
-        if old.address == scene.relay.source and not read_only.is_operators(entry, old):
-            world = relay.edit(world, server, awaits_opening=True)
+        before = Before.of(old)
         were_on = sorted(before.were_on)
         fenced = {"address": old.address, "were_on": were_on, "persisted": before.persisted}
         world = advance(world, run.record.state, fenced=fenced)

@@ -145,6 +145,15 @@ def view_key(world: World) -> ViewKey:
 
 
 @cache
+def without_guards_notes(key: ViewKey) -> ViewKey:
+    """Drop what a promotion does not read in the status, so that more decisions are cached."""
+    choice = SourceChoice.FromString(key[0])
+    choice.ClearField("instances")
+    choice.ClearField("maintenance_until")
+    return choice.SerializeToString(deterministic=True), *key[1:]
+
+
+@cache
 def view_of(key: ViewKey) -> Mapping[str, Any]:
     """Build the answer to a guard's report, as `admin.channels.guards` does."""
     record, asks, state, is_rolled_back = key
@@ -167,7 +176,8 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
 
 def state_for(world: World, candidate: int) -> RelayState:
     gtids = mysql.held_by(world.transactions, RELAY)
-    return state_of(view_key(world), candidate, gtids, is_mariadb=world.scenario.is_mariadb)
+    key = without_guards_notes(view_key(world))
+    return state_of(key, candidate, gtids, is_mariadb=world.scenario.is_mariadb)
 
 
 @cache

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Final
 
-from tests.failover_search import faults
+from tests.failover_search import faults, invariants, rare_faults
 from tests.failover_search.mysql import SEMI_SYNC, SHORT_TIMEOUT
 from tests.failover_search.world import Scenario
 
@@ -24,11 +24,17 @@ _RESTARTS: Final = faults.crash, faults.operators_read_only
 _LOSSES: Final = faults.crash, faults.rollback, faults.wipe
 _main: Final = partial(Scenario, faults_in_drill=3)
 _variant: Final = partial(Scenario, faults_in_test=1, is_relay_slow=True)
+_single: Final = partial(Scenario, faults_in_test=1, faults_in_drill=1)
+_TRUE_WIPES: Final = (invariants.only_a_wiped_server_is_recorded_as_wiped,)
+_UNDISTURBED: Final = (invariants.a_load_or_a_backup_is_not_disturbed,)
 
 SCENARIOS: Final = (
     _main(name="MySQL", faults=_USUAL),
     _main(name="MariaDB", faults=_USUAL, is_mariadb=True),
-    _main(name="the source has a leftover channel", faults=_RESTARTS, has_leftover_channel=True),
+    _main(name="the source has a leftover channel", faults=_RESTARTS, leftover_channel_at=0),
+    Scenario(
+        name="the candidate has a leftover channel", faults=(faults.crash,), leftover_channel_at=1
+    ),
     Scenario(
         name="no guard has run yet",
         faults=(*_RESTARTS, faults.outage_with_exit),
@@ -59,14 +65,59 @@ SCENARIOS: Final = (
         guards=2,
         is_relay_slow=False,
     ),
-    _variant(name="MySQL loses data", faults=_LOSSES),
+    _variant(name="MySQL loses data", faults=_LOSSES, invariants=_TRUE_WIPES),
     _variant(name="MariaDB loses data", faults=_LOSSES, is_mariadb=True, is_relay_slow=False),
     Scenario(
         name="channels break",
         faults=(faults.crash, faults.maintenance, faults.broken_channel),
         is_mariadb=True,
     ),
-    Scenario(name="the source becomes a replica", faults=(faults.crash, faults.demotion)),
+    Scenario(
+        name="the source becomes a replica",
+        faults=(faults.crash, faults.demotion, rare_faults.standby),
+    ),
     _variant(name="a patient guard", faults=_LOSSES, is_patient=True),
     Scenario(name="a guard with a cool-down", faults=(faults.crash,), cool_down=600),
+    Scenario(name="the candidate hangs", faults=(faults.crash, rare_faults.hanging_candidate)),
+    Scenario(name="a replica restarts and is stopped", faults=(rare_faults.restart_or_stop,)),
+    Scenario(
+        name="a replica is seeded",
+        faults=(rare_faults.seeding,),
+        invariants=_UNDISTURBED,
+        option_file=frozenset(),
+    ),
+    _single(
+        name="a replica is loaded or backed up",
+        faults=(rare_faults.load, rare_faults.lost_node_during_backup),
+        invariants=_UNDISTURBED,
+        is_mariadb=True,
+    ),
+    _single(
+        name="a replica's GTIDs change",
+        faults=(rare_faults.reset_of_gtids,),
+        invariants=_TRUE_WIPES,
+    ),
+    _single(name="the source loses its plugin", faults=(rare_faults.lost_plugin,)),
+    _single(
+        name="the source may not be replaced",
+        faults=(rare_faults.irreplaceable_source,),
+        invariants=(invariants.no_guard_attempts_a_failover,),
+    ),
+    _single(
+        name="the only possible source comes back writable, but without commits",
+        faults=(rare_faults.rollback_without_candidates,),
+        option_file=frozenset(),
+    ),
+    _single(
+        name="the source comes back writable before the relay notices",
+        faults=(faults.crash,),
+        invariants=(invariants.the_start_of_a_source_counts_as_verified_only_once_the_relay_pulls,),
+        option_file=frozenset(),
+        is_relay_slow=True,
+    ),
+    _single(
+        name="the operator replaces a dead source",
+        faults=(rare_faults.failover_by_hand,),
+        invariants=(invariants.the_operators_failover_is_not_called_off_while_the_source_is_dead,),
+    ),
 )

@@ -21,6 +21,7 @@ class Sight(NamedTuple):
     comparison: relay.Comparison
     former: int
     old: mysql.Appearance | None
+    old_start: int
     is_old_heard: bool
     is_old_locked: bool
     by_guard: bool
@@ -61,8 +62,8 @@ def _observe(sight: Sight, run: Run) -> tuple[Scene, Run]:
     if old.state is not None and is_cut_off and is_wiped(state, old.state):
         old = Old(reach=Reach.GONE, address=old.address)
     if old.state is not None and run.was_unprotected is None:
-        started = relay.entries(sight.view[0])[sight.former].started
-        run = run._replace(was_unprotected=was_unprotected(old.state, verified_start=started))
+        was = was_unprotected(old.state, verified_start=sight.old_start)
+        run = run._replace(was_unprotected=was)
     scene = Scene(
         relay=state,
         verdict=relay.judgement_of(sight.comparison),

@@ -65,7 +65,7 @@ class Search:
     def _explore(self, number: int) -> None:
         """Add all states that follow without a further fault, from this state on."""
         while number < len(self.worlds) and not (self.stops_at_first and self.violations):
-            if self._check(number, invariants.ALWAYS):
+            if self._check(number, invariants.ALWAYS + self.scenario.invariants):
                 self._edges[number] = [
                     (step.actor, self._add(step.world, number, step.text))
                     for step in model.steps(self.worlds[number])

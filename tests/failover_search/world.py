@@ -42,6 +42,8 @@ class Scenario:
 
     name: str
     faults: tuple[Callable[["World"], Iterable["Step"]], ...]
+    invariants: tuple[Callable[["World"], bool], ...] = ()
+    """What must hold in every state of this scenario, beside the invariants of all scenarios."""
     faults_in_test: int = 2
     faults_in_drill: int = 2
     is_relay_slow: bool = False
@@ -49,7 +51,7 @@ class Scenario:
     is_mariadb: bool = False
     option_file: frozenset[str] = frozenset({"read_only"})
     """The settings that are on after any server's start, unless SET PERSIST overrides them."""
-    has_leftover_channel: bool = False
+    leftover_channel_at: int | None = None
     has_guard_run: bool = True
     guards: int = 1
     is_patient: bool = False
@@ -76,7 +78,10 @@ class Server(NamedTuple):
     is_kept_stopped: bool = False
     """An operator has stopped the channel, and expects it to stay so."""
     damage: str = ""
-    """How the server has lost data: "" if it has not, or rolled-back, wiped or stranger."""
+    """Why the server is unfit: "" if it is not, or rolled-back, wiped or stranger.
+
+    `rare_faults` adds reset, dumped, unsynced, loading, seeding, backup and hanging.
+    """
 
 
 class Transaction(NamedTuple):
