@@ -1,7 +1,9 @@
 """Drills: semi-sync does not stop a source that is full, or that gets no acknowledgements."""
 
 import contextlib
+import os
 import re
+import signal
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pymysql
 import pytest
 
-from tests.support import servers
+from tests.support import processes, servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, Installation
 from tests.support.problem_drills import Operator, drills
 from tests.support.scenes.standbys import primary, relay, standby, wait_received
@@ -121,6 +123,36 @@ def test_a_login_that_may_not_grant_is_told_the_statements(world: World, name: s
     shown = f"SHOW GRANTS FOR {REPLICATION_USER}"
     privilege = seen.action.partition("GRANT ")[2].partition(" ON ")[0]
     assert privilege in str(replica.execute(shown))
+
+
+def test_the_dump_bypasses_a_thread_pool_once_the_source_has_an_extra_port(world: World) -> None:
+    """The pool has a single group, and adds no worker for a minute once a commit blocks it."""
+    pool = "thread_handling=pool-of-threads", "max_connections=20"
+    source = primary(world, servers.mariadb(), *pool)
+    source.execute("CREATE USER app")
+    source.execute("GRANT INSERT ON shop.* TO app")
+    _, node = relay(world, source)
+    operator = Operator(node, PASSWORD)
+    operator.follows(SWITCH_ON, user=ADMIN_USER)
+    assert "extra_port" in operator.sees("lockout-risk").action
+
+    extra = processes.free_port()
+    source.set_extra([*pool, f"extra_port={extra}", "extra_max_connections=5"])
+    source.restart()
+    operator.follows(SWITCH_ON, user=ADMIN_USER)
+    operator.is_ok()
+    with source.connect(port=extra) as admin, admin.cursor() as cursor:
+        cursor.execute("SET GLOBAL thread_pool_size = 1, GLOBAL thread_pool_stall_limit = 60000")
+        os.kill(node.pid, signal.SIGSTOP)
+        cursor.execute(f"KILL USER {REPLICATION_USER}")
+        with requests(source) as results:
+            wait_for(
+                lambda: cursor.execute("SHOW PROCESSLIST") and "ACK" in str(cursor.fetchall()),
+                what="a commit to wait",
+            )
+            results.clear()
+            os.kill(node.pid, signal.SIGCONT)
+            wait_for(lambda: results.count(0) > 40, what="commits to go on", explain=node.output)
 
 
 @drills("commits-wait")
