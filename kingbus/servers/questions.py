@@ -227,12 +227,13 @@ class Questions(Reader):
 
     def _pool_ports(self) -> tuple[int, int] | None:
         """Read `port` and `extra_port` if the server is a MariaDB with a thread pool."""
-        # The comment is run only by MariaDB, and nothing here waits for a lock.
-        query = "SELECT 0 /*M! + (@@thread_handling = 'pool-of-threads'), @@port, @@extra_port */"
-        with _unless_refused():
-            is_pooled, *ports = self.rows(query)[0]
-            if int(is_pooled):
-                return int(ports[0]), int(ports[1])
+        if not Dialect.of_server(self.version).is_mariadb:
+            return None
+        # A relay or a proxy may refuse this.
+        query = "SELECT @@thread_handling AS kind, @@port AS port, @@extra_port AS extra"
+        for row in self.first_allowed(query) or ():
+            if row["kind"] == "pool-of-threads":
+                return int(row["port"]), int(row["extra"])
         return None
 
     def lockout(self) -> Problem | None:

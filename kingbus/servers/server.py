@@ -38,7 +38,7 @@ class Account:
         """A command of `kingbus source` that logs in as this user."""
         named = "".join(f" {shell_word(word)}" for word in words)
         tls = "".join(f" {shell_word(word)}" for word in self.policy.options())
-        return f"kingbus source {name}{named} --as {shell_word(self.user)}{tls}"
+        return f"kingbus source {name}{named} --as {shell_word(self.user)}" + tls
 
     def at(self, address: str, *, login_seconds: float = 0.0, seconds: float = 10.0) -> "Server":
         """A connection that is opened by its first use."""

@@ -8,7 +8,7 @@
 | `steady_batches` | the usual event batch, checked and applied in one pass |
 | `sessions`, `divergence` | sessions of the receiver, accepted gaps, sources that lost history |
 | `choice`, `promotion` | who the source is, whom it has replaced, and who is to replace it |
-| `instances` | the database servers and their roles |
+| `approvals` | the addresses at which guards may log in |
 | `filtered_replicas` | servers that have only some tables, and cannot become the source |
 | `gaps` | where accepted gaps lie among the files |
 | `identity`, `instances` | the name and the recorded role of each database server |

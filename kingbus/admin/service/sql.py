@@ -147,7 +147,7 @@ class SqlAdministration:
         config = self._state().source_config
         return config is not None and config.started
 
-    async def change_source(self, change: SourceChange, *, is_admin: bool) -> None:
+    async def change_source(self, change: SourceChange, *, is_admin: bool = False) -> None:
         """CHANGE REPLICATION SOURCE TO."""
         body = asdict(change)
         try:

@@ -78,6 +78,7 @@ NEED_MORE = {
     "source give-up": "gave up",
     "instance add": "_say_now)",
     "instance seed": "say",
+    "instance set": "has the priority",
     "replica forget": "is forgotten",
     "archive import": "Imported",
     "binlog export": "exported",

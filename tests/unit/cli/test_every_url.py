@@ -31,6 +31,7 @@ ARGUMENTS = {
 }
 """Those that a command checks before it asks; others are just `x`."""
 ALSO = {
+    "instance set": ["--priority", "60"],
     "backup note": ["--gtids", "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5"],
     "binlog find": ["--table", "shop.orders"],
     "binlog purge": ["--to", "binlog.000002"],
