@@ -12,6 +12,7 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
 from kingbus.cli.common.output import say, show_json, show_table
 from kingbus.cli.instance_setup import add, seed
+from kingbus.cli.instance_verify import verify
 from kingbus.cli.source.logins import address_of
 from kingbus.errors import KingbusError
 
@@ -51,6 +52,7 @@ def list_instances(
 
 instance_group.command()(add)
 instance_group.command()(seed)
+instance_group.command()(verify)
 
 
 @instance_group.command("set")

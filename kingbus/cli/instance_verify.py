@@ -1,0 +1,87 @@
+"""`kingbus instance verify`: compares a server's tables and rows with the source's."""
+
+from collections import Counter
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from kingbus.cli.common.any_member import AnyMember
+from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, TokenFile
+from kingbus.cli.common.output import complain, say, show_json
+from kingbus.cli.common.progress_bar import progress_bar
+from kingbus.cli.source.logins import As, TargetPasswordFile, account_of, address_of
+from kingbus.cli.source.roles import OtherServer, working
+
+if TYPE_CHECKING:
+    from kingbus.procedures.verify.runner import Report
+
+_LEFT_OUT = "views, stored programs, and the schemas mysql and sys are not compared"
+
+
+def verify(
+    server: OtherServer,
+    user: As,
+    against: Annotated[
+        str,
+        typer.Option(
+            "--against", metavar="HOST:PORT", help="Compare with this server instead of the source."
+        ),
+    ] = "",
+    tables: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--tables",
+            metavar="PATTERNS",
+            help="Compare only these tables, such as 'shop.*,!shop.sessions'. Such a run never "
+            "clears the mark of a suspect server.",
+        ),
+    ] = None,
+    target_password_file: TargetPasswordFile = None,
+    channel: Channel = "",
+    admin: Admin = DEFAULT_ADMIN_URL,
+    token_file: TokenFile = None,
+    as_json: Json = False,
+) -> None:
+    """Compare a server's tables and rows with the source's, while applications write.
+
+    It changes no server, and records the result in the cluster. The exit status is 0 only if every
+    table was compared and is equal.
+    """
+    from kingbus.inputs.table_patterns import TablePatterns
+    from kingbus.procedures.verify.runner import Verification, VerifyOptions
+
+    try:
+        patterns = str(TablePatterns.parse(",".join(tables))) if tables else ""
+    except ValueError as error:
+        raise UsageError(f"--tables {error}") from None
+    options = VerifyOptions(
+        address=str(address_of("HOST:PORT", server)),
+        account=account_of("--as", user, target_password_file),
+        channel=channel,
+        against=against and str(address_of("--against", against)),
+        tables=patterns,
+    )
+    with working(channel) as stack, progress_bar(counts_bytes=False) as bar:
+        report = Verification(AnyMember(stack, admin, token_file), options, bar).run()
+    if as_json:
+        show_json({"equal": report.is_equal, **asdict(report), "note": _LEFT_OUT})
+    else:
+        _show(report)
+    if report.error:
+        complain(f"kingbus: {report.error}")
+    if not report.is_equal:
+        raise typer.Exit(1)
+
+
+def _show(report: "Report") -> None:
+    for each in report.tables:
+        if each.verdict != "equal":
+            say(f"{each.table}: {each.verdict}" + (f" ({each.reason})" if each.reason else ""))
+            say(*(f"  the row with {key}" for key in each.keys))
+    counts = Counter(each.verdict for each in report.tables)
+    summary = ", ".join(f"{count:,} {verdict}" for verdict, count in sorted(counts.items()))
+    rows = sum(each.rows for each in report.tables)
+    say(f"tables of {report.address} against {report.against}: {summary or 'none'}")
+    say(f"{rows:,} rows were found equal; {_LEFT_OUT}", report.recorded)

@@ -1,0 +1,151 @@
+"""Reads a table's columns and indexes, in one form for all flavors and versions."""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from itertools import groupby, takewhile, zip_longest
+from typing import Any, Final
+
+from kingbus.servers.dialect import quoted
+from kingbus.servers.server import Server
+from kingbus.statements.statement import Table
+from kingbus.texts import sql_name
+
+_TABLES: Final = (
+    "SELECT table_schema, table_name, table_rows FROM information_schema.tables"
+    " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
+    " AND table_type NOT IN ('VIEW', 'SYSTEM VIEW', 'TEMPORARY')"
+)
+_LIST_SECONDS_MAX: Final = 300.0
+_DISPLAY_ONLY: Final = re.compile(r"(?:(?<=int)|(?<=year))\(\d+\)| zerofill| /\*.*\*/")
+"""The parts of a column's type that change no value, and that versions print differently."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Column:
+    """A column. Two columns are equal if they can hold the same values."""
+
+    name: str
+    kind: str
+    """The type without its arguments, such as `varchar`."""
+    full_type: str
+    is_nullable: bool = False
+    collation: str = ""
+    is_zerofill: bool = field(default=False, compare=False)
+    virtual_expression: str = field(default="", compare=False)
+
+    @classmethod
+    def of(cls, row: Mapping[str, Any]) -> "Column":
+        """Convert a row of `information_schema.columns`."""
+        kind, declared = (
+            row[name].replace("geomcollection", "geometrycollection")
+            for name in ("DATA_TYPE", "COLUMN_TYPE")
+        )
+        return cls(
+            name=row["COLUMN_NAME"],
+            kind=kind,
+            full_type=declared if kind in {"enum", "set"} else _DISPLAY_ONLY.sub("", declared),
+            is_nullable=row["IS_NULLABLE"] == "YES",
+            collation=(row["COLLATION_NAME"] or "").replace("utf8_", "utf8mb3_"),
+            is_zerofill=declared.endswith(" zerofill"),
+            virtual_expression=row.get("GENERATION_EXPRESSION") or ""
+            if "VIRTUAL" in row["EXTRA"]
+            else "",
+        )
+
+    def __str__(self) -> str:
+        words = self.name, self.full_type, self.collation, "" if self.is_nullable else "NOT NULL"
+        return " ".join(filter(None, words))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Index:
+    """An index. `sorted_by` are the leading columns in whose order the index can be read."""
+
+    name: str
+    columns: tuple[str, ...]
+    sorted_by: tuple[str, ...]
+    is_unique: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Definition:
+    """A table at one server."""
+
+    table: Table
+    engine: str
+    kind: str
+    """`BASE TABLE`, or in MariaDB `SYSTEM VERSIONED` or `SEQUENCE`."""
+    columns: tuple[Column, ...]
+    indexes: tuple[Index, ...] = ()
+    has_implicit_period: bool = False
+    """Whether the table is system-versioned, and hides its columns `row_start` and `row_end`."""
+    is_versioned_by_transaction: bool = False
+
+    def difference_from(self, other: "Definition") -> str:
+        """Describe how this table's columns differ from the other table's; "" if they do not."""
+        if self.kind != other.kind:
+            return f"its type is {self.kind} instead of {other.kind}"
+        for own, expected in zip_longest(self.columns, other.columns):
+            if own is None or expected is None:
+                return (
+                    f"it has the extra column {own}" if own else f"it lacks the column {expected}"
+                )
+            if own != expected:
+                return f"it has the column {own} instead of {expected}"
+        return ""
+
+
+def list_tables(server: Server) -> dict[Table, int]:
+    """List the tables of users, each with the server's estimate of its number of rows."""
+    rows = server.rows(_TABLES, seconds=_LIST_SECONDS_MAX)
+    return {Table(_text(schema), _text(name)): int(count or 0) for schema, name, count in rows}
+
+
+def read_definition(server: Server, table: Table) -> Definition | None:
+    """Read a table's definition; None if there is no such table, or it is a view."""
+
+    def ask(view: str, columns: str = "*") -> list[dict[str, Any]]:
+        rows = server.ask(
+            f"SELECT {columns} FROM information_schema.{view}"  # noqa: S608
+            f" WHERE table_schema = {quoted(table.schema)} AND table_name = {quoted(table.name)}"
+        )
+        return [{name.upper(): _text(value) for name, value in row.items()} for row in rows]
+
+    found = ask("tables", "table_type, engine")
+    if not found or found[0]["TABLE_TYPE"] == "VIEW":
+        return None
+    # Unlike `information_schema`, this fails for a locked or damaged table, and says why.
+    keys = server.ask(f"SHOW INDEX FROM {sql_name(table.schema)}.{sql_name(table.name)}")
+    rows = sorted(ask("columns"), key=lambda row: row["ORDINAL_POSITION"])
+    period = [row for row in rows if row.get("GENERATION_EXPRESSION") == "ROW START"]
+    indexes = (_index(list(parts)) for _, parts in groupby(keys, lambda row: row["Key_name"]))
+    return Definition(
+        table=table,
+        engine=(found[0]["ENGINE"] or "").upper(),
+        kind=found[0]["TABLE_TYPE"],
+        columns=tuple(map(Column.of, rows)),
+        indexes=tuple(filter(None, indexes)),
+        has_implicit_period=found[0]["TABLE_TYPE"] == "SYSTEM VERSIONED" and not period,
+        is_versioned_by_transaction=any(row["DATA_TYPE"] == "bigint" for row in period),
+    )
+
+
+def _index(parts: list[dict[str, Any]]) -> Index | None:
+    """Convert the rows of SHOW INDEX for one index; None if no query can use it for keys."""
+    first = parts[0]
+    is_hidden = first.get("Visible") == "NO" or first.get("Ignored") == "YES"
+    if is_hidden or first["Index_type"] != "BTREE" or not all(p["Column_name"] for p in parts):
+        return None
+    whole = takewhile(lambda p: not p["Sub_part"] and p["Collation"] == first["Collation"], parts)
+    return Index(
+        name=first["Key_name"],
+        columns=tuple(part["Column_name"] for part in parts),
+        sorted_by=tuple(part["Column_name"] for part in whole),
+        is_unique=not int(first["Non_unique"]),
+    )
+
+
+def _text(value: Any) -> Any:
+    """Decode a value that some versions of MySQL 8 send as bytes."""
+    return value.decode(errors="replace") if isinstance(value, bytes) else value

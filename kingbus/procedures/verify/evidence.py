@@ -1,0 +1,107 @@
+"""Decides from repeated reads of two servers whether values are equal or different. Pure.
+
+Neither server is stopped, so two reads are not at the same GTID position unless nothing was
+committed meanwhile. But before each *sample*, both servers have applied everything that either
+server showed in the previous sample. So if neither value changes from one sample to the next, the
+two values were held at a common position, unless one of them changed and changed back.
+"""
+
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Generic, TypeAlias, TypeVar
+
+SAMPLES_FOR_DIFFERENCE: Final = 24
+"""A value that goes back and forth does not look different this many times, at random moments."""
+_WEIGHT_OF_QUIET_SAMPLE: Final = 8
+_REMEMBERED_MAX: Final = 500
+
+_K = TypeVar("_K", bound=Hashable)
+Rows: TypeAlias = Mapping[_K, Sequence[Hashable]]
+"""The values of each row that a server has returned, by the row's key."""
+
+
+def weight(*, is_quiet: bool) -> int:
+    """Return how much a sample counts. It is quiet if nothing was committed while it was read."""
+    return _WEIGHT_OF_QUIET_SAMPLE if is_quiet else 1
+
+
+@dataclass(slots=True)
+class _Cell:
+    """The values that one column of one row has had at the two servers."""
+
+    seen: tuple[set[Hashable], set[Hashable]] = field(default_factory=lambda: (set(), set()))
+    last: tuple[Hashable, Hashable] | None = None
+
+    def remember(self, values: tuple[Hashable, Hashable]) -> None:
+        for seen, value in zip(self.seen, values, strict=True):
+            if len(seen) >= _REMEMBERED_MAX:
+                seen.pop()
+            seen.add(value)
+
+    @property
+    def has_matched(self) -> bool:
+        return not self.seen[0].isdisjoint(self.seen[1])
+
+
+class Evidence(Generic[_K]):
+    """What is known about some rows that looked different.
+
+    Each column is judged by itself, so a counter cannot hide a wrong value in the same row.
+
+    If the source logs rows, a value is equal once both servers have shown it, even at different
+    times, because each change overwrites the replica's value with the source's. If the source logs
+    statements, a counter that is wrong by one passes through the same values as the right one. So
+    then only a match at a common position counts.
+    """
+
+    def __init__(self, keys: Iterable[_K], width: int, *, logs_rows: bool) -> None:
+        self._logs_rows = logs_rows
+        self._weight = 0
+        self.undecided = {key: {at: _Cell() for at in range(width)} for key in keys}
+        self.different: dict[_K, list[int]] = {}
+        """The numbers of the differing columns of each row; none if one server lacks the row."""
+        self.absent_at: dict[_K, int] = {}
+        """For a differing row that only one server has, the number of the other server."""
+
+    def add_sample(self, rows: Sequence[Rows[_K]], *, is_quiet: bool) -> None:
+        """Take in a sample of both servers."""
+        self._weight += weight(is_quiet=is_quiet)
+        self.add_glimpse(rows)
+        for key, cells in list(self.undecided.items()):
+            for at, cell in list(cells.items()):
+                values = _values(rows, key, at)
+                if values[0] == values[1] and (is_quiet or values == cell.last):
+                    del cells[at]
+                cell.last = values
+            wrong = [
+                at
+                for at, cell in cells.items()
+                if not cell.has_matched and min(map(len, cell.seen)) == 1
+            ]
+            if not cells or (wrong and self._weight >= SAMPLES_FOR_DIFFERENCE):
+                self._decide(rows, key, wrong)
+
+    def add_glimpse(self, rows: Sequence[Rows[_K]]) -> None:
+        """Take in values that were read without waiting for either server to catch up."""
+        for key, cells in self.undecided.items():
+            for at, cell in list(cells.items()):
+                cell.remember(_values(rows, key, at))
+                if self._logs_rows and cell.has_matched:
+                    del cells[at]
+
+    def add_proof(self, rows: Sequence[Rows[_K]], key: _K) -> None:
+        """Decide a row that was read while it was locked at the source."""
+        pairs = {at: _values(rows, key, at) for at in self.undecided[key]}
+        self._decide(rows, key, [at for at, (own, other) in pairs.items() if own != other])
+
+    def _decide(self, rows: Sequence[Rows[_K]], key: _K, wrong: list[int]) -> None:
+        del self.undecided[key]
+        if wrong:
+            self.different[key] = wrong
+            if (key in rows[0]) != (key in rows[1]):
+                self.absent_at[key] = int(key in rows[0])
+
+
+def _values(rows: Sequence[Rows[_K]], key: _K, at: int) -> tuple[Hashable, Hashable]:
+    own, other = (each[key][at] if key in each else None for each in rows)
+    return own, other

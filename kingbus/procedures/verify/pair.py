@@ -1,0 +1,210 @@
+"""Reads two servers at once, after both have applied what the source has committed."""
+
+import re
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from typing import Any, Final, TypeAlias, TypeVar
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import Position
+from kingbus.errors import KingbusError
+from kingbus.servers.errors import ServerError
+from kingbus.servers.server import Server
+
+STALL_SECONDS_MAX: Final = 60.0
+"""How long a replica may apply nothing while it is behind."""
+CATCH_UP_SECONDS_MAX: Final = 900.0
+LOCK_SECONDS_MAX: Final = 0.3
+STATEMENT_SECONDS_MAX: Final = 3600.0
+_STOPPED_SECONDS_MAX: Final = 3.0
+_WATCH_SECONDS: Final = 0.2
+_UNWATCHED_SECONDS_MAX: Final = 0.7
+"""How long a statement may run if the user cannot see whether another session waits for it."""
+_SESSION: Final = "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 2"
+_LOCKING_SESSION: Final = (
+    "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 1,"
+    " innodb_lock_wait_timeout = 1, wait_timeout = 1"
+)
+"""With this `wait_timeout`, the source frees the lock even if the command is suspended."""
+_WAITING: Final = (
+    "SELECT 1 FROM information_schema.processlist WHERE time <= %s AND state IN ('Waiting for table"
+    " metadata lock', 'Waiting for table level lock', 'Waiting for table flush') AND id <> %s"
+)
+
+_T = TypeVar("_T")
+Result: TypeAlias = list[tuple[Any, ...]]
+
+
+class LagError(KingbusError):
+    """A server does not catch up with the source, so nothing more can be compared."""
+
+
+class Pair:
+    """The verified server and the reference server, in this order. All methods block.
+
+    `source` may be one of the two, or a third server. It is None if the source is down.
+    """
+
+    def __init__(self, servers: Sequence[Server], source: Server | None) -> None:
+        self.servers = servers
+        self.source = source
+        self.is_mariadb = servers[0].dialect().is_mariadb
+        self.logs_rows = source is not None and _variable(source, "binlog_format") == "ROW"
+        self.packet_bytes = min(int(_variable(each, "max_allowed_packet")) for each in servers)
+        self.sees_sessions = all(each.grants().allow("PROCESS") for each in servers)
+        self.lag_seconds = 0.0
+        """How long the servers took to catch up before the last sample."""
+        self._ids = [int(each.rows("SELECT CONNECTION_ID()")[0][0]) for each in servers]
+        self._watchers = [each.twin() for each in servers]
+        self._threads = ThreadPoolExecutor(len(servers))
+        for server in servers:
+            server.ask(_SESSION)
+
+    def close(self) -> None:
+        self._threads.shutdown()
+        for watcher in self._watchers:
+            watcher.close()
+
+    def run(self, queries: Sequence[str]) -> list[Result]:
+        """Run one query at each server, at the same time. An empty query is skipped.
+
+        A query that takes long is cancelled as soon as another session waits for a table, so that
+        it holds up neither an ALTER nor the writes behind it. That raises ServerRefusedError.
+        """
+
+        def read(server: Server, query: str) -> Result:
+            return server.rows(query, seconds=STATEMENT_SECONDS_MAX) if query else []
+
+        begun = time.monotonic()
+        reads = [self._threads.submit(read, *it) for it in zip(self.servers, queries, strict=True)]
+        try:
+            while running := wait(reads, _WATCH_SECONDS).not_done:
+                for at in map(reads.index, running):
+                    if self._is_in_the_way(at, time.monotonic() - begun):
+                        self._watchers[at].ask(f"KILL QUERY {self._ids[at]}")
+        except BaseException:
+            for at, server in enumerate(self.servers):
+                with suppress(ServerError):
+                    self._watchers[at].ask(f"KILL QUERY {self._ids[at]}")
+                server.interrupt()
+            wait(reads)
+            raise
+        return [each.result() for each in reads]
+
+    def sample(
+        self, read: Callable[[], _T], meanwhile: Callable[[], None] | None = None
+    ) -> tuple[_T, bool]:
+        """Let both servers catch up and call `read`. Also return whether the source was quiet."""
+        position = self.catch_up(meanwhile)
+        found = read()
+        return found, self._position() == position
+
+    def catch_up(self, meanwhile: Callable[[], None] | None = None) -> GtidSet:
+        """Wait until both servers have applied the source's present position, and return it.
+
+        Every chunk begins with this, so the comparison slows down when a replica lags.
+        """
+        begun, position = time.monotonic(), self._position()
+        for server in self.servers:
+            advanced_at = checked_at = time.monotonic()
+            before = None
+            while not self._covers(applied := self._applied(server), position):
+                now = time.monotonic()
+                if applied != before:
+                    advanced_at, before = now, applied
+                if now - checked_at > 1:
+                    checked_at = now
+                    _check_progress(server, stalled=now - advanced_at, waited=now - begun)
+                if meanwhile is not None:
+                    meanwhile()
+                time.sleep(min(0.001 + (now - begun) / 20, 0.005 if meanwhile else 0.1))
+        self.lag_seconds = time.monotonic() - begun
+        return position
+
+    def read_locked(self, locking: Sequence[str], read: Callable[[], _T]) -> _T | None:
+        """Lock rows at the source, let both servers catch up, and call `read`.
+
+        Nobody can change the rows meanwhile, so they are read at a common position. Returns None
+        if the lock is not granted, or if a server needs longer than the lock may be held.
+        """
+        if self.source is None or self.lag_seconds > LOCK_SECONDS_MAX / 2:
+            return None
+        holder, begun = self.source.twin(), time.monotonic()
+        timer = threading.Timer(LOCK_SECONDS_MAX, holder.interrupt)
+        try:
+            try:
+                holder.perform([_LOCKING_SESSION, *locking])
+            except ServerError:
+                return None
+            timer.start()
+            position = self._position()
+            while not all(self._covers(self._applied(it), position) for it in self.servers):
+                if not timer.is_alive():
+                    return None
+                time.sleep(0.001)
+            found = read()
+            try:
+                holder.ask("DO 0")  # the session is alive, so it has held the lock all the time
+            except ServerError:
+                return None
+            return found
+        finally:
+            timer.cancel()
+            holder.close()
+            time.sleep(min(time.monotonic() - begun, LOCK_SECONDS_MAX))  # the writers' turn
+
+    def has_unconfirmed_commit(self) -> bool:
+        """Return whether replicas may show a commit that a MariaDB source does not show yet."""
+        semi_sync = self.source.semi_sync() if self.source and self.is_mariadb else None
+        return bool(semi_sync and semi_sync.waiting)
+
+    def _is_in_the_way(self, at: int, seconds: float) -> bool:
+        if not self.sees_sessions:
+            return seconds > _UNWATCHED_SECONDS_MAX
+        return bool(self._watchers[at].rows(_WAITING, (int(seconds) + 1, self._ids[at])))
+
+    def _position(self) -> GtidSet:
+        """Read a position that includes every transaction that either server can show now."""
+        if self.source is None:
+            return self._applied(self.servers[0]).union(self._applied(self.servers[1]))
+        if self.is_mariadb:
+            return self._applied(self.source)
+        # MySQL shows a transaction's rows a moment before it moves the GTID from owned to executed.
+        owned = GtidSet.parse(re.sub(r"#\d+", "", _variable(self.source, "gtid_owned")))
+        return owned.union(self._applied(self.source))
+
+    def _applied(self, server: Server) -> GtidSet:
+        of_mariadb = "gtid_binlog_pos" if server is self.source else "gtid_slave_pos"
+        return GtidSet.parse(_variable(server, of_mariadb if self.is_mariadb else "gtid_executed"))
+
+    def _covers(self, applied: GtidSet, position: GtidSet) -> bool:
+        if self.is_mariadb:
+            return Position.of(applied).covers(Position.of(position))
+        return applied.contains(position)
+
+
+def _variable(server: Server, name: str) -> str:
+    return str(server.rows(f"SELECT @@GLOBAL.{name}")[0][0] or "")
+
+
+def _check_progress(server: Server, *, stalled: float, waited: float) -> None:
+    """Raise LagError if there is no point in waiting longer for a server that is behind."""
+    channels = server.replica_status()
+    running = [each for each in channels if each.applies and each.receives != "No"]
+    errors = [error for each in channels if (error := each.apply_error or each.receive_error)]
+    if channels and len(running) < len(channels) and errors and stalled > _STOPPED_SECONDS_MAX:
+        why = f"its replication has stopped: {errors[0]}"
+    elif channels and not running and stalled > _STOPPED_SECONDS_MAX:
+        why = "its replication is stopped"
+    elif running and (delay := min(each.delay for each in running)) >= STALL_SECONDS_MAX:
+        why = f"it applies with a delay of {delay} s"
+    elif stalled > STALL_SECONDS_MAX:
+        why = f"it has applied nothing for {STALL_SECONDS_MAX:.0f} s"
+    elif waited > CATCH_UP_SECONDS_MAX:
+        why = f"it has not caught up in {CATCH_UP_SECONDS_MAX:.0f} s"
+    else:
+        return
+    raise LagError(f"{server.address} lacks transactions of the source, and {why}")

@@ -1,0 +1,214 @@
+"""Writes the SQL that hashes a table's rows and selects ranges of its keys. Pure.
+
+Different rows never have the same encoding: it begins with a NULL flag for each nullable column,
+every string is preceded by its length, and no other value contains the separator.
+"""
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final, TypeAlias
+
+from kingbus.procedures.verify.definitions import Column, Definition, Index
+from kingbus.servers.dialect import quoted
+from kingbus.texts import plain, sql_name
+
+Key: TypeAlias = tuple[str | None, ...]
+"""The values of an index's columns as text, with strings in hexadecimal."""
+
+BUCKETS: Final = 1024
+COLUMN_BYTES_MAX: Final = 280
+"""The most that one column adds to a row's encoding, which must fit in `max_allowed_packet`."""
+_INLINE_BYTES_MAX: Final = 255
+_NUMBERS: Final = frozenset(("tinyint", "smallint", "mediumint", "int", "bigint", "decimal"))
+_ORDINALS: Final = frozenset(("enum", "set", "bit", "year"))
+_PRINTED: Final = frozenset(("date", "time", "datetime", "timestamp", "uuid", "inet4", "inet6"))
+_STRINGS: Final = frozenset(("char", "varchar", "binary", "varbinary")) | {
+    size + kind for size in ("tiny", "", "medium", "long") for kind in ("text", "blob")
+}
+_KEY_KINDS: Final = (_NUMBERS | _ORDINALS | _PRINTED | _STRINGS) - {"set"}
+"""The types whose values can be written as literals that find the same rows again."""
+_PERIOD: Final = tuple(
+    Column(name=name, kind="timestamp", full_type="timestamp(6)")
+    for name in ("row_start", "row_end")
+)
+
+
+class Queries:
+    """The queries for a table that has the same columns at both servers.
+
+    A query is returned with the placeholder `TABLE`, because the case of the table's name may
+    differ between the servers. `order` are the columns by which the table is cut into chunks, and
+    `key` are the columns that identify a row. Either is empty if no index is suitable.
+    """
+
+    TABLE: Final = "\0"
+
+    def __init__(self, own: Definition, other: Definition, *, is_mariadb: bool) -> None:
+        named = {column.name: column for column in own.columns}
+        # A virtual column of MariaDB may call NOW(). With the same expression it cannot differ.
+        self.columns = [
+            column
+            for column, twin in zip(own.columns, other.columns, strict=True)
+            if not (is_mariadb and "" != column.virtual_expression == twin.virtual_expression)
+        ] + list(_PERIOD if own.has_implicit_period else ())
+        usable = {column.name for column in self.columns if column.kind in _KEY_KINDS}
+        is_versioned = own.kind == "SYSTEM VERSIONED"
+
+        def identifies(index: Index) -> bool:
+            is_whole = all(name in usable and not named[name].is_nullable for name in index.columns)
+            return index.is_unique and is_whole and not is_versioned
+
+        def order_of(index: Index) -> list[Column]:
+            names = (*index.sorted_by, "")
+            count = next(at for at, name in enumerate(names) if name not in usable)
+            return [named[name] for name in names[:count]]
+
+        common = [index for index in own.indexes if index in other.indexes]
+        common.sort(key=lambda index: (index.name != "PRIMARY", not identifies(index)))
+        unique, ordered = (
+            next(filter(identifies, common), None),
+            next(filter(order_of, common), None),
+        )
+        self.key = [named[name] for name in unique.columns] if unique else []
+        self.order = order_of(ordered) if ordered else []
+        self.is_key_primary = bool(
+            unique and unique.name == "PRIMARY" and unique.sorted_by == unique.columns
+        )
+        table = self.TABLE + (" FOR SYSTEM_TIME ALL" if is_versioned else "")
+        self._by_order, self._by_key = (
+            f"{table} FORCE INDEX ({sql_name(index.name)})" if index else table
+            for index in (ordered, unique)
+        )
+        self._hash = _hash(self.columns)
+        self._totals = f"COUNT(*), SUM({self._hash})"
+        self._bucket = f"CRC32({_encoding(self.key or self.columns)}) % {BUCKETS}"
+
+    def chunk_end(self, after: Key | None, rows: int) -> str:
+        """Select the last key of the chunk of this many rows; nothing for the last chunk."""
+        names = ", ".join(sql_name(column.name) for column in self.order)
+        return (
+            f"SELECT {_key_values(self.order)} FROM (SELECT {names} FROM {self._by_order}"  # noqa: S608
+            f" WHERE {self.between(after, None)} ORDER BY {names} LIMIT {rows - 1}, 1) AS last_row"
+        )
+
+    def between(self, after: Key | None, last: Key | None) -> str:
+        """Write the condition for a chunk. None leaves that end open.
+
+        The condition for the rows after a key is the exact complement of that for the rows up to
+        the key, so every row is in some chunk, whichever keys a server has.
+        """
+        ends = ((after, ">"), (last, "<"))
+        return " AND ".join(_beyond(self.order, key, sign) for key, sign in ends if key) or "TRUE"
+
+    def totals(self, chunk: str) -> str:
+        """Select the number of rows and the sum of their hashes, which counts duplicates too."""
+        return f"SELECT {self._totals} FROM {self._by_order} WHERE {chunk}"  # noqa: S608
+
+    def bucket_totals(self, chunk: str) -> str:
+        """Select the totals of each bucket. A row's key decides its bucket, or else all values."""
+        return (
+            f"SELECT {self._bucket}, {self._totals} FROM {self._by_order}"  # noqa: S608
+            f" WHERE {chunk} GROUP BY 1"
+        )
+
+    def row_hashes(self, chunk: str, buckets: Iterable[int], limit: int) -> str:
+        """Select the key and the hash of each row in these buckets."""
+        return (
+            f"SELECT {_key_values(self.key)}, {self._hash} FROM {self._by_order} WHERE {chunk}"  # noqa: S608
+            f" AND {self._bucket} IN ({', '.join(map(str, buckets))}) LIMIT {limit}"
+        )
+
+    def column_hashes(self, keys: Iterable[Key]) -> str:
+        """Select the key and a hash of each column, for the rows with these keys."""
+        hashes = ", ".join(_hash([column]) for column in self.columns)
+        rows = " OR ".join(" AND ".join(map(_equal, self.key, key)) for key in keys)
+        return f"SELECT {_key_values(self.key)}, {hashes} FROM {self._by_key} WHERE {rows}"  # noqa: S608
+
+    def describe(self, key: Key) -> str:
+        """Write a row's key as a condition that an operator can read and paste."""
+        return " AND ".join(
+            f"{column.name} = {_readable(column, value or '')}"
+            for column, value in zip(self.key, key, strict=True)
+        )
+
+
+def _hash(columns: Sequence[Column]) -> str:
+    """Write the expression for the first 64 bits of the SHA-256 of these columns."""
+    return f"CAST(CONV(LEFT(SHA2({_encoding(columns)}, 256), 16), 16, 10) AS UNSIGNED)"
+
+
+def _encoding(columns: Sequence[Column]) -> str:
+    flags = [f"ISNULL({sql_name(column.name)})" for column in columns if column.is_nullable]
+    return f"CONCAT_WS(_binary',', {', '.join([*flags, *map(_encoded, columns)])})"
+
+
+def _encoded(column: Column) -> str:
+    """Write the arguments of CONCAT_WS for one column, which are all NULL if the column is."""
+    name, kind = sql_name(column.name), column.kind
+    if kind in _NUMBERS or kind in _PRINTED:
+        return f"{name} + 0" if column.is_zerofill else name
+    if kind in _ORDINALS:
+        return f"CAST({name} AS UNSIGNED)"
+    if kind in {"float", "double"}:
+        # A FLOAT is printed with six digits, but a DOUBLE exactly. ATAN2 sees the sign of a zero.
+        return f"{name} * 1e0, IF({name} = 0, ATAN2({name}, -1) < 0, NULL)"
+    # Unlike CAST and CONCAT, SHA2 takes a value that is larger than `max_allowed_packet`.
+    digest = f"CAST(SHA2({name}, 256) AS BINARY)"
+    if kind not in _STRINGS:
+        return digest
+    length = f"LENGTH({name})"
+    return f"{length}, IF({length} > {_INLINE_BYTES_MAX}, {digest}, CAST({name} AS BINARY))"
+
+
+def _key_values(columns: Sequence[Column]) -> str:
+    def value(column: Column) -> str:
+        if column.kind in _STRINGS:
+            return f"HEX({sql_name(column.name)})"
+        return f"CAST({_encoded(column)} AS CHAR)"
+
+    return ", ".join(map(value, columns))
+
+
+def _literal(column: Column, value: str) -> str:
+    if column.kind in _STRINGS:
+        return f"_{column.collation.partition('_')[0] or 'binary'} X'{bytes.fromhex(value).hex()}'"
+    is_number = column.kind not in _PRINTED and re.fullmatch(r"-?[\d.]+", value)
+    return value if is_number else quoted(value)
+
+
+def _readable(column: Column, value: str) -> str:
+    if column.kind in _STRINGS:
+        text = bytes.fromhex(value).decode(errors="replace")
+        is_legible = text.isascii() or (
+            column.collation.startswith("utf8") and "\ufffd" not in text
+        )
+        return plain(quoted(text) if is_legible and text.isprintable() else f"X'{value}'", 200)
+    return _literal(column, value)
+
+
+def _equal(column: Column, value: str | None) -> str:
+    name = sql_name(column.name)
+    return f"{name} IS NULL" if value is None else f"{name} = {_literal(column, value)}"
+
+
+def _beyond(columns: Sequence[Column], key: Key, sign: str) -> str:
+    """Write the condition for the rows after a key (`>`), or up to and including it (`<`)."""
+    same = list(map(_equal, columns, key))
+    cases = [
+        " AND ".join([*same[:at], _unequal(column, key[at], sign)])
+        for at, column in enumerate(columns)
+    ]
+    return f"({' OR '.join([*cases, ' AND '.join(same)] if sign == '<' else cases)})"
+
+
+def _unequal(column: Column, value: str | None, sign: str) -> str:
+    """Write a strict comparison in the order of an index, in which NULL comes first."""
+    name = sql_name(column.name)
+    if value is None:
+        return f"{name} IS NOT NULL" if sign == ">" else "FALSE"
+    condition = f"{name} {sign} {_literal(column, value)}"
+    if column.kind == "enum":  # servers use an index on an ENUM only to find equal values
+        members = column.full_type.count("','") + 1
+        numbers = range(int(value) + 1, members + 1) if sign == ">" else range(int(value))
+        condition = f"{name} IN ({', '.join(map(str, numbers))})" if numbers else "FALSE"
+    return f"({condition} OR {name} IS NULL)" if sign == "<" and column.is_nullable else condition

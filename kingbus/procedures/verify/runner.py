@@ -1,0 +1,227 @@
+"""Runs `kingbus instance verify`: checks the servers, compares each table, records the result."""
+
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Final
+
+from kingbus.admin.api.client import AdminApiError
+from kingbus.admin.api.codes import NO_SUCH_OPERATION
+from kingbus.errors import KingbusError
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.procedures.member import Member
+from kingbus.procedures.progress import Update
+from kingbus.procedures.semi_sync import source_of
+from kingbus.procedures.verify.definitions import list_tables
+from kingbus.procedures.verify.pair import LagError, Pair
+from kingbus.procedures.verify.tables import (
+    DIFFERENT,
+    EQUAL,
+    EXTRA,
+    MISSING,
+    NOT_COMPARED,
+    TableComparison,
+    Verdict,
+)
+from kingbus.servers.errors import ServerError, ServerLostError
+from kingbus.servers.facts import Facts
+from kingbus.servers.look import look
+from kingbus.servers.privileges import SEE_REPLICATION, Need, Needs
+from kingbus.servers.server import Account, Server
+from kingbus.statements.statement import Table
+from kingbus.texts import plain
+
+NEEDS: Final[Needs] = (Need(purpose="read all tables", both=("SELECT",)), *SEE_REPLICATION)
+"""Without SELECT on `*.*`, a server hides tables, and a missing table would go unnoticed."""
+_LISTINGS: Final = 4
+"""How often the tables are listed, to find those that were created or renamed during the run."""
+_FINDINGS: Final = {
+    DIFFERENT: "a comparison found that {} differs",
+    MISSING: "a comparison found that {} is missing",
+    EXTRA: "a comparison found the extra table {}",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VerifyOptions:
+    """What to compare. Without `against`, the server is compared with the source."""
+
+    address: str
+    account: Account
+    channel: str = ""
+    against: str = ""
+    tables: str = ""
+
+
+@dataclass(slots=True)
+class Report:
+    """The result of a run. `recorded` is a sentence that says what the cluster has recorded."""
+
+    address: str
+    against: str
+    tables: list[Verdict] = field(default_factory=list)
+    error: str = ""
+    """Why the run could not be finished; "" if it was."""
+    recorded: str = ""
+
+    @property
+    def is_equal(self) -> bool:
+        return not self.error and all(each.verdict == EQUAL for each in self.tables)
+
+
+class Verification:
+    """One run. It blocks, and raises a KingbusError only if the comparison cannot begin."""
+
+    def __init__(self, member: Member, options: VerifyOptions, bar: Update) -> None:
+        self._member = member
+        self._options = options
+        self._bar = bar
+        self._source_address = self._current_source()
+        self._report = Report(options.address, options.against or self._source_address)
+
+    def run(self) -> Report:
+        with ExitStack() as stack:
+            servers = [
+                stack.enter_context(closing(self._options.account.at(address, seconds=30.0)))
+                for address in (self._report.address, self._report.against)
+            ]
+            facts = [look(server) for server in servers]
+            self._check(servers, facts)
+            suspect_number = self._suspect_number(facts[0])
+            pair = stack.enter_context(closing(Pair(servers, self._source(stack, servers, facts))))
+            try:
+                self._compare(pair)
+                pair.catch_up()  # the applier may have stopped at a row that looked equal
+                if [it.started() for it in servers] != [it.started for it in facts]:
+                    self._report.error = "a server was restarted during the comparison"
+            except (ServerError, LagError) as error:
+                self._report.error = str(error)
+        self._check_source_is_unchanged()
+        for verdict in self._report.tables:
+            if verdict.verdict == NOT_COMPARED:
+                verdict.reason = verdict.reason or "the comparison ended early"
+        self._report.recorded = self._record(facts, suspect_number)
+        return self._report
+
+    def _current_source(self) -> str:
+        return source_of(self._member.api.get_binlog_syncer_status(channel=self._options.channel))
+
+    def _check(self, servers: list[Server], facts: list[Facts]) -> None:
+        own, other = facts
+        if own.uuid == other.uuid:
+            what = f"the same server as {other.address}" if self._options.against else "the source"
+            hint = "name a replica; to list them: kingbus instance list"
+            raise KingbusError(
+                f"{own.address} is {what}, so there is nothing to compare", hint=hint
+            )
+        if own.dialect.flavor != other.dialect.flavor:
+            raise KingbusError("a MySQL server and a MariaDB server have no common GTID position")
+        for server, each in zip(servers, facts, strict=True):
+            each.require(NEEDS)
+            if server.variables(["gtid_mode"]).get("gtid_mode", "ON") != "ON":
+                hint = "restart it with gtid_mode=ON and enforce_gtid_consistency=ON"
+                raise KingbusError(f"{server.address} has no GTIDs", hint=hint)
+
+    def _source(self, stack: ExitStack, servers: list[Server], facts: list[Facts]) -> Server | None:
+        """Find or open the connection to the source. Two replicas can be compared without one."""
+        if not self._options.against:
+            return servers[1]
+        source = stack.enter_context(closing(self._options.account.at(self._source_address)))
+        try:
+            identity = look(source, is_brief=True).uuid
+        except ServerLostError:
+            return None
+        return next(
+            (it for it, own in zip(servers, facts, strict=True) if own.uuid == identity), source
+        )
+
+    def _suspect_number(self, facts: Facts) -> int:
+        """Read the number of the server's latest mark, so that a later mark is not cleared."""
+        try:
+            rows = self._member.api.get_instances(channel=self._options.channel, compare=False)
+        except AdminApiError as error:
+            if error.status != HTTPStatus.NOT_FOUND and error.code != NO_SUCH_OPERATION:
+                raise
+            return 0
+        return next((it.get("suspect_number", 0) for it in rows if it["identity"] == facts.uuid), 0)
+
+    def _compare(self, pair: Pair) -> None:
+        """Compare each table. Until its turn has come, the report calls it not compared."""
+        verdicts, known, total = self._report.tables, set[Table](), 0
+        for _ in range(_LISTINGS):
+            new = {key: it for key, it in self._tables(pair).items() if key not in known}
+            known.update(new)
+            total += sum(rows for _, rows in new.values())
+            self._bar(total=total)
+            at = len(verdicts)
+            verdicts += [Verdict(str(table), NOT_COMPARED) for table in new]
+            for table, (names, _) in new.items():
+                self._bar(description=str(table))
+                verdict = TableComparison(pair, names, lambda rows: self._bar(advance=rows)).run()
+                verdicts[at : at + 1] = [verdict] if verdict else []
+                at += bool(verdict)
+            if not new:
+                return
+
+    def _tables(self, pair: Pair) -> dict[Table, tuple[list[Table], int]]:
+        """List the chosen tables of both servers, each with its two names and its size in rows."""
+        folds = [bool(it.rows("SELECT @@lower_case_table_names")[0][0]) for it in pair.servers]
+        own, other = map(list_tables, pair.servers)
+        twins = {_lower(table): table for table in own} if any(folds) else {}
+        found = {}
+        for table, rows in other.items():
+            twin = table if table in own else twins.get(_lower(table), table)
+            own.pop(twin, None)
+            found[table] = [twin, table], rows
+        found |= {table: ([table, table], 0) for table in own}
+        if self._options.tables:
+            patterns = TablePatterns.parse(self._options.tables, ignore_case=any(folds))
+            unmatched = patterns.unmatched((it.schema, it.name) for it in found)
+            if unmatched and not self._report.tables:
+                raise KingbusError(f"--tables: no table matches {plain(', '.join(unmatched), 300)}")
+            found = {it: found[it] for it in found if patterns.pattern_of(it.schema, it.name)}
+        return dict(sorted(found.items(), key=lambda item: str(item[0])))
+
+    def _check_source_is_unchanged(self) -> None:
+        """Withdraw the differences after a failover, which lets replicas pass the old source."""
+        try:
+            if self._current_source() == self._source_address:
+                return
+            self._report.error = "the source was replaced during the comparison; repeat the command"
+        except AdminApiError as error:
+            self._report.error = f"the relay does not say whether the source is the same: {error}"
+        self._report.tables = [
+            each if each.verdict == EQUAL else Verdict(each.table, NOT_COMPARED)
+            for each in self._report.tables
+        ]
+
+    def _record(self, facts: list[Facts], suspect_number: int) -> str:
+        report = self._report
+        findings = (
+            _FINDINGS[each.verdict].format(plain(each.table, 140))
+            for each in report.tables
+            if each.verdict in _FINDINGS
+        )
+        difference = next(findings, "")
+        is_complete = not (self._options.tables or report.error) and all(
+            each.verdict != NOT_COMPARED for each in report.tables
+        )
+        if not (difference or is_complete):
+            return "nothing was recorded, because not every table was compared"
+        try:
+            return self._member.api.put_instances_verification(
+                {
+                    "identity": facts[0].uuid,
+                    "against": facts[1].uuid,
+                    "suspect_number": suspect_number,
+                    "difference": difference,
+                    "is_complete": is_complete,
+                },
+                channel=self._options.channel,
+            )
+        except AdminApiError as error:
+            return f"the cluster could not record the result: {error}"
+
+
+def _lower(table: Table) -> Table:
+    return Table(table.schema.lower(), table.name.lower())

@@ -1,0 +1,320 @@
+"""Compares one table: chunks of rows first, then buckets, rows and columns where those differ."""
+
+import random
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+from kingbus.errors import KingbusError
+from kingbus.procedures.verify.definitions import Definition, read_definition
+from kingbus.procedures.verify.evidence import SAMPLES_FOR_DIFFERENCE, Evidence, weight
+from kingbus.procedures.verify.pair import Pair, Result
+from kingbus.procedures.verify.queries import BUCKETS, COLUMN_BYTES_MAX, Key, Queries
+from kingbus.servers.errors import ServerRefusedError
+from kingbus.statements.statement import Table
+from kingbus.texts import sql_name
+
+EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = (
+    "equal",
+    "different",
+    "missing",
+    "extra",
+    "not-compared",
+)
+KEYS_SHOWN_MAX: Final = 5
+_ATTEMPTS_MAX: Final = 8
+"""How often in a row a chunk may fail, as it does while the table is altered."""
+_UNDECIDED_SECONDS_MAX: Final = 30.0
+_FIRST_CHUNK_ROWS: Final = 1000
+_CHUNK_ROWS_MAX: Final = 200_000
+_CHUNK_SECONDS: Final = 0.15
+_BLOCKING_CHUNK_SECONDS: Final = 0.04
+"""For engines other than InnoDB, in which a read blocks writes."""
+_LISTED_ROWS_MAX: Final = 20_000
+_VALUES_AT_ONCE: Final = 2000
+_LOCKED_ROWS_MAX: Final = 2000
+_INTERRUPTED: Final = 1317
+_REMOTE_ENGINES: Final = frozenset(("FEDERATED", "CONNECT", "SPIDER", "SPHINX"))
+
+_T = TypeVar("_T")
+_Rows = dict[Key, tuple[Any, ...]]
+
+
+@dataclass(slots=True)
+class Verdict:
+    """The result for one table. `keys` describes the first rows that were found to differ."""
+
+    table: str
+    verdict: str
+    reason: str = ""
+    rows: int = 0
+    keys: list[str] = field(default_factory=list)
+
+
+class _UndecidedError(KingbusError):
+    """The table can be called neither equal nor different."""
+
+
+class TableComparison:
+    """The comparison of one table, whose name at each server is in `names`."""
+
+    def __init__(self, pair: Pair, names: Sequence[Table], advance: Callable[[int], None]) -> None:
+        self._pair = pair
+        self._names = names
+        self._advance = advance
+        self._verdict = Verdict(str(names[1]), EQUAL)
+        self._after: Key | None = None
+        self._order: object = None
+        self._chunk_rows = _FIRST_CHUNK_ROWS
+        self._failures = 0
+        self._engines: set[str] = set()
+
+    def run(self) -> Verdict | None:
+        """Compare the table; None if it has been dropped. Raises ServerLostError and LagError."""
+        while True:
+            try:
+                return self._attempt()
+            except ServerRefusedError as error:
+                reason = self._explain(error)
+            except _UndecidedError as error:
+                return Verdict(self._verdict.table, NOT_COMPARED, str(error))
+            self._failures += 1
+            if self._failures >= _ATTEMPTS_MAX:
+                return Verdict(self._verdict.table, NOT_COMPARED, reason)
+            self._chunk_rows = max(1, self._chunk_rows // 4)
+            time.sleep(0.1 * self._failures)
+
+    def _explain(self, error: ServerRefusedError) -> str:
+        if error.code != _INTERRUPTED:
+            return str(error)
+        if self._pair.sees_sessions:
+            return "reading it takes long and held up other sessions; a primary key would help"
+        return "reading it takes long, which is safe only for a user with the privilege PROCESS"
+
+    def _attempt(self) -> Verdict | None:
+        verdict, (own, other) = self._verdict, self._settled_definitions()
+        if own is None or other is None:
+            return Verdict(verdict.table, EXTRA if own else MISSING) if own or other else None
+        if difference := own.difference_from(other):
+            return Verdict(verdict.table, DIFFERENT, difference)
+        self._engines = {own.engine, other.engine}
+        if remote := self._engines & _REMOTE_ENGINES:
+            raise _UndecidedError(f"the engine {min(remote)} keeps its rows elsewhere")
+        if own.is_versioned_by_transaction:
+            raise _UndecidedError("it is versioned by transaction ids, which differ by server")
+        if len(own.columns) * COLUMN_BYTES_MAX > self._pair.packet_bytes:
+            raise _UndecidedError("max_allowed_packet is too small for this many columns")
+        queries = Queries(own, other, is_mariadb=self._pair.is_mariadb)
+        if queries.order != self._order:  # after other DDL, the finished chunks are still valid
+            self._order, self._after, verdict.rows = queries.order, None, 0
+        verdict.keys = []
+        if self._compare_chunks(queries):
+            return verdict
+        if self._read_definitions() != [own, other]:
+            raise ServerRefusedError("its definition keeps changing")
+        reason = "rows differ" if verdict.keys else "rows differ, and no unique key names them"
+        return Verdict(verdict.table, DIFFERENT, reason, verdict.rows, verdict.keys)
+
+    def _read_definitions(self) -> list[Definition | None]:
+        return list(map(read_definition, self._pair.servers, self._names))
+
+    def _settled_definitions(self) -> list[Definition | None]:
+        """Read both definitions until they agree, or differ for longer than replicated DDL can."""
+        last, total, deadline = None, 0, time.monotonic() + _UNDECIDED_SECONDS_MAX
+        while True:
+            found, is_quiet = self._pair.sample(self._read_definitions)
+            own, other = found
+            total = (total if found == last else 0) + weight(is_quiet=is_quiet)
+            agree = not own.difference_from(other) if own and other else own is other
+            if agree or total >= SAMPLES_FOR_DIFFERENCE:
+                return found
+            if found != last and time.monotonic() > deadline:
+                raise _UndecidedError("its definition keeps changing")
+            last = found
+            _pause()
+
+    def _compare_chunks(self, queries: Queries) -> bool:
+        """Compare the remaining chunks up to the first that differs. Return whether none does."""
+        goal = _CHUNK_SECONDS if self._engines == {"INNODB"} else _BLOCKING_CHUNK_SECONDS
+        while True:
+            last = None
+            if queries.order:
+                ends = self._at_both(queries.chunk_end(self._after, self._chunk_rows))
+                found = self._pair.run(["", ends[1]])[1]
+                last = found[0] if found and found[0] != self._after else None
+            chunk, begun = queries.between(self._after, last), time.monotonic()
+            totals, is_quiet = self._sample(queries.totals(chunk))
+            seconds = max(time.monotonic() - begun - self._pair.lag_seconds, goal / 4)
+            is_equal = totals[0] == totals[1] and (
+                is_quiet
+                or self._pair.logs_rows
+                or self._sample(queries.totals(chunk))[0] == totals  # see `evidence`
+            )
+            if not (is_equal or self._compare_buckets(queries, chunk)):
+                return False
+            self._verdict.rows += totals[1][0][0]
+            self._advance(totals[1][0][0])
+            if last is None:
+                return True
+            self._after, self._failures = last, 0
+            self._chunk_rows = max(1, min(int(self._chunk_rows * goal / seconds), _CHUNK_ROWS_MAX))
+
+    def _compare_buckets(self, queries: Queries, chunk: str) -> bool:
+        """Narrow a chunk down to the rows that look different, and judge those rows."""
+        query = queries.bucket_totals(chunk)
+        if not queries.key:
+            return self._compare_without_key(query)
+        buckets = self._unsettled(query, 1)
+        largest = max((totals[0] for totals in buckets.values()), default=1)
+        for batch in _batches(list(buckets), max(1, _LISTED_ROWS_MAX // largest // 4)):
+            listing = queries.row_hashes(chunk, (int(str(it[0])) for it in batch), _LISTED_ROWS_MAX)
+            keys = sorted(self._unsettled(listing, len(queries.key)), key=_natural_order)
+            for some in _batches(keys, max(1, min(200, _VALUES_AT_ONCE // len(queries.columns)))):
+                if not self._compare_rows(queries, some):
+                    return False
+        if largest > _LISTED_ROWS_MAX // 2:
+            raise _UndecidedError("it changes, and has no index by which to read it in parts")
+        return True
+
+    def _unsettled(self, query: str, key_width: int) -> _Rows:
+        """Run a query at both servers, and return the rows that are not known to be equal."""
+        first, is_quiet = self._sample(query)
+        results = first if is_quiet or self._pair.logs_rows else first + self._sample(query)[0]
+        keyed = [_by_key(result, key_width) for result in results]
+        return {
+            key: max(each[key] for each in keyed if key in each)
+            for key in set().union(*keyed)
+            if len({each.get(key) for each in keyed}) > 1
+        }
+
+    def _compare_rows(self, queries: Queries, keys: Sequence[Key]) -> bool:
+        """Read rows again until each is known to be equal, or some are known to differ."""
+        evidence = Evidence(keys, len(queries.columns), logs_rows=self._pair.logs_rows)
+
+        def read(some: Sequence[Key] = ()) -> list[_Rows]:
+            query = queries.column_hashes(some or evidence.undecided)
+            return [_by_key(it, len(queries.key)) for it in self._pair.run(self._at_both(query))]
+
+        def prove() -> None:
+            for key in random.sample(list(evidence.undecided), min(5, len(evidence.undecided))):
+                locking = self._locking(queries.column_hashes([key]), waits=queries.is_key_primary)
+                if locking and (rows := self._pair.read_locked(locking, lambda: read([key]))):  # noqa: B023
+                    evidence.add_proof(rows, key)
+
+        self._gather(evidence, read, prove, glimpses=self._pair.logs_rows)
+        for key in sorted(evidence.different, key=_natural_order)[:KEYS_SHOWN_MAX]:
+            names = ", ".join(queries.columns[at].name for at in evidence.different[key])
+            how = {0: "is missing", 1: "is extra"}.get(evidence.absent_at.get(key, -1))
+            self._verdict.keys.append(f"{queries.describe(key)} {how or f'differs in {names}'}")
+        return not evidence.different
+
+    def _compare_without_key(self, query: str) -> bool:
+        """Judge the buckets of a chunk whose rows have no identity but their values.
+
+        An update moves such a row to another bucket. If the source logs rows, the update of a wrong
+        row stops the replica. If the source logs statements, a wrong row could escape that way, so
+        then the buckets count only if rows have been added, and none has been changed.
+        """
+        counts: dict[Key, tuple[int, int]] = {}
+        has_lost_rows = False
+
+        def read() -> list[_Rows]:
+            nonlocal counts, has_lost_rows
+            rows = [_by_key(result, 1) for result in self._pair.run(self._at_both(query))]
+            before, counts = counts, {key: (it[0], it[1]) for key, it in rows[1].items()}
+            has_lost_rows |= any(
+                counts.get(key) != old and counts.get(key, (0,))[0] <= old[0]
+                for key, old in before.items()
+            )
+            return [{key: (totals,) for key, totals in each.items()} for each in rows]
+
+        deadline = time.monotonic() + _UNDECIDED_SECONDS_MAX
+        while time.monotonic() < deadline:
+            counts, has_lost_rows = {}, False
+            buckets: list[Any] = [(number,) for number in range(BUCKETS)]
+            evidence = Evidence(buckets, 1, logs_rows=self._pair.logs_rows)
+            self._gather(evidence, read, lambda: None, glimpses=False)
+            if evidence.different or self._pair.logs_rows or not has_lost_rows:
+                return not evidence.different
+            is_small = sum(count for count, _ in counts.values()) <= _LOCKED_ROWS_MAX
+            locking = self._locking(query, waits=False) if is_small else []
+            if locking and (rows := self._pair.read_locked(locking, read)):
+                return rows[0] == rows[1]
+        raise _UndecidedError("it has no unique key, and statements keep changing its rows")
+
+    def _gather(
+        self,
+        evidence: Evidence[Key],
+        read: Callable[[], list[_Rows]],
+        prove: Callable[[], None],
+        *,
+        glimpses: bool,
+    ) -> None:
+        """Take samples until all rows are equal or one differs. Locks are the last resort."""
+
+        def glimpse() -> None:
+            evidence.add_glimpse(read())
+
+        samples, fruitless, left, advanced_at = 0, 0, len(evidence.undecided), time.monotonic()
+        while evidence.undecided and not evidence.different:
+            rows, is_quiet = self._pair.sample(read, glimpse if glimpses and samples else None)
+            if not (is_quiet and self._pair.has_unconfirmed_commit()):
+                evidence.add_sample(rows, is_quiet=is_quiet)
+            samples, fruitless = samples + 1, fruitless + 1
+            if samples > 3 and not evidence.different:
+                prove()
+            if len(evidence.undecided) < left:
+                fruitless, left, advanced_at = 0, len(evidence.undecided), time.monotonic()
+            elif (
+                fruitless > SAMPLES_FOR_DIFFERENCE
+                and time.monotonic() > advanced_at + _UNDECIDED_SECONDS_MAX
+            ):
+                raise _UndecidedError("some rows change faster than the replica catches up")
+            else:
+                _pause()
+
+    def _locking(self, query: str, *, waits: bool) -> list[str]:
+        """Write the statements that lock a query's rows at the source; none if that is unsafe.
+
+        A session that waits for one lock while it holds another can be part of a deadlock. So only
+        the lookup of one row by its primary key `waits`.
+        """
+        source, query = self._pair.source, self._at_both(query)[1]
+        if source is None:
+            return []
+        if self._engines <= {"MYISAM", "ARIA", "MEMORY"}:
+            return self._at_both(f"LOCK TABLES {Queries.TABLE} READ")[1:]
+        dialect = source.dialect()
+        has_nowait = dialect.version >= ((10, 3) if dialect.is_mariadb else (8,))
+        if self._engines != {"INNODB"} or not (waits or has_nowait):
+            return []
+        clause = "LOCK IN SHARE MODE" if waits or dialect.is_mariadb else "FOR SHARE"
+        return ["BEGIN", f"{query} {clause}{'' if waits else ' NOWAIT'}"]
+
+    def _sample(self, query: str) -> tuple[list[Result], bool]:
+        return self._pair.sample(lambda: self._pair.run(self._at_both(query)))
+
+    def _at_both(self, query: str) -> list[str]:
+        names = (f"{sql_name(table.schema)}.{sql_name(table.name)}" for table in self._names)
+        return [query.replace(Queries.TABLE, name) for name in names]
+
+
+def _by_key(result: Result, key_width: int) -> _Rows:
+    return {row[:key_width]: row[key_width:] for row in result}
+
+
+def _natural_order(key: Key) -> list[tuple[int, str]]:
+    return [(len(value or ""), value or "") for value in key]
+
+
+def _batches(items: Sequence[_T], size: int) -> Iterator[list[_T]]:
+    rest = iter(items)
+    while batch := list(islice(rest, size)):
+        yield batch
+
+
+def _pause() -> None:
+    """Wait for a random moment, so that samples do not fall in step with an application."""
+    time.sleep(random.uniform(0.005, 0.05))  # noqa: S311
