@@ -154,6 +154,7 @@ class CandidateData(TypedDict):
     extra_gtid_set: str | None
     extra_transactions: int
     seconds_behind: int | None
+    suspect: NotRequired[str | None]
 
 class CatchUpData(TypedDict):
     installing: bool
@@ -298,6 +299,7 @@ class EditInstance(TypedDict):
     awaits_opening: NotRequired[bool | None]
     priority: NotRequired[int | None]
     if_role: NotRequired[str]
+    inherits: NotRequired[str]
 
 class EntryData(TypedDict):
     index: int
@@ -437,6 +439,10 @@ class InstanceData(TypedDict):
     awaits_rejoin: bool
     lost_at: int
     lacks: str
+    suspect: NotRequired[str | None]
+    suspect_number: NotRequired[int]
+    verified_at: NotRequired[str | None]
+    lax_flushing: NotRequired[str]
     promotable: NotRequired[bool]
     verdict: NotRequired[str]
     code: NotRequired[str]
@@ -499,6 +505,11 @@ class LogEndData(TypedDict):
 class Maintenance(TypedDict):
     channel: NotRequired[str]
     seconds: int
+
+class MarkSuspect(TypedDict):
+    channel: NotRequired[str]
+    identity: str
+    reason: str
 
 class MeasuresData(TypedDict):
     open_files: int | None
@@ -709,6 +720,14 @@ class ReadEntries(TypedDict):
     from_index: int
     to_index: int
 
+class RecordVerification(TypedDict):
+    channel: NotRequired[str]
+    identity: str
+    against: str
+    suspect_number: NotRequired[int]
+    difference: NotRequired[str]
+    is_complete: NotRequired[bool]
+
 class RecoveryData(TypedDict):
     name: str
     user: str
@@ -857,6 +876,16 @@ class SeenReplicaData(TypedDict):
     seconds_until_cut_off: float | None
     refusal: NotRequired[str | None]
 
+class ServerSighting(TypedDict):
+    channel: NotRequired[str]
+    address: str
+    identity: str
+    started: int
+    lax_flushing: NotRequired[str]
+    omissions: NotRequired[str | None]
+    binlog: NotRequired[str]
+    shutdown: NotRequired[str | None]
+
 class ServerStatusData(TypedDict):
     status: str
     addr: str
@@ -867,6 +896,11 @@ class ServerStatusData(TypedDict):
     last_file_position: int
     executed_gtid_set: str
     purged_gtid_set: str
+
+class SightingData(TypedDict):
+    suspect: str
+    wants_binlog: bool
+    shutdown_since: str | None
 
 class SourceLoginData(TypedDict):
     name: str

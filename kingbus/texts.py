@@ -89,6 +89,16 @@ def add_command(address: str) -> str:
     return f"kingbus instance add {shell_word(address)} --as USER"
 
 
+def verify_command(address: str) -> str:
+    """The command that compares a server's rows with the source's, for advice."""
+    return f"kingbus instance verify {shell_word(address)} --as USER"
+
+
+def reseeded_command(identity: str) -> str:
+    """The command with which an operator vouches for a suspect server, for advice."""
+    return f"kingbus source reseeded {shell_word(identity)}"
+
+
 def shell_words(words: Iterable[object]) -> str:
     """Several words of a command, each quoted by `shell_word`."""
     return " ".join(map(shell_word, words))

@@ -29,6 +29,7 @@ _COLUMNS = {
     "version": "VERSION",
     "seconds_behind": "LAG (S)",
     "promotable": "PROMOTABLE",
+    "verified_at": "VERIFIED",
     "reason": "REASON",
 }
 

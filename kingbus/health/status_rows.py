@@ -87,12 +87,22 @@ def source_rows(report: Report) -> list[dict[str, Any]]:
 
 
 def failover_lines(report: Report) -> list[str]:
-    """Whether a dead source would be replaced now, where semi-sync or a guard suggest that."""
-    return [
+    """Say whether a dead source would be replaced, and which servers a crash would make suspect.
+
+    The first is left out unless semi-sync or a guard suggest that somebody wants a failover.
+    """
+    crashes = [
+        f"After a crash, {each['address']} would be suspect: it has {each['lax_flushing']}"
+        for source in sources_of(report).values()
+        for each in source.get("instances") or ()
+        if each.get("lax_flushing") and each["may_promote"] and not each["suspect"]
+    ]
+    failovers = [
         f"Automatic failover{f' of channel {channel}' if channel else ''}: {readiness(found)}"
         for channel, source in sources_of(report).items()
         if (found := source.get("failover")) and (source["semi_sync"] or found["is_guarded"])
     ]
+    return failovers + crashes
 
 
 def reach_lines(report: Report, now: float) -> Iterator[str]:

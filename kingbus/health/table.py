@@ -469,6 +469,18 @@ _SOURCES: Final = {
         "a replica that guards may promote is not fit for that",
         "kingbus instance list",
     ),
+    "instance-suspect": Kind(
+        "warning",
+        _INSTANCE,
+        "a candidate may have other rows than the source, so guards do not promote it",
+        "kingbus instance verify HOST:PORT --as USER",
+    ),
+    "source-suspect": Kind(
+        "degraded",
+        _DIVERGED,
+        "the source may have lost rows, so guards do not make it writable",
+        "kingbus instance verify HOST:PORT --as USER --against HOST:PORT",
+    ),
     "transactions-kept": Kind(
         "degraded",
         _DIVERGED,

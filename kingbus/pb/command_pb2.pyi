@@ -681,6 +681,7 @@ class SourceChoice(_message.Message):
     INSTANCES_FIELD_NUMBER: _builtins.int
     MAINTENANCE_UNTIL_FIELD_NUMBER: _builtins.int
     APPROVED_FIELD_NUMBER: _builtins.int
+    SERVERS_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     number: _builtins.int
     """1, then one more than that of the choice which it follows"""
@@ -749,6 +750,10 @@ class SourceChoice(_message.Message):
     def approved(self) -> Global___ApprovedAddresses:
         """absent: every recorded address; see state/approvals.py"""
 
+    @_builtins.property
+    def servers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServerRecord]:
+        """the oldest first; see state/suspects.py"""
+
     def __init__(
         self,
         *,
@@ -778,14 +783,68 @@ class SourceChoice(_message.Message):
         instances: _abc.Iterable[Global___InstanceEntry] | None = ...,
         maintenance_until: _builtins.int = ...,
         approved: Global___ApprovedAddresses | None = ...,
+        servers: _abc.Iterable[Global___ServerRecord] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["approved", b"approved", "promotion", b"promotion", "schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "approved", b"approved", "channel", b"channel", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "incident", b"incident", "instances", b"instances", "is_guarded", b"is_guarded", "is_new", b"is_new", "is_replica", b"is_replica", "is_safe", b"is_safe", "left_out", b"left_out", "maintenance_until", b"maintenance_until", "number", b"number", "promotion", b"promotion", "reason", b"reason", "restored", b"restored", "retired", b"retired", "schedule", b"schedule", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "unproven_at", b"unproven_at", "unsafe", b"unsafe"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "approved", b"approved", "channel", b"channel", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "incident", b"incident", "instances", b"instances", "is_guarded", b"is_guarded", "is_new", b"is_new", "is_replica", b"is_replica", "is_safe", b"is_safe", "left_out", b"left_out", "maintenance_until", b"maintenance_until", "number", b"number", "promotion", b"promotion", "reason", b"reason", "restored", b"restored", "retired", b"retired", "schedule", b"schedule", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "servers", b"servers", "unproven_at", b"unproven_at", "unsafe", b"unsafe"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SourceChoice: _TypeAlias = SourceChoice  # noqa: Y015
+
+@_typing.final
+class ServerRecord(_message.Message):
+    """What is known about the rows of a database server."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IDENTITY_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    SUSPECT_FIELD_NUMBER: _builtins.int
+    SUSPECT_NUMBER_FIELD_NUMBER: _builtins.int
+    VERIFIED_AT_FIELD_NUMBER: _builtins.int
+    STARTED_FIELD_NUMBER: _builtins.int
+    LAX_FLUSHING_FIELD_NUMBER: _builtins.int
+    OMISSIONS_FIELD_NUMBER: _builtins.int
+    BINLOG_FIELD_NUMBER: _builtins.int
+    identity: _builtins.str
+    address: _builtins.str
+    """where it was last seen, unless another server was seen there since"""
+    suspect: _builtins.str
+    """why its rows may differ from the source's"""
+    suspect_number: _builtins.int
+    """rises with each mark, so that an older comparison clears nothing"""
+    verified_at: _builtins.int
+    """Unix time of the last complete comparison without a difference"""
+    started: _builtins.int
+    """Unix time of the last start that was judged, by its own clock"""
+    lax_flushing: _builtins.str
+    """its settings with which a crash can lose rows"""
+    omissions: _builtins.str
+    """its replication filters, and the settings that skip errors"""
+    binlog: _builtins.str
+    """with lax_flushing: a file that it has written since that start"""
+    def __init__(
+        self,
+        *,
+        identity: _builtins.str = ...,
+        address: _builtins.str = ...,
+        suspect: _builtins.str = ...,
+        suspect_number: _builtins.int = ...,
+        verified_at: _builtins.int = ...,
+        started: _builtins.int = ...,
+        lax_flushing: _builtins.str = ...,
+        omissions: _builtins.str = ...,
+        binlog: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "binlog", b"binlog", "identity", b"identity", "lax_flushing", b"lax_flushing", "omissions", b"omissions", "started", b"started", "suspect", b"suspect", "suspect_number", b"suspect_number", "verified_at", b"verified_at"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServerRecord: _TypeAlias = ServerRecord  # noqa: Y015
 
 @_typing.final
 class ApprovedAddresses(_message.Message):
@@ -854,7 +913,7 @@ class InstanceEntry(_message.Message):
     started: _builtins.int
     """Unix time of the start after which it was last verified"""
     is_wiped: _builtins.bool
-    """it has lost its data since it was recorded"""
+    """it was wiped, and has not been attached since; guards leave it alone"""
     held: _builtins.str
     """why its own transactions are kept until an operator decides"""
     awaits_opening: _builtins.bool

@@ -34,6 +34,7 @@ from kingbus.servers.errors import (
     SourceUnreachableError,
 )
 from kingbus.servers.questions import SPARE_IDLE_SECONDS, Questions
+from kingbus.servers.reader import Reader
 from kingbus.servers.server_info import (
     ANSWER_SECONDS,
     Pulse,
@@ -221,6 +222,10 @@ class SourceConnection:
 
     async def started(self) -> int:
         return await self._run(self._questions.started)
+
+    async def read(self, ask: Callable[[Reader], _T]) -> _T:
+        """Run a function with blocking queries on this connection, in a thread."""
+        return await self._run(lambda: ask(self._questions))
 
     async def is_over_limit(self) -> bool:
         """Tell whether this connection may be the one that is reserved for administrators."""

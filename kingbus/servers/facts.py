@@ -60,6 +60,8 @@ class Facts:
     those that it has never logged."""
     skips: tuple[str, ...] = ()
     """The settings with which its applier passes over errors or transactions."""
+    lax_flushing: tuple[str, ...] = ()
+    """The settings with which a crash can separate its tables from its binary log."""
     backup_lock: str = ""
     """The backup lock or global read lock that a session holds, as far as the user can see."""
     loading: str = ""

@@ -8,7 +8,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
-from kingbus.servers import locks
+from kingbus.servers import locks, sighting
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.facts import GUARDS, Facts
@@ -34,25 +34,12 @@ _ACTIVE: Final = (
     " AND (processlist_command <> 'Sleep' OR processlist_time < 300)"
 )
 _READ_ONLY: Final = ("read_only", "super_read_only")
-_FILTERS: Final = (
-    *("replicate_do_db", "replicate_do_table", "replicate_wild_do_table", "replicate_rewrite_db"),
-    *("replicate_ignore_db", "replicate_ignore_table", "replicate_wild_ignore_table"),
-)
-_SKIPS: Final = {
-    "replica_skip_errors": "slave_skip_errors",
-    "replica_exec_mode": "slave_exec_mode",
-    "sql_replica_skip_counter": "sql_slave_skip_counter",
-}
-"""The new and the old name of each. Some versions have both."""
-_SKIPS_NOTHING: Final = frozenset(("", "OFF", "STRICT", "0"))
 _VARIABLES: Final = (
     *LOGS_APPLIED,
     *GUARDS,
     *("version", "server_id", "server_uuid", "master_info_repository", "relay_log_info_repository"),
     *("group_replication_group_name", "wsrep_on", "event_scheduler"),
-    *_FILTERS,
-    *_SKIPS,
-    *_SKIPS.values(),
+    *sighting.VARIABLES,
 )
 
 
@@ -81,7 +68,6 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
     if server.known_filters is None and sees_filters and not is_stuck:
         server.known_filters = binlog_filters(server.ask(dialect.log_status))
     may_be_member = bool(values.get("group_replication_group_name")) and not is_brief
-    skips = (new if new in values else old for new, old in _SKIPS.items())
     executed, purged = _gtids(server, dialect)
     links = tuple(server.replica_status()) if sees_links else ()
     is_standby = bool(links or values["read_only"] != "OFF") and not (is_brief or is_stuck)
@@ -97,7 +83,7 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
         persisted=frozenset(name for name in _READ_ONLY if persisted.get(name) == "ON"),
         persisted_guard=persisted.get("super_read_only", ""),
         runs_events=values.get("event_scheduler") == "ON",
-        filters=tuple(f"{name}={values[name]}" for name in _FILTERS if values.get(name)),
+        filters=sighting.filters_in(values),
         binlog_filters=server.known_filters,
         semi_sync=semi_sync,
         persisted_semi_sync=_own_variables(semi_sync, persisted),
@@ -110,7 +96,8 @@ def look(server: Server, *, is_brief: bool = False) -> Facts:
         grants=grants,
         version=version,
         started=server.started(),
-        skips=tuple(f"{n}={values[n]}" for n in skips if values.get(n, "") not in _SKIPS_NOTHING),
+        skips=sighting.skips_in(values),
+        lax_flushing=sighting.lax_flushing_in(values),
         backup_lock=locks.blocking_lock(server, dialect) if is_standby else "",
         is_applier_blocked=any(link.has_backlog for link in links) and locks.blocks_applier(server),
         loading="a session is loading a dump" if is_loading else "",

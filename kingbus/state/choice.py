@@ -37,6 +37,16 @@ RESTORED_MAX: Final = 32
 RETIRED_MAX: Final = 32
 """Older ones are forgotten; they lack so much that no rule would take them."""
 
+_OF_THE_SOURCE: Final = (
+    "is_replica",
+    "unproven_at",
+    "semi_sync",
+    "unsafe",
+    "schedule",
+    "retired",
+    "promotion",
+)
+"""The fields that a change of the source resets or builds anew. All others are carried over."""
 _MARIADB_UUID: Final = re.compile(r"mariadb-server-(\d+)")
 
 
@@ -112,29 +122,16 @@ def replaced(
             lost_at=choice.promotion.time if is_lost else 0,
         )
         retired.insert(0, former)
-    return SourceChoice(
-        channel=choice.channel,
-        number=choice.number + 1,
-        address=address,
-        server_uuid=server_uuid,
-        reason=reason,
-        retired=retired[:RETIRED_MAX],
-        given_up=choice.given_up,
-        giving_up=choice.giving_up,
-        accepted=choice.accepted,
-        abandoned=choice.abandoned,
-        restored=choice.restored,
-        left_out=choice.left_out,
-        filtered=choice.filtered,
-        promotion=promotion,
-        is_safe=choice.is_safe and is_promoted,  # it is opened only once semi-sync is active
-        is_guarded=choice.is_guarded,
-        incident=choice.incident,
-        instances=choice.instances,
-        maintenance_until=choice.maintenance_until,
-        approved=choice.approved if choice.HasField("approved") else None,
-        is_new=True,
-    )
+    found = amended(choice)
+    for name in _OF_THE_SOURCE:
+        found.ClearField(name)
+    found.address, found.server_uuid, found.reason = address, server_uuid, reason
+    found.retired.extend(retired[:RETIRED_MAX])
+    if promotion is not None:
+        found.promotion.CopyFrom(promotion)
+    found.is_safe = choice.is_safe and is_promoted  # it is opened only once semi-sync is active
+    found.is_new = True
+    return found
 
 
 def under_config(

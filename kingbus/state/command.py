@@ -35,6 +35,8 @@ WILDCARDS_VERSION: Final = 16
 """The first version whose table patterns have exclusions, and other wildcards than `DB.*`."""
 CANDIDATES_VERSION: Final = 16
 """The first version with approved addresses, and with priorities and `awaits_opening`."""
+SUSPECTS_VERSION: Final = 16
+"""The first version that records why a server's rows may differ from the source's."""
 INSTANCES_VERSION: Final = 15
 """The first version that records the database servers, and maintenance."""
 COPY_VERSION: Final = 15
@@ -187,6 +189,8 @@ def version_of_choice(choice: SourceChoice) -> int:
     """The lowest version that understands a choice; an older one would drop parts of it."""
     if any(has_wildcards_or_exclusions(server.tables) for server in choice.filtered):
         return WILDCARDS_VERSION
+    if choice.servers:
+        return SUSPECTS_VERSION
     if choice.HasField("approved"):
         return CANDIDATES_VERSION
     if any(each.awaits_opening or each.HasField("priority") for each in choice.instances):

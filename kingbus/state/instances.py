@@ -1,7 +1,7 @@
 """The record of the database servers: what each one is meant to be.
 
-It is part of the choice of the source, so the source and the roles change in one log entry. What a
-server lacks, and that it was once replaced, is stored under its identity: that must outlive its
+It is part of the choice of the source, so the source and the roles change in one log entry. That a
+server is suspect, or was once replaced, is stored under its identity: that must outlive its
 address and its removal from the list.
 """
 
@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import InstanceEntry, RetiredServer, SourceChoice, SourceConfig
-from kingbus.state.filtered_replicas import filtered_as
+from kingbus.state import suspects
 from kingbus.state.promotion import open_promotion
 
 SOURCE: Final = "source"
@@ -45,13 +45,14 @@ class Instance:
     priority: int = PRIORITY_DEFAULT
     awaits_rejoin: bool = False
     lost_at: int = 0
-    lacks: str = ""
-    """What it does not have, though its GTID set says so."""
+    suspect: str = ""
+    """Why its rows may differ from the source's, whatever its GTID set says."""
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> Self:
         """The entry in a row of `GET /instances`."""
-        return cls(**{each.name: row[each.name] for each in fields(cls) if each.name in row})
+        known = {each.name: row[each.name] for each in fields(cls) if each.name in row}
+        return cls(**known | {"suspect": row.get("suspect") or ""})
 
 
 def instances_of(choice: SourceChoice, config: SourceConfig | None) -> list[Instance]:
@@ -95,17 +96,13 @@ def _with_role(entry: Instance, choice: SourceChoice) -> Instance:
 def _with_evidence(entry: Instance, choice: SourceChoice) -> Instance:
     old = next((old for old in choice.retired if old.server_uuid == entry.identity), None)
     old = old or RetiredServer()
-    lacks = ""
-    if filtered_as(choice, entry.identity):
-        lacks = "the tables that its filter left out"
-    elif any(each.server_uuid == entry.identity for each in choice.restored):
-        lacks = "the transactions that its recovery left out"
+    identity = suspects.record_of(choice, entry.identity, entry.address).identity
     return replace(
         entry,
         tls=dict(entry.tls),
         awaits_rejoin=old.awaits_rejoin,
         lost_at=old.lost_at,
-        lacks=lacks,
+        suspect=suspects.suspect_of(choice, identity),
     )
 
 
@@ -121,6 +118,18 @@ def to_rejoin(choice: SourceChoice) -> list[str]:
     left_alone = {each.address for each in choice.instances if each.held or each.is_wiped}
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
     return [address for address in lost if address not in left_alone]
+
+
+def stays_closed(choice: SourceChoice | None) -> bool:
+    """Tell whether the source is suspect, and no guard has seen it in use since its restart.
+
+    Guards do not make such a source writable. While it is read-only, they replace it.
+    """
+    if choice is None or not choice.is_guarded or choice.is_replica:
+        return False
+    record = suspects.record_of(choice, choice.server_uuid)
+    entry = next((e for e in choice.instances if e.address == choice.address), InstanceEntry())
+    return bool(record.suspect) and (entry.started != record.started or entry.awaits_opening)
 
 
 def in_maintenance(choice: SourceChoice, now: float) -> bool:
@@ -141,7 +150,10 @@ def note_roles(before: SourceChoice, choice: SourceChoice) -> None:
 
 
 def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> None:
-    """Store an entry with these fields changed. Raises IllegalEditError."""
+    """Store an entry with these fields changed. Raises IllegalEditError.
+
+    The end of a seed, from the role `seeding` to `replica`, clears a server's mark as suspect.
+    """
     role, identity = changes.get("role"), changes.get("identity", entry.identity)
     if role and (entry.address == choice.address or (identity and identity == choice.server_uuid)):
         raise IllegalEditError(f"{entry.address} is the source, or has its identity")
@@ -158,13 +170,20 @@ def edit(choice: SourceChoice, entry: Instance, changes: Mapping[str, Any]) -> N
             entry = replace(entry, started=0)
         entry = replace(entry, is_wiped=False, held="")
     if (entry.role, role) == (SEEDING, REPLICA):
-        for notes in (choice.filtered, choice.restored):
-            _drop(notes, "server_uuid", identity)
+        suspects.forget(choice, identity)
     _store(choice, replace(_identified(entry, identity), **changes))
 
 
+def mark_wipes(choice: SourceChoice) -> None:
+    """Mark the wiped servers as suspect, so that the mark stays when they are attached again."""
+    for entry in choice.instances:
+        is_marked = suspects.record_of(choice, entry.identity).suspect
+        if entry.is_wiped and entry.identity and not is_marked:
+            suspects.mark(choice, entry.identity, suspects.WIPED, entry.address)
+
+
 def remove(choice: SourceChoice, address: str) -> None:
-    """Forget an entry. A server that was filtered or replaced stays known as that."""
+    """Forget an entry. A server that is suspect or was replaced stays known as that."""
     _drop(choice.instances, "address", address)
     for old in choice.retired:
         if old.address == address:

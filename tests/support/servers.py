@@ -475,9 +475,9 @@ def _settings(server: MySQLServer) -> list[str]:
         f"relay_log={directory}/relay-bin",
         "binlog_format=ROW",
         "binlog_checksum=CRC32",
-        "sync_binlog=0",
-        # 2 and not 0: after a kill of the process the tables must have what the binlog has.
-        "innodb_flush_log_at_trx_commit=2",
+        "sync_binlog=1",
+        # With any other value, a server that a test kills would be suspect.
+        "innodb_flush_log_at_trx_commit=1",
         "max_allowed_packet=128M",
         "relay_log_recovery=ON",
     ]

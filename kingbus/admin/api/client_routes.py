@@ -446,7 +446,7 @@ class RouteMethods(BaseClient):
     def put_binlog_syncer_reseeded(
         self, body: api_types.NameServer, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> str:
-        """Let a server that has replicated only some tables be a candidate again."""
+        """Declare that a suspect server has all rows."""
         return self.ask(
             "PUT", "/binlog/syncer/reseeded", with_channel(body, channel), seconds=seconds
         )
@@ -594,6 +594,34 @@ class RouteMethods(BaseClient):
     ) -> str:
         """Let guards log in at an address."""
         return self.ask("PUT", "/instances/approval", with_channel(body, channel), seconds=seconds)
+
+    def put_instances_sighting(
+        self,
+        body: api_types.ServerSighting,
+        *,
+        channel: str = "",
+        seconds: float = REPLY_SECONDS_MAX,
+    ) -> api_types.SightingData:
+        """Record a server's start, its flushing, and the settings that leave out rows."""
+        return self.ask("PUT", "/instances/sighting", with_channel(body, channel), seconds=seconds)
+
+    def put_instances_suspect(
+        self, body: api_types.MarkSuspect, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
+    ) -> str:
+        """Record that a server's rows may differ from the source's."""
+        return self.ask("PUT", "/instances/suspect", with_channel(body, channel), seconds=seconds)
+
+    def put_instances_verification(
+        self,
+        body: api_types.RecordVerification,
+        *,
+        channel: str = "",
+        seconds: float = REPLY_SECONDS_MAX,
+    ) -> str:
+        """Record the result of a comparison of two servers' rows."""
+        return self.ask(
+            "PUT", "/instances/verification", with_channel(body, channel), seconds=seconds
+        )
 
     def post_join(
         self, body: api_types.NameToken, *, seconds: float = REPLY_SECONDS_MAX

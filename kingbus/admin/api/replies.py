@@ -265,6 +265,15 @@ class InstanceData(Data):
     awaits_rejoin: bool
     lost_at: int
     lacks: str
+    """The same as `suspect`, or empty."""
+    suspect: str | None = None
+    """Why its rows may differ from the source's. Guards neither promote nor open such a server."""
+    suspect_number: int = 0
+    """It rises whenever the server is marked."""
+    verified_at: str | None = None
+    """When `instance verify` last found all its tables equal."""
+    lax_flushing: str = ""
+    """Its settings with which a crash would make it suspect."""
     promotable: bool = False
     verdict: str = "unchecked"
     code: str = ""
@@ -273,6 +282,16 @@ class InstanceData(Data):
     version: str | None = None
     seconds_behind: int | None = None
     missing_transactions: int = 0
+
+
+class SightingData(Data):
+    """Why the server is suspect, or empty. With `wants_binlog`, send the sighting again with
+    `binlog`, and with the `shutdown` since the file `shutdown_since` unless that is null.
+    """
+
+    suspect: str
+    wants_binlog: bool
+    shutdown_since: str | None
 
 
 class GuardViewData(Data):
@@ -401,6 +420,8 @@ class CandidateData(Data):
     extra_gtid_set: str | None
     extra_transactions: int
     seconds_behind: int | None
+    suspect: str | None = None
+    """Why its rows may differ from the source's, so that a promotion would refuse it."""
 
 
 class ReplicaData(Data):

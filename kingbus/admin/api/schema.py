@@ -669,10 +669,17 @@ _TlsOption = Annotated[str, AfterValidator(_tls_option)]
 _TlsValue = Annotated[str, Field(max_length=512)]
 
 
-class EditInstance(NameInstance):
-    """Fields that are not given keep their values. `if_role`: only if it has this role now."""
+_Identity = Annotated[str, Field(pattern=r"^[0-9a-z-]{1,100}$")]
+_Reason = Annotated[str, Field(max_length=4000)]
+_Settings = Annotated[str, Field(max_length=255)]
 
-    identity: Annotated[str, Field(pattern=r"^[0-9a-z-]{1,100}$")] | None = None
+
+class EditInstance(NameInstance):
+    """Fields that are not given keep their values. `if_role`: only if it has this role now.
+    `inherits`: at the end of a seed, why the server that was copied is suspect.
+    """
+
+    identity: _Identity | None = None
     role: Literal["replica", "seeding"] | None = None
     may_promote: bool | None = None
     tls: Annotated[dict[_TlsOption, _TlsValue], Field(max_length=16)] | None = None
@@ -682,6 +689,40 @@ class EditInstance(NameInstance):
     awaits_opening: bool | None = None
     priority: Annotated[int, Field(ge=0, le=100)] | None = None
     if_role: Annotated[str, Field(max_length=20)] = ""
+    inherits: _Reason = ""
+
+
+class ServerSighting(NameInstance):
+    """What a login at a server has shown. `lax_flushing` and `omissions` list the settings with
+    which a crash loses rows, and with which replication leaves rows out. `binlog` is its newest
+    file. `shutdown` says how its runs since the recorded one have ended.
+    """
+
+    identity: _Identity
+    started: Annotated[int, Field(ge=0, lt=1 << 63)]
+    lax_flushing: _Settings = ""
+    omissions: _Settings | None = None
+    binlog: _Settings = ""
+    shutdown: Literal["orderly", "crash", "unproven"] | None = None
+
+
+class MarkSuspect(OfChannel):
+    """A server, and why its rows may differ from the source's."""
+
+    identity: _Identity
+    reason: Annotated[_Reason, Field(min_length=1)]
+
+
+class RecordVerification(OfChannel):
+    """The server `identity` was compared with the server `against`. `suspect_number` is that of its
+    entry before the comparison. `is_complete`: every table was compared.
+    """
+
+    identity: _Identity
+    against: _Identity
+    suspect_number: Annotated[int, Field(ge=0, lt=1 << 63)] = 0
+    difference: _Reason = ""
+    is_complete: bool = False
 
 
 class Maintenance(OfChannel):

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.admin.api.errors import ConflictError
 from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
@@ -49,12 +49,7 @@ async def add(
 
 
 async def remove(records: SourceRecords, config: SourceConfig, key: str) -> None:
-    """Take a server off the record. Raises NotFoundError if it is not on it."""
-    if not filtered_as(records.choice(config), key):
-        raise NotFoundError(
-            f"{key} is not on record as a replica with --tables",
-            hint="kingbus source candidates --to HOST:PORT prints the command for one that is",
-        )
+    """Take a server off the record."""
     await _store(records, config, key, "")
 
 

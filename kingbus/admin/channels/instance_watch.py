@@ -6,14 +6,15 @@ source's user, to compare histories and to notice a dead server without a guard.
 
 import contextlib
 import math
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import trio
 
+from kingbus.admin.channels.suspects import Suspects, problem_of
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import SourceConfig
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import LOGIN_REFUSALS, Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
@@ -29,13 +30,17 @@ from kingbus.state.approvals import approve_command, approved_addresses
 from kingbus.state.identity import identity_of
 from kingbus.state.instances import REPLICA, SEEDING, SOURCE, Instance
 from kingbus.state.promotion import open_promotion
-from kingbus.texts import add_command, plain, shell_word
+from kingbus.state.suspects import record_of
+from kingbus.texts import add_command, plain, shell_word, verify_command
 
 FACTS_SECONDS: Final = 5.0
 """Older facts count as unknown."""
 ASK_SECONDS: Final = 3.0
 COMPARE_SECONDS: Final = 30.0
 """The pause between comparisons of a fit server, which may read a binlog file for each."""
+OBSERVE_SECONDS: Final = 5.0
+SOURCE_SECONDS: Final = 60.0
+"""The pauses between the leader's sightings of a replica, and of the source."""
 REFUSED_SECONDS: Final = 60.0
 """The pause after a refused login, since many of them may lock the account."""
 DOWN_SECONDS: Final = 10.0
@@ -55,6 +60,7 @@ class _Seen:
     at: float = -math.inf
     silent_since: float = math.inf
     unfit_since: float = math.inf
+    observed_at: float = -math.inf
     is_asked: bool = False
 
     def note(self, found: Judgement) -> None:
@@ -69,7 +75,12 @@ class _Seen:
 class InstanceWatch:
     """Watches and judges the recorded servers of one channel."""
 
-    def __init__(self, *, relay: ChannelLog, receiver: Receiver, identity: Identity) -> None:
+    def __init__(
+        self, *, relay: ChannelLog, receiver: Receiver, identity: Identity, suspects: Suspects
+    ) -> None:
+        self._suspects = suspects
+        self._source_observed: tuple[object, float] = None, -math.inf
+        """The receiver's session during which the leader last observed the source, and when."""
         self._relay = relay
         self._receiver = receiver
         self._identity = identity
@@ -97,6 +108,24 @@ class InstanceWatch:
         self, entry: Instance, decision: Judgement | None = None, *, waived: Collection[Flaw] = ()
     ) -> Judgement:
         """Judge a server by the latest facts, and by this comparison or else the last one."""
+        decision = decision or self._seen_at(entry).found
+        facts = self.facts(entry.address)
+        if facts is None and decision is not None and decision.verdict == "unreachable":
+            return replace(decision, address=entry.address)
+        entry = self._identified(entry)
+        if entry.identity in self._suspects.unexamined and not entry.suspect:
+            return self._suspects.unexamined_restart(entry, decision)
+        return judge(entry, facts, decision, ours=self._ours(), waived=waived)
+
+    def _identified(self, entry: Instance) -> Instance:
+        """Give a suspect entry that has no identity the one of the server last seen there."""
+        choice = self._relay.state.choice or SourceChoice()
+        record = record_of(choice, entry.identity, entry.address)
+        is_marked = entry.suspect or record.identity in self._suspects.unexamined
+        return replace(entry, identity=record.identity) if is_marked else entry
+
+    def _ours(self) -> frozenset[str]:
+        """Collect the addresses and identities of the relay and of its sources."""
         config = self._relay.state.source_config or SourceConfig()
         choice = self._receiver.records.choice(config)
         ours = {
@@ -106,14 +135,12 @@ class InstanceWatch:
             *(name for each in choice.retired for name in (each.address, each.server_uuid)),
             choice.server_uuid,
         }
-        decision = decision or self._seen_at(entry).found
-        facts = self.facts(entry.address)
-        if facts is None and decision is not None and decision.verdict == "unreachable":
-            return replace(decision, address=entry.address)
-        return judge(entry, facts, decision, ours=frozenset(ours - {""}), waived=waived)
+        return frozenset(ours - {""})
 
     def problems(self) -> Iterator[Problem]:
-        """What is wrong with the servers other than the source."""
+        """What is wrong with the servers other than the source, and which ones are suspect."""
+        entries = [self._identified(each) for each in self._receiver.records.instances()]
+        yield from filter(None, (problem_of(each, entries) for each in entries))
         choice = self._relay.state.choice
         is_guarded, approved = choice is not None and choice.is_guarded, self.approved()
         for entry in self._watched():
@@ -150,7 +177,26 @@ class InstanceWatch:
             for entry in self._watched():
                 seen = self._seen_at(entry)
                 if seen.at <= began and seen.is_older(0):
+                    seen.observed_at = -math.inf
                     nursery.start_soon(self._ask, entry.address, seen, True)
+
+    async def observe(self, addresses: Iterable[str]) -> None:
+        """Record a sighting of each of these servers now."""
+        config = self._relay.state.source_config or SourceConfig()
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                login = Login(config=config, address=address)
+                nursery.start_soon(self._suspects.observe, login, self._ours())
+
+    def _source_to_observe(self) -> list[str]:
+        """Return the source's address if a new session has begun there, or after a long time."""
+        state, now = self._relay.state, trio.current_time()
+        session, at = self._source_observed
+        is_due = session != state.session or now - at >= SOURCE_SECONDS
+        if not (is_due and state.choice and self._receiver.link().is_running):
+            return []
+        self._source_observed = state.session, now
+        return [state.choice.address]
 
     async def run(self) -> None:
         """Ask the servers while this node pulls, each in a task of its own. Never returns."""
@@ -158,6 +204,7 @@ class InstanceWatch:
             while True:
                 await trio.sleep(_TICK_SECONDS)
                 self._facts = {at: each for at, each in self._facts.items() if self.facts(at)}
+                nursery.start_soon(self.observe, self._source_to_observe())
                 entries = self._watched()
                 if not entries or (status := self._receiver.status()).status == "stopped":
                     if not self._comparing.locked():
@@ -199,11 +246,15 @@ class InstanceWatch:
                 with contextlib.suppress(KingbusError):  # the relay's own log could not be read
                     seen.note((await self._receiver.candidates.compare([login], context))[0])
             else:
-                seen.note(await self._sighting(login))
+                seen.note(await self._identify(login))
+            has_answered = seen.found is not None and bool(seen.found.version)
+            if has_answered and trio.current_time() - seen.observed_at >= OBSERVE_SECONDS:
+                seen.observed_at = trio.current_time()
+                await self._suspects.observe(login, self._ours())
         finally:
             seen.is_asked = False
 
-    async def _sighting(self, login: Login) -> Judgement:
+    async def _identify(self, login: Login) -> Judgement:
         """Find out who answers at an address, without comparing histories."""
         inquiry, address = self._receiver.inquiry, login.address
         info, failure = None, None
@@ -275,7 +326,8 @@ def _undecided(entry: Instance, identity: str) -> Iterator[Problem]:
             text=f"{address} {what if is_stranger else 'was wiped'}; guards leave it alone",
             action=seed,
             advice=f"if it is empty: `{seed}`; to replace its data, add --erase. Once it has all "
-            f"data: `{add_command(address)}`. If it does not belong here: `{remove}`",
+            f"data: `{add_command(address)}`, then `{verify_command(address)}`. "
+            f"If it does not belong here: `{remove}`",
         )
     elif entry.held:
         rejoin = f"kingbus source rejoin {word} --as USER"

@@ -23,7 +23,7 @@ from kingbus.admin.channels.promotion_record import under_way
 from kingbus.admin.channels.stored_source import StoredSource
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall, LeaderRoute, Repeat
-from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
+from kingbus.pb.command_pb2 import Command, ServerRecord, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.group import candidates_of
 from kingbus.servers.server_info import (
@@ -32,7 +32,7 @@ from kingbus.servers.server_info import (
 from kingbus.source.choice.candidates import unnamed, with_advice
 from kingbus.source.choice.fitness import Flaw, Judgement, ranked
 from kingbus.source.choice.records import ChoiceChangedError, SourceRecords
-from kingbus.state import instances
+from kingbus.state import instances, suspects
 from kingbus.state.approvals import approve_command, change_approvals
 from kingbus.state.command import CANDIDATES_VERSION
 from kingbus.state.contents import copy_of
@@ -46,6 +46,7 @@ from kingbus.state.instances import (
     instances_of,
 )
 from kingbus.state.promotion import open_promotion
+from kingbus.state.suspects import REASON_CHARS_MAX, record_of, suspect_of
 from kingbus.texts import for_channel, plain
 
 INSTANCES: Final = "/instances"
@@ -77,9 +78,15 @@ class Instances:
         """The entries, each with its judgement by what is known now."""
         entries, channel = self._records.instances(), self._stored.channel_name()
         judged = {each.address: each for each in ranked(map(self.watch.judged, entries))}
-        approved = self.watch.approved()
+        approved, choice = self.watch.approved(), self._relay.state.choice or SourceChoice()
         return [
-            _row(each, judged[each.address], channel, is_approved=each.address in approved)
+            _row(
+                each,
+                record_of(choice, each.identity, each.address),
+                judged[each.address],
+                channel,
+                is_approved=each.address in approved,
+            )
             for each in entries
         ]
 
@@ -100,12 +107,13 @@ class Instances:
         dials=("address",),
     )
     async def edit(self, request: schema.EditInstance) -> str:
-        changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role"})
+        changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
         if self._records.lowest_version() < CANDIDATES_VERSION:
             changes.pop("awaits_opening", None)  # an operator opens such a source meanwhile
-            if request.priority not in {None, PRIORITY_DEFAULT}:
+            if request.priority not in {None, PRIORITY_DEFAULT} or request.inherits:
+                what = "that a server is suspect" if request.inherits else "priorities"
                 raise ConflictError(
-                    "a member is too old to store priorities: upgrade every member first",
+                    f"a member is too old to store {what}: upgrade every member first",
                     hint="kingbus cluster upgrade-check",
                 )
 
@@ -123,6 +131,9 @@ class Instances:
                 instances.edit(choice, entry or Instance(address=request.address), changes)
             except IllegalEditError as error:
                 raise ConflictError(str(error), hint=error.hint) from error
+            if request.inherits and request.identity:
+                reason = plain(request.inherits, REASON_CHARS_MAX)
+                suspects.mark(choice, request.identity, reason, request.address)
 
         self._check_kept()
         for each in self._records.instances():
@@ -228,12 +239,16 @@ class Instances:
             stored if request.to else asked, self._stored.password(), request
         )
         if not request.to:  # with it, a promotion asks for the bare comparison
+            await self.watch.observe(each.address for each in found if each.is_promotable)
+            entries = {each.address: each for each in self._records.instances()}
             found = ranked(self._for_operator(entries.get(each.address), each) for each in found)
-        following = next_candidate(addresses, self._records.choice(stored).address)
+        choice = self._records.choice(stored)
+        following = next_candidate(addresses, choice.address)
         advised = [with_advice(each, self._stored.channel_name()) for each in found]
         rows = await trio.to_thread.run_sync(
             lambda: [
                 views.candidate(each, stored=stored.addresses, following=following).model_dump()
+                | {"suspect": _refusing_mark(choice, each)}
                 for each in advised
             ]
         )
@@ -247,7 +262,7 @@ class Instances:
         """
         if entry is None or entry.role == SOURCE or not compared.is_promotable:
             return compared
-        found = self.watch.judged(entry, compared, waived={Flaw.NOT_PERMITTED})
+        found = self.watch.judged(entry, compared, waived={Flaw.NOT_PERMITTED, Flaw.RESTORED})
         return replace(compared, priority=entry.priority) if found.code == Flaw.UNSEEN else found
 
     @LeaderRoute(
@@ -298,20 +313,6 @@ class Instances:
             await filtered_replicas.add(self._records, config, request.server_uuid, request.user)
         return ""
 
-    @LeaderRoute(
-        "PUT",
-        "/binlog/syncer/reseeded",
-        role=Role.OPERATE,
-        summary="Let a server that has replicated only some tables be a candidate again",
-        description="The relay cannot check that it has all data now.",
-        repeat=Repeat(refused=404),
-    )
-    async def note_reseeded(self, request: schema.NameServer) -> str:
-        async with self._stored.lock:
-            config = self._relay.state.source_config or SourceConfig()
-            await filtered_replicas.remove(self._records, config, request.server_uuid.lower())
-        return ""
-
     def _check_kept(self) -> None:
         if not self._records.keeps_instances:
             raise UnavailableError(
@@ -320,16 +321,22 @@ class Instances:
             )
 
 
+def _refusing_mark(choice: SourceChoice, found: Judgement) -> str | None:
+    """Say why a candidate is suspect, if a promotion by hand would refuse it for that."""
+    reason = suspect_of(choice, found.server_uuid.lower())
+    return None if reason in {"", suspects.LEFT_OUT} else reason
+
+
 def _not_recorded(address: str) -> NotFoundError:
     return NotFoundError(f"{address} is not recorded", hint="kingbus instance list")
 
 
 def _row(
-    entry: Instance, found: Judgement, channel: str, *, is_approved: bool
+    entry: Instance, record: ServerRecord, found: Judgement, channel: str, *, is_approved: bool
 ) -> replies.InstanceData:
     reason, hint = found.reason, found.hint
     if entry.role == SOURCE:
-        reason = "it is the source"
+        reason = "it is the source" + (f", and is suspect: {entry.suspect}" * bool(entry.suspect))
         if not is_approved:
             reason += ", but no administrator has approved its address for guards"
             hint = approve_command(entry.address)
@@ -340,7 +347,11 @@ def _row(
         reason = "no guard has checked it yet"
         hint = "unless one runs: kingbus source guard --as USER"
     return replies.InstanceData(
-        **asdict(entry),
+        **asdict(entry) | {"suspect": entry.suspect or None},
+        lacks=entry.suspect,
+        suspect_number=record.suspect_number,
+        verified_at=schema.time_text(record.verified_at),
+        lax_flushing=record.lax_flushing,
         is_approved=is_approved,
         promotable=found.is_promotable,
         verdict=found.verdict,

@@ -19,7 +19,7 @@ from kingbus.pb.command_pb2 import (
 from kingbus.source.choice.fitness import Flaw, on_record
 from kingbus.source.monitor.safety import guard_obstacle
 from kingbus.state.contents import copy_of
-from kingbus.state.instances import in_maintenance, instances_of
+from kingbus.state.instances import Instance, in_maintenance, instances_of
 from kingbus.state.promotion import (
     BEGUN,
     CALLED_OFF,
@@ -30,6 +30,7 @@ from kingbus.state.promotion import (
     may_follow,
     open_promotion,
 )
+from kingbus.state.suspects import record_of, suspect_of
 from kingbus.texts import shell_word
 
 MAINTENANCE: Final = "maintenance is on (`kingbus source maintenance off`)"
@@ -148,10 +149,15 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
 
 
 def _check_entry(choice: SourceChoice, request: schema.BeginPromotion) -> None:
-    """Raise ConflictError for a candidate whose data is incomplete, whatever its GTIDs say."""
-    for entry in instances_of(choice, None):
+    """Raise ConflictError for a candidate whose rows may be incomplete, whatever its GTIDs say."""
+    address = request.candidate
+    identity = record_of(choice, "", address).identity
+    entries = [each for each in instances_of(choice, None) if each.address == address]
+    unrecorded = Instance(address=address, identity=identity, suspect=suspect_of(choice, identity))
+    refused = {Flaw.INCOMPLETE, Flaw.SUSPECT} | ({Flaw.RESTORED} if request.by_guard else set())
+    for entry in (*entries, unrecorded):
         for flaw, reason, hint in on_record(entry):
-            if entry.address == request.candidate and flaw is Flaw.INCOMPLETE:
+            if flaw in refused:
                 raise ConflictError(reason, hint=hint)
 
 

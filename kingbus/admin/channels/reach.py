@@ -21,6 +21,7 @@ from kingbus.servers.connection import HEARTBEAT_SECONDS
 from kingbus.source.choice.inquiry import Login
 from kingbus.source.monitor.restarts import Doubt, Restarts
 from kingbus.source.receiver import Receiver
+from kingbus.state.instances import stays_closed
 from kingbus.transport.transport import Transport
 
 CALL_METHOD: Final = "reach"
@@ -48,6 +49,7 @@ Each login that hangs costs the source a connection.
 """
 
 LOST_COMMITS: Final = "does not have all transactions that the relay has received"
+SUSPECT: Final = "has restarted read-only, and is suspect"
 _LOGGED_IN: Final = frozenset({"writable", "read-only"})
 _LACKS: Final[Mapping[Answer, str]] = {
     "lacking": LOST_COMMITS,
@@ -225,8 +227,10 @@ class SourceReach:
 
     def _known(self) -> Reach | None:
         if self.is_heard():
-            self._last = None
-            return Reach(state="heard", is_read_only=self._receiver.link().read_only)
+            self._last, is_read_only = None, self._receiver.link().read_only
+            if is_read_only and stays_closed(self._relay.state.choice):
+                return Reach(state="lost", is_read_only=True, lacks=SUSPECT)
+            return Reach(state="heard", is_read_only=is_read_only)
         if self.has_semi_sync and self._has_lost_commits():
             return Reach(state="lost", lacks=_LACKS["lacking"])
         if self._last is None:

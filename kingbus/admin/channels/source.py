@@ -26,6 +26,7 @@ from kingbus.admin.channels.reach import SourceReach
 from kingbus.admin.channels.source_change import changed_source, merged_source
 from kingbus.admin.channels.source_gaps import SourceGaps
 from kingbus.admin.channels.stored_source import StoredSource
+from kingbus.admin.channels.suspects import Suspects
 from kingbus.admin.common.operation import CHANGE, Applied, LeaderCall, LeaderRoute, Repeat
 from kingbus.admin.keys.cluster_key import KeyDistribution
 from kingbus.admin.users.capture import check_receiver
@@ -109,7 +110,10 @@ class SourceOperations:
         self._gaps = SourceGaps(relay=log, receiver=receiver, propose=self.stored.propose)
         self.reach = SourceReach(node=node, relay=log, receiver=receiver, ask_member=ask_member)
         self.promotions = Promotions(node=node, relay=log, receiver=receiver, reach=self.reach)
-        self.watch = InstanceWatch(relay=log, receiver=receiver, identity=identity)
+        self.suspects = Suspects(relay=log, receiver=receiver, stored=self.stored)
+        self.watch = InstanceWatch(
+            relay=log, receiver=receiver, identity=identity, suspects=self.suspects
+        )
         self.instances = Instances(
             relay=log,
             records=receiver.records,

@@ -21,6 +21,7 @@ from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_report import SourceReporter
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.channels.stored_source import StoredSource
+from kingbus.admin.channels.suspects import Suspects
 from kingbus.admin.common.audit import Audit, AuditRecords
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import Operation, operations_in, operations_of
@@ -249,6 +250,9 @@ class Operations:
             ),
             *operations_of(
                 Instances, lambda name: channel(name).source.instances, is_per_channel=True
+            ),
+            *operations_of(
+                Suspects, lambda name: channel(name).source.suspects, is_per_channel=True
             ),
             *operations_of(
                 StoredSource, lambda name: channel(name).source.stored, is_per_channel=True

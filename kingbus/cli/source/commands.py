@@ -235,10 +235,10 @@ def reseeded(
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Declare that a server that has replicated with --tables has all data again."""
+    """Declare that a suspect server has all rows, without comparing them."""
     with client(admin, token_file) as api:
         api.put_binlog_syncer_reseeded({"server_uuid": server}, channel=channel)
-    say(f"{server} may become the source again, unless it goes on reading with --tables")
+    say(f"{server} may become the source again, unless it goes on replicating with a filter")
 
 
 @source_group.command("clear-incident")

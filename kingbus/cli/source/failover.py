@@ -68,6 +68,7 @@ def candidates(
             channel=channel,
             seconds=ASK_SECONDS_MAX,
         )
+    found = [_with_mark(each) for each in found]
     if as_json:
         show_json(found)
         return
@@ -78,6 +79,23 @@ def candidates(
         for text in (*differences, each["reason"], each["hint"]):
             if text:
                 say(f"{each['mysql_addr']}: {text.removeprefix(each['mysql_addr'] + ': ')}")
+
+
+def _with_mark(row: CandidateData) -> CandidateData:
+    """Call a suspect server unfit. With --to, the relay's verdict is only about its history."""
+    if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
+        return row
+    from kingbus.source.choice.fitness import suspicion
+    from kingbus.state.instances import Instance
+
+    identity = (row["server_uuid"] or "").lower()
+    found = suspicion(Instance(address=row["mysql_addr"], identity=identity, suspect=reason))
+    return row | {
+        "verdict": "unfit",
+        "code": found.flaw,
+        "reason": found.reason,
+        "hint": found.hint,
+    }
 
 
 def failover(

@@ -331,6 +331,8 @@ class Guard:
         lost = f"a majority of the members cannot reach {view['source']}"
         if view["reach"] != "lost" or view.get("lost_commits"):
             lost = f"{view['source']} {view.get('lost_commits') or 'cannot be opened'}"
+        elif suspect := self._entries(view)[view["source"]].suspect:
+            lost = f"{view['source']} takes no writes, and is suspect: {suspect}"
         self._idle_until = 0.0
         if not is_begun:
             self._say("loss", f"{lost}; promoting {address}")

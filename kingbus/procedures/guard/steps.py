@@ -114,7 +114,7 @@ class Steps:
                     self._note(view, entry, is_wiped=True)
                     self.report(f"{entry.address} was wiped, and is left alone")
             elif entry.role == SOURCE:
-                self._change_source(do, server, view, entry)
+                self._change_source(do, server, view, entry, facts.started)
             elif do is Do.FENCE:
                 _holding(server, lambda: self._fence(facts))
             else:
@@ -155,8 +155,12 @@ class Steps:
         )
         return before != now
 
-    def _change_source(self, do: Do, server: Server, view: GuardViewData, entry: Instance) -> None:
+    def _change_source(
+        self, do: Do, server: Server, view: GuardViewData, entry: Instance, started: int
+    ) -> None:
         facts = look(server)
+        if facts.started != started:
+            return  # the relay has yet to judge this further restart
         status = self.member.api.get_binlog_syncer_status(channel=self.options.channel)
         record = status["promotion"]
         is_settled = record is None or record["state"] not in OPEN

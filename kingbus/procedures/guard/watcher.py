@@ -13,7 +13,7 @@ from kingbus.procedures.guard.backlog import Backlog
 from kingbus.procedures.guard.steps import Steps, is_recorded
 from kingbus.procedures.guard.testimony_file import TestimonyFile
 from kingbus.procedures.guard.witness import Testimony
-from kingbus.procedures.shared import exit_notice
+from kingbus.procedures.shared import exit_notice, sightings
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import Relay
@@ -51,6 +51,8 @@ class Sight:
     ours: frozenset[str] = frozenset()
     backlog: int = 0
     """The seconds that it needs for what it has received."""
+    suspect: str = ""
+    """The relay's answer to this look, which a view may not show yet."""
 
     @property
     def is_fresh(self) -> bool:
@@ -59,6 +61,7 @@ class Sight:
     def judged(self, entry: Instance) -> Judgement:
         if self.error:
             return Judgement(address=entry.address, verdict="unreachable", reason=self.error)
+        entry = replace(entry, suspect=entry.suspect or self.suspect)
         found = judge(entry, self.facts if self.is_fresh else None, self.decision, ours=self.ours)
         if found.verdict == "behind" and self.backlog > (found.seconds_behind or 0):
             return replace(found, seconds_behind=self.backlog)
@@ -82,6 +85,7 @@ class Watcher:
         self.is_relay_away = False
         self._testimony = testimony
         self._backlog = Backlog()
+        self._reporter = sightings.Reporter(steps.member, steps.options.channel)
         self.sight = Sight()
         self.is_doubted = False
         self.steps = steps
@@ -116,6 +120,7 @@ class Watcher:
         self._refused_pause = LOOK_SECONDS
         if facts.is_full:
             self.server.close()  # `semi-sync off` may need the reserved connection
+        entry = replace(entry, suspect=entry.suspect or self.sight.suspect)
         do = rule.tend(view, entry, facts, self.sight.ours, self._before)
         if do is not rule.Do.NOTE_WIPE or not is_recorded(view, entry):
             self._before = facts  # otherwise it is the evidence, until the record has the wipe
@@ -178,7 +183,8 @@ class Watcher:
         elif is_well and time.monotonic() >= self._renew_at:
             self._renew()
             self.steps.keep_schedule(self.server, view)
-        self.sight = Sight(time.monotonic() + FRESH_SECONDS, facts)
+        suspect = self._report_sighting(entry, facts, frozenset())
+        self.sight = Sight(time.monotonic() + FRESH_SECONDS, facts, suspect=suspect)
         return facts
 
     def _look(self, view: GuardViewData, entry: Instance) -> Facts:
@@ -194,8 +200,19 @@ class Watcher:
         decision = self._compare(view, entry, facts) if is_replica else None
         backlog = self._backlog.seconds(facts, time.monotonic())
         ours = self._known.own | self._known.upstream
-        self.sight = Sight(until, facts, decision=decision, ours=ours, backlog=backlog)
+        suspect = self._report_sighting(entry, facts, ours)
+        self.sight = Sight(until, facts, "", decision, ours, backlog, suspect)
         return facts
+
+    def _report_sighting(self, entry: Instance, facts: Facts, ours: frozenset[str]) -> str:
+        """Tell the relay of a restart or of new settings. Returns why the server is suspect."""
+        if entry.role == SEEDING or entry.identity not in {"", facts.uuid}:
+            return ""
+        sighting = sightings.sighting_of(facts, ours)
+        suspect = self._reporter.suspect(self.server, sighting, recorded=entry.suspect)
+        if suspect and suspect != self.sight.suspect:
+            self.steps.report(f"{entry.address} is suspect: {suspect}")
+        return suspect
 
     def _renew(self) -> None:
         self.server.close()  # only a new login sees its own privileges change
@@ -213,7 +230,7 @@ class Watcher:
             query = f"SELECT * FROM mysql.{table} WHERE user = %s"  # noqa: S608
             login += self.server.rows(query, [self._known.user])
         own = written_by(facts.uuid, facts.executed)
-        key = view["source"], entry.role, entry.lacks, facts.uuid, facts.started, own, login
+        key = view["source"], entry.role, entry.suspect, facts.uuid, facts.started, own, login
         if self._verdict is not None and not self.is_doubted:
             known, at, found = self._verdict
             seconds = _VERDICT_SECONDS.get(found.verdict, SESSION_SECONDS)

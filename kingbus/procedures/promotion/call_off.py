@@ -24,6 +24,7 @@ from kingbus.procedures.shared.read_only import would_reopen_unprotected
 from kingbus.procedures.shared.record import Records, record_of
 from kingbus.procedures.shared.relay import Relay
 from kingbus.servers.errors import ServerError, ServerLostError
+from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.semi_sync import SWITCH_ON
 from kingbus.servers.server import Account, Server
@@ -68,7 +69,14 @@ def call_off(
         state = relay.state()
         reopened = partial(relay.note_reopened, state)
         notes = restore(
-            record, state, account, candidate, report, confirm=confirm, reopened=reopened
+            record,
+            state,
+            account,
+            candidate,
+            report,
+            confirm=confirm,
+            reopened=reopened,
+            suspect=relay.suspect,
         )
         records.advance(record, CALLED_OFF)
     report(f"the promotion of {record.candidate} is called off")
@@ -92,12 +100,13 @@ def restore(
     *,
     confirm: Callable[[], None],
     reopened: Callable[[str], None],
+    suspect: Callable[[Server, Facts], str],
 ) -> list[str]:
     """Undo what the promotion did, and return notes about servers that do not answer.
 
     `confirm` raises if another promotion has begun since. `reopened` receives the address of each
-    server that is writable again. Raises ServerError if a server refuses, so that the record stays
-    open for another attempt.
+    server that is writable again, and `suspect` says why a server may have lost rows. Raises
+    ServerError if a server refuses, so that the record stays open for another attempt.
     """
     notes = []
     for before in record.fenced:
@@ -108,7 +117,7 @@ def restore(
             notes.append(f"{before.address} stays read-only: it has lost transactions")
             continue
         with closing(account.at(before.address, login_seconds=LOGIN_SECONDS)) as server:
-            obstacles = _reopen(server, before, relay, report, confirm)
+            obstacles = _reopen(server, before, relay, report, confirm, suspect)
         if not obstacles and "read_only" not in before.were_on:
             reopened(before.address)
         notes += obstacles
@@ -137,6 +146,7 @@ def _reopen(
     relay: RelayState,
     report: Callable[[str], None],
     confirm: Callable[[], None],
+    suspect: Callable[[Server, Facts], str],
 ) -> list[str]:
     identity = relay.former_uuid if before.address == relay.former else ""
     try:
@@ -145,6 +155,9 @@ def _reopen(
         if identity not in {"", facts.uuid}:
             return [f"{before.address} leads to another server now, which is left as it is"]
         restoring = statements.restoring(facts, before)
+        has_restarted = facts.guards and not facts.guards & facts.set_by_hand
+        if has_restarted and (reason := suspect(server, facts)):
+            return [f"{before.address} stays read-only, because it is suspect: {reason}"]
         if would_reopen_unprotected(relay, before, facts):
             why = f"{before.address} has restarted without semi-sync, so it stays read-only"
             by_hand = f"run there: {'; '.join(restoring)}; and then: {SWITCH_ON}"

@@ -21,6 +21,7 @@ from kingbus.procedures.shared.observations import (
 )
 from kingbus.servers.privileges import SEE_REPLICATION
 from kingbus.source.choice.fitness import CLOSE_SECONDS, Flaw, judge, leads_to, unlogged
+from kingbus.state.instances import Instance
 from kingbus.state.promotion import SWITCHED
 from kingbus.texts import shell_word
 
@@ -38,7 +39,7 @@ def check(scene: Scene) -> None:
     is_given_up = scene.abandons and (scene.verdict.seconds_behind or 0) <= CLOSE_SECONDS
     is_back = relay.status == "running" and not (relay.is_changed or is_given_up)
     # Even a read-only one is better than a candidate that may need minutes: a guard opens it.
-    if scene.by_guard and is_back and old.state is not None:
+    if scene.by_guard and is_back and old.state is not None and not _stays_closed(scene):
         raise PromotionError(f"the relay reaches {relay.source} again")
     for replaced in (old, *scene.upstreams):
         if replaced.state is not None:
@@ -62,6 +63,11 @@ def check(scene: Scene) -> None:
     _check_upstreams(scene)
 
 
+def _stays_closed(scene: Scene) -> bool:
+    """Tell whether the old source is read-only and suspect, so that no guard would open it."""
+    return scene.is_old_suspect and scene.old.state is not None and not scene.old.state.is_writable
+
+
 def check_candidate(scene: Scene) -> None:
     """Raises PromotionError if the candidate is unfit, whatever has become of the old source."""
     new = scene.new
@@ -69,8 +75,11 @@ def check_candidate(scene: Scene) -> None:
         _, reason, hint = unlogged(new)  # the relay would never get the rest of their changes
         raise PromotionError(reason, hint=hint)
     ours = frozenset(link.address for link in our_links(scene))
-    # The leader checks the entry when the promotion begins.
-    found = judge(None, new, scene.verdict, ours=ours, waived=set(_waived(scene)))
+    # The leader checks the rest of the entry when the promotion begins.
+    entry = Instance(
+        address=new.address, identity=new.uuid, may_promote=True, suspect=scene.suspect
+    )
+    found = judge(entry, new, scene.verdict, ours=ours, waived=set(_waived(scene)))
     if found.verdict == "unfit":
         raise PromotionError(found.reason, hint=found.hint)
 
@@ -80,7 +89,7 @@ def _waived(scene: Scene) -> Iterator[Flaw]:
     old, record = scene.old.state, scene.relay.promotion
     yield Flaw.STOPPED  # it starts, stops and adds channels itself
     if not scene.by_guard:
-        yield Flaw.BLOCKED
+        yield from (Flaw.BLOCKED, Flaw.RESTORED)
     if required_semi_sync(scene) is None:
         yield Flaw.PLUGIN
     if old is not None and old.binlog_filters == scene.new.binlog_filters:

@@ -44,6 +44,7 @@ from kingbus.procedures.shared.plugin import install_semi_sync
 from kingbus.procedures.shared.record import Records
 from kingbus.procedures.shared.relay import Relay
 from kingbus.procedures.shared.sets import beyond
+from kingbus.procedures.shared.sightings import Reporter, sighting_of
 from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
@@ -110,6 +111,8 @@ class Promotion:
         self._relay = Relay(member, options.request)
         self._records = Records(member, options.request.channel)
         self._record: Record | None = None
+        self._new_reporter = Reporter(member, options.request.channel)
+        self._old_reporter = Reporter(member, options.request.channel)
         self._new = options.account.at(self._to, seconds=ANSWER_SECONDS_MAX)
         self._olds: dict[str, OldSource] = {}
         """By address: the relay's former source, and the candidate's upstreams."""
@@ -307,7 +310,18 @@ class Promotion:
             by_guard=self._options.by_guard,
             abandons=self._abandons,
             was_unprotected=bool(self._was_unprotected),
+            suspect=self._new_reporter.suspect(
+                self._new, sighting_of(new, relay.own | relay.upstream)
+            ),
+            is_old_suspect=self._is_suspect(relay, old),
         )
+
+    def _is_suspect(self, relay: RelayState, old: Old) -> bool:
+        """Tell whether the source that has come back during a guard's promotion is suspect."""
+        if not self._options.by_guard or old.state is None or relay.is_changed:
+            return False
+        server = self._olds[old.address].server
+        return bool(self._old_reporter.suspect(server, sighting_of(old.state, frozenset())))
 
     def _is_unopened(self, relay: RelayState, old: Old) -> bool:
         """Whether the relay has changed to another candidate, which nobody manages to open."""
@@ -673,6 +687,7 @@ class Promotion:
                 self._report,
                 confirm=confirm,
                 reopened=reopened,
+                suspect=self._relay.suspect,
             )
             if is_recorded:
                 self._records.advance(record, CALLED_OFF)

@@ -57,6 +57,9 @@ class Scene:
     by_guard: bool = False
     was_unprotected: bool = False
     """The old source has restarted, and may have run without semi-sync for a while."""
+    suspect: str = ""
+    """Why the candidate's rows may differ from the source's."""
+    is_old_suspect: bool = False
     abandons: bool = False
     """The old source is the candidate of an earlier promotion, which could not open it."""
 

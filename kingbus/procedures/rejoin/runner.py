@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.api_types import EditInstance, SyncerStatusData
+from kingbus.api_types import EditInstance
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import roles
@@ -31,7 +31,7 @@ from kingbus.procedures.rejoin.errors import (
 from kingbus.procedures.rejoin.own_log import OwnLog
 from kingbus.procedures.rejoin.replication import Replication
 from kingbus.procedures.rejoin.sets import Split
-from kingbus.procedures.shared import events, statements
+from kingbus.procedures.shared import events, sightings, statements
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import TakenError
 from kingbus.procedures.shared.old_source import OldSource
@@ -44,6 +44,7 @@ from kingbus.servers.errors import ServerError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Account, Server
+from kingbus.source.choice.fitness import suspicion
 from kingbus.state.choice import written_by_others
 from kingbus.state.instances import REPLICA, SEEDING, Instance
 from kingbus.texts import add_command, counted, plain, seed_command, shell_word
@@ -198,8 +199,11 @@ class Rejoin:
     def _server(self) -> Server:
         return self._old.server
 
-    def run(self) -> None:
+    def run(self, *, judge_copy: Callable[[Server], str] = lambda _: "") -> None:
         """Make the server a read-only replica of the relay.
+
+        `judge_copy` says why a seeded server is suspect, or returns "". It is called once the
+        server replicates, and before it is recorded as a replica that guards may promote.
 
         Raises KingbusErrors, among them OwnTransactionsError and RebuildError.
         """
@@ -226,9 +230,8 @@ class Rejoin:
                 self._attach(entry, state)
             except InexactRewindError as error:
                 raise rebuild_error(options, state.dialect, str(error)) from error
-            self.notes += _doubts(self._server, status, state)
             if options.adds or entry.identity:
-                self._record(entry, state)
+                self._record(entry, state, inherits=judge_copy(self._server))
             if status.get("keeps_promotions"):
                 api.put_binlog_syncer_rejoined({"server_uuid": state.uuid}, channel=options.channel)
 
@@ -245,7 +248,7 @@ class Rejoin:
                 raise InexactRewindError("its binary log was reset, as for loading a dump")
             self._edit({"address": self._address, "started": state.started, "if_role": entry.role})
 
-    def _record(self, entry: Instance, state: Facts) -> None:
+    def _record(self, entry: Instance, state: Facts, *, inherits: str) -> None:
         edit: EditInstance = {
             "address": self._address,
             "identity": state.uuid,
@@ -253,6 +256,8 @@ class Rejoin:
             "started": state.started,
             "tls": dict(self._replication.tls),
         }
+        if inherits:
+            edit["inherits"] = inherits
         if self._options.may_promote is not None:
             edit["may_promote"] = self._options.may_promote
         if not self._options.adds:
@@ -272,6 +277,7 @@ class Rejoin:
         if not (self._options.rewinds or self._keeps_own):
             self._refuse_own(before)
         state = _shut(self._old)
+        self._report_sighting(state)  # before a rewind removes the files that show a crash
         if "tx_read_only" in state.guards - before.guards:
             self.notes.append(
                 f"an administrator was writing at {self._address}, which read_only does not prevent"
@@ -283,6 +289,15 @@ class Rejoin:
                     self._report(f"finished an interrupted rewind at {self._address}")
             if (split := self._split(state)).own:
                 self._rewind(before, split)
+
+    def _report_sighting(self, state: Facts) -> None:
+        """Have the relay judge the server's last restart, and warn if the server is suspect."""
+        sighting = sightings.sighting_of(state, frozenset())
+        suspect = sightings.report(self._member, self._options.channel, self._server, sighting)
+        if suspect and not self._options.is_seeded:
+            entry = Instance(address=self._address, identity=state.uuid, suspect=suspect)
+            _, reason, hint = suspicion(entry)
+            self.notes.append(f"{reason}. Guards do not promote it until you {hint}")
 
     def _attach(self, entry: Instance, before: Facts) -> None:
         # Until here MariaDB's administrators may have written, and may wait for semi-sync.
@@ -394,24 +409,3 @@ class Rejoin:
                 f"{self._address} may have confirmed commits that only it has: {why}",
                 hint=f"repeat at the source what matters, and then: {self._again} --rewind",
             )
-
-
-def _doubts(server: Server, status: SyncerStatusData, state: Facts) -> list[str]:
-    """Warn if a lost source did not sync each commit to its disk.
-
-    GTIDs prove nothing about the rows of a server that has lost writes with its machine.
-    """
-    was_lost = any(
-        old["server_uuid"] == state.uuid and old.get("awaits_rejoin")
-        for old in status.get("retired", ())
-    )
-    names = ("innodb_flush_log_at_trx_commit", "sync_binlog")
-    lax = [name for name in names if int(server.rows(f"SELECT @@GLOBAL.{name}")[0][0]) != 1]
-    if not (was_lost and lax):
-        return []
-    return [
-        (
-            f"{lax[0]} is not 1 at {state.address}. If its machine has crashed, its rows may not "
-            "match its GTIDs: compare its tables with the source's"
-        )
-    ]

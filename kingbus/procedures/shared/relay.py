@@ -21,12 +21,13 @@ from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.loop import Loop
 from kingbus.procedures.member import Member
-from kingbus.procedures.shared import relay_users
+from kingbus.procedures.shared import relay_users, sightings
 from kingbus.procedures.shared.next_source import CONFLICT, Request
 from kingbus.procedures.shared.observations import PromotionError, RelayState
 from kingbus.procedures.shared.read_only import is_operators
 from kingbus.procedures.shared.record import record_of
 from kingbus.servers.facts import Facts
+from kingbus.servers.server import Server
 from kingbus.source.choice.fitness import Judgement
 from kingbus.state.identity import identity_of
 from kingbus.state.instances import Instance
@@ -86,6 +87,11 @@ class Relay:
             return {}
         rows = self._member.api.get_instances(compare=False, channel=self._channel)
         return {row["address"]: row for row in rows}
+
+    def suspect(self, server: Server, facts: Facts) -> str:
+        """Report a sighting of a source, and return why it is suspect; "" if it is not."""
+        sighting = sightings.sighting_of(facts, frozenset())
+        return sightings.report(self._member, self._channel, server, sighting)
 
     def keep_tls(self, tls: Mapping[str, str]) -> None:
         """Store the TLS settings with which the candidate will rejoin some day."""

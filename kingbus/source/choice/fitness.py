@@ -18,7 +18,15 @@ from kingbus.servers.privileges import INSTALL_PLUGIN, PROMOTE
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import identity_of
 from kingbus.state.instances import PRIORITY_DEFAULT, SEEDING, SOURCE, Instance
-from kingbus.texts import add_command, plain, seed_command, shell_word
+from kingbus.state.suspects import LEFT_OUT
+from kingbus.texts import (
+    add_command,
+    plain,
+    reseeded_command,
+    seed_command,
+    shell_word,
+    verify_command,
+)
 
 CLOSE_SECONDS: Final = 2
 """A replica that lags no more than this has caught up."""
@@ -35,6 +43,8 @@ class Flaw(StrEnum):
     UNSEEN = "unseen"
     STRANGER = "stranger"
     INCOMPLETE = "incomplete"
+    SUSPECT = "suspect"
+    RESTORED = "restored"
     NO_REPLICA = "no-replica"
     NOT_PERMITTED = "not-permitted"
     UNSUPPORTED = "unsupported"
@@ -48,6 +58,9 @@ class Flaw(StrEnum):
     LOCKED = "locked"
     BLOCKED = "blocked"
     STOPPED = "stopped"
+
+
+_MARKS: Final = frozenset({Flaw.SUSPECT, Flaw.RESTORED})
 
 
 class Obstacle(NamedTuple):
@@ -126,8 +139,11 @@ def judge(
         obstacles += [*_of_server(facts), *_of_data(facts, links), *_of_channels(facts, links)]
     if entry is not None and entry.role == SOURCE:
         return replace(found, verdict="source")
+    # A mark comes last, since its cause, such as a filter, has to be removed first.
+    obstacles.sort(key=lambda each: each.flaw in _MARKS)
+    is_refused = decision is not None and decision.verdict in {"unfit", "unreachable"}
     for flaw, reason, hint in obstacles:
-        if flaw not in waived:
+        if flaw not in waived and not (is_refused and flaw in _MARKS):
             return replace(found, verdict="unfit", code=flaw.value, reason=reason, hint=hint)
     if decision is not None and not decision.is_promotable:
         return found
@@ -221,6 +237,8 @@ def on_record(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
         yield Obstacle(Flaw.STRANGER, reason, adopt)
     if entry.is_wiped:
         yield Obstacle(Flaw.INCOMPLETE, f"{address} has been wiped since it was recorded", adopt)
+    if entry.suspect:
+        yield suspicion(entry)
     if entry.held or entry.awaits_rejoin:
         reason = entry.held or f"{address} is no replica yet"
         hint = f"kingbus source rejoin {shell_word(address)} --as USER"
@@ -228,6 +246,16 @@ def on_record(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
     if not entry.may_promote:
         reason = f"{address} is not recorded as a candidate, or was added with --no-promote"
         yield Obstacle(Flaw.NOT_PERMITTED, reason, f"to allow it: {add_command(address)}")
+
+
+def suspicion(entry: Instance) -> Obstacle:
+    """Describe why a suspect server is not promoted, with the ways to clear its mark."""
+    address = entry.address
+    hint = f"compare its rows: {verify_command(address)}; or rebuild it: {seed_command(address)}"
+    if entry.identity:
+        hint += f"; or accept its rows as they are: {reseeded_command(entry.identity)}"
+    flaw = Flaw.RESTORED if entry.suspect == LEFT_OUT else Flaw.SUSPECT
+    return Obstacle(flaw, f"{address} is suspect: {entry.suspect}", hint)
 
 
 def _of_server(facts: Facts) -> Iterator[Obstacle]:

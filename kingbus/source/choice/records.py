@@ -35,10 +35,12 @@ from kingbus.state.command import (
     CHOICE_VERSION,
     INSTANCES_VERSION,
     PROMOTION_VERSION,
+    SUSPECTS_VERSION,
     version_needed,
 )
 from kingbus.state.contents import copy_of
-from kingbus.state.instances import Instance, instances_of, note_roles
+from kingbus.state.instances import Instance, instances_of, mark_wipes, note_roles
+from kingbus.state.suspects import note_left_out
 
 _AMEND_TRIES: Final = 5
 
@@ -142,6 +144,9 @@ class SourceRecords:
             proposed.number = 1
         elif self.keeps_instances:
             note_roles(state.choice, proposed)
+            if self.keeps_suspects:
+                mark_wipes(proposed)
+                note_left_out(state.choice, proposed)
         await propose_and_apply(self._node, Command(source_choice=proposed))
         if self._relay.state.choice != proposed:
             raise ChoiceChangedError("another source was chosen meanwhile")
@@ -155,6 +160,11 @@ class SourceRecords:
     def keeps_instances(self) -> bool:
         """Whether all members are new enough for entries of instances, and for maintenance."""
         return self._relay.state.choice is not None and self.lowest_version() >= INSTANCES_VERSION
+
+    @property
+    def keeps_suspects(self) -> bool:
+        """Whether all members are new enough to record what is known about a server's rows."""
+        return self._relay.state.choice is not None and self.lowest_version() >= SUSPECTS_VERSION
 
     def instances(self) -> list[Instance]:
         """The recorded database servers; none while no source is stored."""
@@ -172,6 +182,8 @@ class SourceRecords:
             present = self._relay.state.choice
             assert present is not None, "see `keeps_promotions`"
             wanted = copy_of(present)
+            if self.keeps_suspects:
+                mark_wipes(wanted)  # those of version 0.4.0, before `change` can reset the flag
             change(wanted)
             try:
                 if wanted != present:

@@ -1,0 +1,217 @@
+"""The leader's routes that mark a database server as suspect, and that clear the mark."""
+
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from kingbus.accounts.roles import Role
+from kingbus.admin.api import replies, schema
+from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.admin.channels import filtered_replicas
+from kingbus.admin.channels.stored_source import StoredSource
+from kingbus.admin.common.operation import LeaderRoute, Repeat
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
+from kingbus.problems import Problem
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.servers.sighting import read_signs, with_binlog
+from kingbus.source.choice.fitness import Judgement, leads_to
+from kingbus.source.choice.inquiry import Login
+from kingbus.source.receiver import Receiver
+from kingbus.state import suspects
+from kingbus.state.filtered_replicas import filtered_as
+from kingbus.state.instances import SEEDING, SOURCE, Instance
+from kingbus.state.suspects import REASON_CHARS_MAX, Sighting, Verification, record_of, suspect_of
+from kingbus.texts import plain, reseeded_command, seed_command, shell_word, verify_command
+
+OBSERVE_SECONDS_MAX: Final = 3.0
+UNEXAMINED: Final = "restarted"
+
+
+class Suspects:
+    """Records what is seen of the rows of one channel's servers."""
+
+    TAG = "source"
+
+    def __init__(self, *, relay: ChannelLog, receiver: Receiver, stored: StoredSource) -> None:
+        self._relay = relay
+        self._inquiry = receiver.inquiry
+        self._records = receiver.records
+        self._stored = stored
+        self.unexamined: set[str] = set()
+        """The identities of servers whose last shutdown matters, and is hidden from the relay."""
+
+    def _choice(self) -> SourceChoice:
+        return self._records.choice(self._relay.state.source_config or SourceConfig())
+
+    async def observe(self, login: Login, ours: frozenset[str]) -> None:
+        """Log in with the relay's account, and record a sighting. Failures are ignored.
+
+        `ours` are the addresses and identities of the relay and its sources.
+        """
+        if not self._records.keeps_suspects:
+            return
+        with trio.move_on_after(OBSERVE_SECONDS_MAX), suppress(KingbusError):
+            with closing(await self._inquiry.connect(login)) as connection:
+                signs = await connection.read(partial(read_signs, address=login.address))
+                links = [each for each in signs.links if leads_to(each, ours)]
+                sighting = replace(signs, links=links).sighting()
+                if (wanted := self._wanted(sighting)).wants_binlog:
+                    add = partial(with_binlog, sighting=sighting, since=wanted.shutdown_since)
+                    sighting = await connection.read(add)
+            await self._note(sighting)
+
+    def _wanted(self, sighting: Sighting) -> replies.SightingData:
+        """Say what else the sighting should tell about the server's binary log."""
+        choice = self._choice()
+        record = record_of(choice, sighting.identity)
+        since = record.binlog if suspects.needs_shutdown(record, sighting) else None
+        is_noted = record.binlog and record.started == sighting.started
+        return replies.SightingData(
+            suspect=suspect_of(choice, sighting.identity),
+            wants_binlog=since is not None or bool(sighting.lax_flushing and not is_noted),
+            shutdown_since=since,
+        )
+
+    async def _note(self, sighting: Sighting) -> None:
+        entries = self._records.instances()
+        if any(each.address == sighting.address and each.role == SEEDING for each in entries):
+            return  # the copy will replace its rows
+        if self._records.keeps_suspects:
+            stored = await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
+            is_hidden = suspects.needs_shutdown(record_of(stored, sighting.identity), sighting)
+            (self.unexamined.add if is_hidden else self.unexamined.discard)(sighting.identity)
+
+    @LeaderRoute(
+        "PUT",
+        "/instances/sighting",
+        name="note_sighting",
+        role=Role.OPERATE,
+        summary="Record a server's start, its flushing, and the settings that leave out rows",
+        description="The leader marks the server as suspect if rows may be missing there.",
+        reply=replies.SightingData,
+    )
+    async def note_sighting(self, request: schema.ServerSighting) -> dict[str, Any]:
+        sighting = Sighting(**request.model_dump(exclude={"channel"}))
+        await self._note(sighting)
+        wanted = self._wanted(sighting)
+        wanted.wants_binlog &= self._records.keeps_suspects
+        return wanted.model_dump()
+
+    @LeaderRoute(
+        "PUT",
+        "/instances/suspect",
+        name="mark_suspect",
+        role=Role.OPERATE,
+        summary="Record that a server's rows may differ from the source's",
+    )
+    async def mark(self, request: schema.MarkSuspect) -> str:
+        self._check_kept()
+        reason = plain(request.reason, REASON_CHARS_MAX)
+        await self._records.amend(lambda choice: suspects.mark(choice, request.identity, reason))
+        return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/instances/verification",
+        name="record_verification",
+        role=Role.OPERATE,
+        summary="Record the result of a comparison of two servers' rows",
+        description="Returns a sentence that says what was recorded.",
+    )
+    async def note_verification(self, request: schema.RecordVerification) -> str:
+        self._check_kept()
+        fields = request.model_dump(exclude={"channel"})
+        fields["difference"] = plain(request.difference, REASON_CHARS_MAX)
+        said: list[str] = []
+        await self._records.amend(
+            lambda choice: said.append(
+                suspects.note_verification(choice, Verification(**fields), int(time.time()))
+            )
+        )
+        return said[-1]
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/reseeded",
+        role=Role.OPERATE,
+        summary="Declare that a suspect server has all rows",
+        description="The relay does not check that; `kingbus instance verify` does.",
+        repeat=Repeat(refused=404),
+    )
+    async def note_reseeded(self, request: schema.NameServer) -> str:
+        identity = request.server_uuid.lower()
+        async with self._stored.lock:
+            choice = self._choice()
+            if not (suspect_of(choice, identity) or filtered_as(choice, identity)):
+                raise NotFoundError(
+                    f"{identity} is not on record as suspect, or as a replica with --tables",
+                    hint="kingbus instance list",
+                )
+            if self._relay.state.choice is not None and choice.address:
+                await self._records.amend(partial(suspects.clear, identity=identity))
+            else:  # without a source, only filtered replicas are on record
+                config = self._relay.state.source_config or SourceConfig()
+                await filtered_replicas.remove(self._records, config, identity)
+        return ""
+
+    def unexamined_restart(self, entry: Instance, decision: Judgement | None) -> Judgement:
+        """Judge a server of `unexamined`, which may or may not have lost rows."""
+        return replace(
+            decision or Judgement(verdict="unchecked"),
+            address=entry.address,
+            verdict="unchecked",
+            code=UNEXAMINED,
+            reason=f"{entry.address} has restarted without durable flushing, and the relay's "
+            "account may not see whether it has crashed",
+            hint="a guard or a promotion examines that; or compare its rows: "
+            + verify_command(entry.address),
+        )
+
+    def _check_kept(self) -> None:
+        if not self._records.keeps_suspects:
+            raise ConflictError(
+                "the relay has not pulled from a source yet, or a member is too old to record this",
+                hint="kingbus cluster upgrade-check",
+            )
+
+
+def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
+    """Report a suspect source or candidate. Other replicas may differ on purpose."""
+    is_source = entry.role == SOURCE
+    is_candidate = entry.may_promote and entry.role != SEEDING and not entry.is_wiped
+    if not (entry.suspect and (is_source or is_candidate)):
+        return None
+    address, vouch = entry.address, reseeded_command(entry.identity)
+    sound = [e.address for e in entries if e.may_promote and e.role != SEEDING and not e.suspect]
+    if not sound:
+        action = vouch
+        advice = (
+            "every server that may be the source is suspect, so none is known to have all rows. "
+            f"Choose one whose rows you accept. To choose this one: `{vouch}`"
+        )
+    elif is_source:
+        action = f"{verify_command(address)} --against {shell_word(sound[0])}"
+        advice = (
+            f"compare it with a replica: `{action}`. If they differ, promote the replica: `kingbus "
+            f"source failover --to {shell_word(sound[0])} --promote USER`. To accept the source's "
+            f"rows as they are: `{vouch}`"
+        )
+    else:
+        action = verify_command(address)
+        advice = (
+            f"compare its rows with the source's: `{action}`. If they differ, rebuild it: "
+            f"`{seed_command(address)}`. To accept its rows as they are: `{vouch}`"
+        )
+    return Problem(
+        code="source-suspect" if is_source else "instance-suspect",
+        subject=address,
+        text=f"{'the source ' * is_source}{address} is suspect: {entry.suspect}",
+        action=action,
+        advice=advice,
+    )

@@ -1,0 +1,77 @@
+"""Tells the relay what a command or a guard has seen of a server's rows.
+
+The relay decides whether the server is suspect; see `state/suspects.py`. It sees less by itself,
+because its own account has few privileges.
+"""
+
+from dataclasses import asdict, replace
+from http import HTTPStatus
+from typing import Final, cast
+
+from kingbus.admin.api.client import AdminApiError
+from kingbus.admin.api.codes import NO_SUCH_OPERATION
+from kingbus.api_types import ServerSighting, SightingData
+from kingbus.procedures.member import Member
+from kingbus.servers.facts import Facts
+from kingbus.servers.server import Server
+from kingbus.servers.sighting import Signs, with_binlog
+from kingbus.source.choice.fitness import leads_to
+from kingbus.state.suspects import Sighting
+
+ANSWER_SECONDS_MAX: Final = 5.0
+_NO_ROUTE: Final = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED})
+
+
+def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
+    """Extract a sighting. `ours` are the addresses and identities of the relay and its sources."""
+    return Signs(
+        address=facts.address,
+        uuid=facts.uuid,
+        started=facts.started,
+        filters=facts.filters,
+        skips=facts.skips,
+        lax_flushing=facts.lax_flushing,
+        links=[link for link in facts.links if leads_to(link, ours)],
+    ).sighting()
+
+
+def report(member: Member, channel: str, server: Server, sighting: Sighting) -> str:
+    """Report a sighting, and return why the server is suspect; "" if it is not.
+
+    Raises AdminApiError and ServerError.
+    """
+
+    def send(each: Sighting) -> SightingData:
+        body = cast("ServerSighting", asdict(each))
+        return member.api.put_instances_sighting(body, channel=channel, seconds=ANSWER_SECONDS_MAX)
+
+    try:
+        answer = send(sighting)
+        if answer["wants_binlog"]:
+            since = answer["shutdown_since"]
+            sighting = with_binlog(server, sighting, since=since)
+            if since is not None and sighting.shutdown is None:
+                sighting = replace(sighting, shutdown="unproven")  # nobody has a better login
+            answer = send(sighting)
+    except AdminApiError as error:
+        if error.status not in _NO_ROUTE and error.code != NO_SUCH_OPERATION:
+            raise
+        return ""  # a member of version 0.4.0 does not know the route
+    return answer["suspect"]
+
+
+class Reporter:
+    """Reports the sightings of one server, but only those that differ from the previous one."""
+
+    def __init__(self, member: Member, channel: str) -> None:
+        self._member = member
+        self._channel = channel
+        self._last: Sighting | None = None
+        self._suspect = ""
+
+    def suspect(self, server: Server, sighting: Sighting, *, recorded: str | None = None) -> str:
+        """Report as `report` does, and also if the `recorded` reason is not the last answer."""
+        if sighting != self._last or recorded not in {None, self._suspect}:
+            self._suspect = report(self._member, self._channel, server, sighting)
+            self._last = sighting
+        return self._suspect

@@ -1,0 +1,161 @@
+"""Reads the signs at a server that its rows may not match its GTIDs. Changes nothing there.
+
+A replication filter, a skipped error and a crash without durable flushing all leave the GTID set
+complete. `state/suspects.py` decides what a sighting means, and remembers it.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from kingbus.servers.reader import Reader
+from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.state.identity import identity_of
+from kingbus.state.suspects import Shutdown, Sighting
+from kingbus.texts import plain
+
+_FILTERS: Final = (
+    *("replicate_do_db", "replicate_do_table", "replicate_wild_do_table", "replicate_rewrite_db"),
+    *("replicate_ignore_db", "replicate_ignore_table", "replicate_wild_ignore_table"),
+)
+_SKIPS: Final = {
+    "replica_skip_errors": "slave_skip_errors",
+    "replica_exec_mode": "slave_exec_mode",
+    "sql_replica_skip_counter": "sql_slave_skip_counter",
+}
+"""The new and the old name of each. Some versions have both."""
+_SKIPS_NOTHING: Final = frozenset(("", "OFF", "STRICT", "0"))
+_DURABLE: Final = {"innodb_flush_log_at_trx_commit": {"1", "3"}, "sync_binlog": {"1"}}
+"""The values with which each commit is synced. Only MariaDB has the value 3."""
+VARIABLES: Final = (*_FILTERS, *_SKIPS, *_SKIPS.values(), *_DURABLE, "log_bin")
+
+_FILES_MAX: Final = 200
+"""How many binary log files are examined, from the newest back, to see how the server stopped."""
+_HEADER_BYTES: Final = 19
+_ROTATE_BYTES: Final = _HEADER_BYTES + 8
+"""The size of a ROTATE event without the next file's name and without a checksum."""
+_CHECKSUM_BYTES: Final = (4, 0)
+_ENCRYPTION_BYTES: Final = 512
+"""MySQL counts the header of an encrypted file in the file's size, but not in positions."""
+_SETTINGS_CHARS_MAX: Final = 200
+
+
+def filters_in(variables: Mapping[str, str]) -> tuple[str, ...]:
+    """List MariaDB's replication filters. MySQL shows its filters only in the replica status."""
+    return tuple(f"{name}={variables[name]}" for name in _FILTERS if variables.get(name))
+
+
+def skips_in(variables: Mapping[str, str]) -> tuple[str, ...]:
+    """List the settings with which the applier passes over errors or transactions."""
+    names = (new if new in variables else old for new, old in _SKIPS.items())
+    return tuple(f"{n}={variables[n]}" for n in names if variables.get(n, "") not in _SKIPS_NOTHING)
+
+
+def lax_flushing_in(variables: Mapping[str, str]) -> tuple[str, ...]:
+    """List the settings with which a crash can separate the tables from the binary log.
+
+    A server without a binary log stores its GTIDs in the same transaction as the rows. It may lose
+    both in a crash, but then it asks for those transactions again.
+    """
+    if variables.get("log_bin") == "OFF":
+        return ()
+    found = ((name, variables.get(name, "1")) for name in _DURABLE)
+    return tuple(f"{name}={value}" for name, value in found if value not in _DURABLE[name])
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Signs:
+    """The part of a server's `Facts` that a sighting needs. The relay's own account can read it."""
+
+    address: str
+    uuid: str
+    started: int
+    filters: Sequence[str]
+    skips: Sequence[str]
+    lax_flushing: Sequence[str]
+    links: Sequence[ReplicaStatus]
+    """The replication channels that bring the source's data."""
+    are_links_hidden: bool = False
+
+    def sighting(self) -> Sighting:
+        filters = [each for link in self.links for each in link.filters] or self.filters
+        omissions = _listed([*filters, *self.skips])
+        is_known = self.links or (self.are_links_hidden and omissions)
+        return Sighting(
+            identity=self.uuid,
+            address=self.address,
+            started=self.started,
+            lax_flushing=_listed(self.lax_flushing),
+            omissions=omissions if is_known else None,
+        )
+
+
+def _listed(settings: Iterable[str]) -> str:
+    return plain(", ".join(settings), _SETTINGS_CHARS_MAX)
+
+
+def read_signs(reader: Reader, address: str) -> Signs:
+    """Read the signs with all replication channels, as far as the account may see them."""
+    variables = reader.variables((*VARIABLES, "server_uuid", "server_id"))
+    is_mariadb = "server_uuid" not in variables
+    words = ("ALL SLAVES",) if is_mariadb else ("REPLICA", "SLAVE")
+    rows = reader.first_allowed(*(f"SHOW {each} STATUS" for each in words))
+    return Signs(
+        address=address,
+        uuid=identity_of(variables.get("server_uuid", ""), int(variables["server_id"])),
+        started=reader.started(),
+        filters=filters_in(variables),
+        skips=skips_in(variables),
+        lax_flushing=lax_flushing_in(variables),
+        links=[ReplicaStatus.of(row) for row in rows or ()],
+        are_links_hidden=rows is None,
+    )
+
+
+def with_binlog(reader: Reader, sighting: Sighting, *, since: str | None) -> Sighting:
+    """Add the name of the newest binary log file, and if asked for, how the server was shut down.
+
+    `since` is the file that the server was writing at the previous sighting, "" if that is unknown,
+    or None if the shutdown does not matter. What the account may not see is left out.
+    """
+    files = reader.first_allowed("SHOW BINARY LOGS")
+    if not files:
+        return sighting
+    shutdown = None if since is None else _shutdown(reader, files, since)
+    return replace(sighting, binlog=str(files[-1]["Log_name"]), shutdown=shutdown)
+
+
+def _shutdown(reader: Reader, files: Sequence[Mapping[str, Any]], since: str) -> Shutdown | None:
+    """Tell how the server's earlier runs ended; None if the account may not see events.
+
+    A running server ends a file with a ROTATE event, and an orderly shutdown ends it with a STOP
+    event. A file that ends with neither was open during a crash.
+    """
+    if _event_type(reader, str(files[-1]["Log_name"]), 4) is None:
+        return None
+    names = [str(each["Log_name"]) for each in files]
+    files = files[names.index(since) if since in names else 0 :]
+    found: Shutdown = "unproven"
+    for file, following in list(zip(files[-2::-1], files[:0:-1], strict=True))[:_FILES_MAX]:
+        name, size = str(file["Log_name"]), int(file["File_size"])
+        size -= _ENCRYPTION_BYTES if file.get("Encrypted") == "Yes" else 0
+        rotate = _ROTATE_BYTES + len(str(following["Log_name"]).encode())
+        ends = (
+            kind
+            for checksum in _CHECKSUM_BYTES
+            for kind, length in (("Stop", _HEADER_BYTES), ("Rotate", rotate))
+            if _event_type(reader, name, size - length - checksum) == kind
+        )
+        if (end := next(ends, None)) is None:
+            return "crash"
+        found = "orderly" if end == "Stop" else found
+        if found == "orderly" and not since:
+            break
+    return found
+
+
+def _event_type(reader: Reader, file: str, position: int) -> str | None:
+    """Return the type of the event at a position; None if no event begins there."""
+    name = file.replace("'", "''")
+    rows = reader.first_allowed(f"SHOW BINLOG EVENTS IN '{name}' FROM {position} LIMIT 1")
+    return str(rows[0]["Event_type"]) if rows else None

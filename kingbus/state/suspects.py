@@ -1,0 +1,212 @@
+"""Remembers which database servers may have other rows than the source, and why.
+
+Such a server is *suspect*. Its GTID set and its present settings can look right, so the reason is
+stored in the log. It is stored under the server's identity, and outlives a restart, a new address
+and `instance remove`. The edits here change a copy of the choice, which the caller then proposes.
+"""
+
+from dataclasses import dataclass
+from typing import Final, Literal, TypeAlias
+
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import ServerRecord, SourceChoice
+from kingbus.state.choice import decoded
+from kingbus.state.filtered_replicas import filtered_as
+
+RECORDS_MAX: Final = 256
+REASON_CHARS_MAX: Final = 300
+WIPED: Final = "it was wiped, or was found to lack tables"
+LEFT_OUT: Final = "its recovery has left transactions out"
+"""The only reason that does not stop a promotion by hand, which may be the recovery's purpose."""
+
+Shutdown: TypeAlias = Literal["orderly", "crash", "unproven"]
+
+
+class TooManySuspectsError(KingbusError):
+    """No further server can be marked, because a forgotten one could become the source."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sighting:
+    """What somebody has seen at a server; `ServerRecord` in `pb/command.proto` has the fields.
+
+    `omissions` is None if no replication channel was seen. `shutdown` tells how the server's runs
+    since the recorded one have ended, if that was examined.
+    """
+
+    identity: str
+    address: str
+    started: int
+    lax_flushing: str = ""
+    omissions: str | None = None
+    binlog: str = ""
+    shutdown: Shutdown | None = None
+
+
+def record_of(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
+    """Find a server's record by its identity, or else by its address; a blank one if none."""
+    name, value = ("identity", identity) if identity else ("address", address)
+    found = (each for each in choice.servers if value and getattr(each, name) == value)
+    return next(found, ServerRecord(identity=identity))
+
+
+def suspect_of(choice: SourceChoice, identity: str) -> str:
+    """Say why a server's rows may differ from the source's; "" if no reason is known.
+
+    This also converts the marks of version 0.4.0. `filtered` and `restored` are still written,
+    because a recovery needs their lists of tables and transactions.
+    """
+    if not identity:
+        return ""
+    if reason := record_of(choice, identity).suspect:
+        return reason
+    if any(each.is_wiped and each.identity == identity for each in choice.instances):
+        return WIPED
+    if identity == choice.server_uuid:
+        return ""
+    if user := filtered_as(choice, identity):
+        return f"it has replicated as user {user}, with --tables"
+    return LEFT_OUT if _has_left_out(choice, identity) else ""
+
+
+def _has_left_out(choice: SourceChoice, identity: str) -> bool:
+    """Tell whether a recovery of this server has left out transactions that the source applied."""
+    found = [each.left_out for each in choice.restored if each.server_uuid == identity]
+    return bool(found) and not decoded(choice.left_out).union(decoded(choice.accepted)).contains(
+        decoded(found[0])
+    )
+
+
+def mark(choice: SourceChoice, identity: str, reason: str, address: str = "") -> None:
+    """Make a server suspect. An earlier reason stays. Raises TooManySuspectsError."""
+    record = _stored(choice, identity, address)
+    record.suspect = record.suspect or reason
+    record.suspect_number += 1
+
+
+def clear(choice: SourceChoice, identity: str) -> None:
+    """Record that a server has all rows again."""
+    for record in choice.servers:
+        if record.identity == identity:
+            record.suspect = record.omissions = ""
+    for entry in choice.instances:
+        if entry.identity == identity:
+            entry.is_wiped = False
+    has_left_out = identity != choice.server_uuid and _has_left_out(choice, identity)
+    for notes in (choice.filtered, choice.restored) if has_left_out else (choice.filtered,):
+        for index in reversed(range(len(notes))):
+            if notes[index].server_uuid == identity:
+                del notes[index]
+
+
+def forget(choice: SourceChoice, identity: str) -> None:
+    """Drop all that is known about a server's rows, because a copy has replaced them."""
+    number = record_of(choice, identity).suspect_number
+    clear(choice, identity)
+    for index in reversed(range(len(choice.restored))):
+        if choice.restored[index].server_uuid == identity:
+            del choice.restored[index]
+    for record in choice.servers:
+        if record.identity == identity:  # the number keeps an older comparison from counting
+            record.CopyFrom(ServerRecord(identity=identity, suspect_number=number + 1))
+
+
+def needs_shutdown(record: ServerRecord, sighting: Sighting) -> bool:
+    """Tell whether the server has restarted with settings under which a crash loses rows."""
+    has_restarted = record.started not in {0, sighting.started}
+    return has_restarted and bool(record.lax_flushing or sighting.lax_flushing)
+
+
+def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
+    """Store a sighting, and mark the server if it shows that rows may be missing.
+
+    A restart whose shutdown matters is not stored until somebody has examined that shutdown.
+    """
+    identity, known = sighting.identity, record_of(choice, sighting.identity)
+    omissions = known.omissions if sighting.omissions is None else sighting.omissions
+    if identity == choice.server_uuid:
+        omissions = ""  # the source defines which rows are right
+    elif omissions != known.omissions:
+        # The end of a filter counts too, since the filter may have acted during a comparison.
+        reason = f"it has replicated with {omissions or known.omissions}"
+        mark(choice, identity, reason, sighting.address)
+    record = _stored(choice, identity, sighting.address)
+    record.omissions = omissions
+    if needs_shutdown(record, sighting):
+        if sighting.shutdown is None:
+            return
+        if sighting.shutdown != "orderly":
+            settings = record.lax_flushing or sighting.lax_flushing
+            unproven = "restarted without a sign of an orderly shutdown"
+            event = "crashed" if sighting.shutdown == "crash" else unproven
+            mark(choice, identity, f"it has {event} while it had {settings}")
+    if record.started != sighting.started or not record.binlog:
+        record.binlog = sighting.binlog
+    record.started, record.lax_flushing = sighting.started, sighting.lax_flushing
+
+
+def note_left_out(before: SourceChoice, choice: SourceChoice) -> None:
+    """Mark the servers that may have applied transactions which a new source has left out."""
+    if not (added := decoded(choice.left_out).subtract(decoded(before.left_out))):
+        return
+    alike = {e.server_uuid for e in choice.restored if decoded(e.left_out).contains(added)}
+    known = {e.identity for e in choice.instances} | {e.identity for e in choice.servers}
+    for identity in sorted(known - alike - {"", choice.server_uuid}):
+        mark(choice, identity, "it may have applied transactions that the source has left out")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Verification:
+    """The result of `instance verify`; `RecordVerification` in the admin API has the fields."""
+
+    identity: str
+    against: str
+    suspect_number: int
+    difference: str
+    is_complete: bool
+
+
+def note_verification(choice: SourceChoice, result: Verification, now: int) -> str:
+    """Store the result of a comparison, and return a sentence that says what was recorded."""
+    if doubt := suspect_of(choice, result.against):
+        return f"nothing is recorded, because the other server is suspect: {doubt}"
+    was_suspect = bool(suspect_of(choice, result.identity))
+    if result.difference:
+        # Replicas are measured by the source, unless there is a reason to doubt the source.
+        is_source = result.identity == choice.server_uuid and not was_suspect
+        mark(choice, result.against if is_source else result.identity, result.difference)
+        return f"the {'other ' if is_source else ''}server is recorded as suspect"
+    if not result.is_complete:
+        return "nothing is recorded, because not all tables were compared"
+    record = _stored(choice, result.identity)
+    if record.omissions:
+        return f"the server stays suspect, because it still replicates with {record.omissions}"
+    if record.suspect_number != result.suspect_number:
+        return "nothing is recorded, because the server was marked meanwhile; repeat the command"
+    clear(choice, result.identity)
+    record.verified_at = now
+    return "the server is recorded as verified" + (", and is no longer suspect" * was_suspect)
+
+
+def _stored(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
+    """Find or add a server's record. Raises TooManySuspectsError."""
+    if all(each.identity != identity for each in choice.servers):
+        if len(choice.servers) >= RECORDS_MAX:
+            _make_room(choice)
+        choice.servers.add(identity=identity)
+    for each in choice.servers:
+        if address and (each.identity == identity or each.address == address):
+            each.address = address if each.identity == identity else ""
+    return record_of(choice, identity)
+
+
+def _make_room(choice: SourceChoice) -> None:
+    """Drop the oldest record of a server that is neither suspect nor among the instances."""
+    kept = {choice.server_uuid, *(each.identity for each in choice.instances)}
+    others = [each for each in choice.servers if each.identity not in kept]
+    if not (unmarked := [each for each in others if not each.suspect]):
+        raise TooManySuspectsError(
+            f"{len(choice.servers)} servers are on record already",
+            hint=f"if the oldest no longer exists: kingbus source reseeded {others[0].identity}",
+        )
+    choice.servers.remove(unmarked[0])
