@@ -16,6 +16,7 @@ _VARIABLES: Final = (
     "binlog_checksum",
     "binlog_format",
     "binlog_row_image",
+    "binlog_row_metadata",
     "group_replication_group_name",
     "gtid_strict_mode",
     "innodb_flush_log_at_trx_commit",

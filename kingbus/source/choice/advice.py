@@ -4,8 +4,8 @@ Plain functions. What keeps the relay from pulling comes from `decision`; the re
 operator should know before a source is stored.
 """
 
-from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.binlog.mariadb_gtid import MARIADB
@@ -15,6 +15,7 @@ from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import CLOCK_SECONDS_MAX
 from kingbus.servers import expiry
 from kingbus.servers.group import OUTSIDE
+from kingbus.servers.reader import LOGS_APPLIED
 from kingbus.servers.semi_sync import BEFORE_MOVING, breach, loopholes
 from kingbus.servers.server_info import GTID, SourceInfo, warnings_of
 from kingbus.servers.survey import Survey
@@ -39,6 +40,9 @@ It is no warning, since the setting is seldom wrong and the relay works without 
 
 _RETENTION_HINT_SECONDS: Final = 7 * 86400
 _KEEPS_NOTHING: Final = "it deletes binary logs at once, so a short interruption causes a gap"
+_NEVER_PROMOTED: Final = (
+    "as a replica it cannot be promoted, because its binary log lacks what it has applied"
+)
 _RDS_RETENTION: Final = "CALL mysql.rds_set_configuration('binlog retention hours', 168)"
 
 
@@ -51,6 +55,8 @@ class Check:
     verdict: str = OK
     problem: str = ""
     hint: str = ""
+    wanted: Mapping[str, str] = field(default_factory=dict)
+    """The options of `my.cnf` that do what `hint` says. A provider's server has no such file."""
 
 
 def checks_of(
@@ -88,6 +94,7 @@ def _checks(info: SourceInfo, survey: Survey, *, clock: float, own_id: int) -> I
         name="log_bin",
         value="ON" if info.has_binlog else "OFF",
         hint="" if info.has_binlog else _binlog_hint(info, survey),
+        wanted={} if info.has_binlog else _options(info, survey, log_bin="binlog"),
     )
     if is_mariadb:
         yield _strict_mode(info, survey)
@@ -130,7 +137,10 @@ def _gtid_mode(info: SourceInfo, survey: Survey) -> Check:
             f"In {place}, step by step: enforce_gtid_consistency = ON, then gtid_mode = "
             "OFF_PERMISSIVE, ON_PERMISSIVE and ON. Or relay it without GTIDs: --mode position"
         )
-    return Check(name="gtid_mode", value=value, hint=steps if value != "ON" else "")
+    if value == "ON":
+        return Check(name="gtid_mode", value=value)
+    wanted = _options(info, survey, gtid_mode="ON", enforce_gtid_consistency="ON")
+    return Check(name="gtid_mode", value=value, hint=steps, wanted=wanted)
 
 
 def _strict_mode(info: SourceInfo, survey: Survey) -> Check:
@@ -143,6 +153,7 @@ def _strict_mode(info: SourceInfo, survey: Survey) -> Check:
         verdict=WARNING,
         problem="a write at a replica may reuse a sequence number, and strict replicas stop at it",
         hint=_set(info, survey, "gtid_strict_mode", "ON"),
+        wanted=_options(info, survey, gtid_strict_mode="ON"),
     )
 
 
@@ -200,17 +211,28 @@ def _group(info: SourceInfo, survey: Survey) -> Iterator[Check]:
 
 
 def _applied(info: SourceInfo, survey: Survey) -> Iterator[Check]:
-    for name in ("log_replica_updates", "log_slave_updates"):
-        if name in survey.variables:
-            warnings = warnings_of(info)
-            yield Check(
-                name=name,
-                value=survey.variables[name],
-                verdict=WARNING if warnings else OK,
-                problem=" ".join(warnings),
-                hint=f"Set {name} = ON in its configuration and restart it." if warnings else "",
-            )
-            return
+    """Check that the server logs the transactions that it applies as a replica.
+
+    A MariaDB server needs that even if it does not replicate yet, because it cannot be promoted
+    otherwise, and the restart that changes the setting must not wait for the incident.
+    """
+    name = next((each for each in LOGS_APPLIED if each in survey.variables), "")
+    if not name:
+        return
+    value, problems = survey.variables[name], list(warnings_of(info))
+    if value == "OFF" and info.flavor == MARIADB:
+        problems.append(_NEVER_PROMOTED)
+    if not problems:
+        yield Check(name=name, value=value)
+        return
+    yield Check(
+        name=name,
+        value=value,
+        verdict=WARNING,
+        problem="; ".join(problems),
+        hint=f"Set {name} = ON in its configuration and restart it.",
+        wanted=_options(info, survey, **{name: "ON"}),
+    )
 
 
 _RIGHT_VALUES: Final = {
@@ -231,6 +253,7 @@ def _contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
     """Check the settings that decide what the binary log contains."""
     for name, (right, problem) in _RIGHT_VALUES.items():
         yield from _setting(info, survey, name, right, problem)
+    yield from _row_metadata(info, survey)
     if survey.filters is None:
         yield Check(
             name="binlog_filters",
@@ -250,6 +273,22 @@ def _contents(info: SourceInfo, survey: Survey) -> Iterator[Check]:
         )
 
 
+def _row_metadata(info: SourceInfo, survey: Survey) -> Iterator[Check]:
+    """Advise logging the names of columns. That is no warning, since most undos work without."""
+    name = "binlog_row_metadata"
+    value = survey.variables.get(name, "").upper()
+    if value == "FULL":
+        yield Check(name=name, value=value)
+    elif value:
+        yield Check(
+            name=name,
+            value=value,
+            hint="With FULL, an undo can match the logged columns by name after an ALTER TABLE: "
+            + _set(info, survey, name, "FULL"),
+            wanted=_options(info, survey, **{name: "FULL"}),
+        )
+
+
 def _retention(info: SourceInfo, survey: Survey) -> Check:
     name = "retention"
     if survey.is_rds and survey.rds_retention is None:
@@ -262,6 +301,7 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
         )
     variables = survey.variables
     seconds = expiry.keeps_seconds(info.version, variables, survey.rds_retention)
+    wanted: dict[str, str] = {}
     if survey.rds_retention is not None:
         hint = _RDS_RETENTION
         if not survey.rds_retention.isdecimal():
@@ -274,12 +314,12 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
                 hint=hint,
             )
         setting = "binlog retention hours"
-    elif "binlog_expire_logs_seconds" in variables or _is_azure(info, survey):
-        setting = "binlog_expire_logs_seconds"
-        hint = _set(info, survey, setting, str(_RETENTION_HINT_SECONDS))
     else:
-        setting = "expire_logs_days"
-        hint = _set(info, survey, setting, str(_RETENTION_HINT_SECONDS // 86400))
+        setting, advised = "expire_logs_days", _RETENTION_HINT_SECONDS // 86400
+        if "binlog_expire_logs_seconds" in variables or _is_azure(info, survey):
+            setting, advised = "binlog_expire_logs_seconds", _RETENTION_HINT_SECONDS
+        hint = _set(info, survey, setting, str(advised))
+        wanted = _options(info, survey, **{setting: str(advised)})
     if seconds == expiry.AT_ONCE:
         return Check(
             name=name, value=f"{setting}: 0", verdict=ERROR, problem=_KEEPS_NOTHING, hint=hint
@@ -294,6 +334,7 @@ def _retention(info: SourceInfo, survey: Survey) -> Check:
         verdict=WARNING,
         problem="a longer interruption causes a gap: the source purges the missing files",
         hint=hint,
+        wanted=wanted,
     )
 
 
@@ -372,8 +413,14 @@ def _setting(
     if value == right:
         yield Check(name=name, value=value)
     elif value:
-        hint = _set(info, survey, name, right)
-        yield Check(name=name, value=value, verdict=WARNING, problem=problem, hint=hint)
+        yield Check(
+            name=name,
+            value=value,
+            verdict=WARNING,
+            problem=problem,
+            hint=_set(info, survey, name, right),
+            wanted=_options(info, survey, **{name: right}),
+        )
 
 
 def _grant_hint(privilege: str) -> str:
@@ -387,6 +434,11 @@ def _set(info: SourceInfo, survey: Survey, name: str, value: str) -> str:
     if version_of(info.version).is_mysql_from(8):
         return f"SET PERSIST {name} = {value}"
     return f"SET GLOBAL {name} = {value}, and the same in its configuration file"
+
+
+def _options(info: SourceInfo, survey: Survey, **options: str) -> dict[str, str]:
+    """Return these options for `Check.wanted`, unless a provider configures the server."""
+    return {} if _console(info, survey) else options
 
 
 def _console(info: SourceInfo, survey: Survey) -> str:

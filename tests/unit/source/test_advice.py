@@ -137,6 +137,22 @@ def test_rds_has_a_retention_of_its_own() -> None:
     assert "parameter group" in found["binlog_row_image"].hint
 
 
+def test_a_mariadb_server_that_could_never_be_promoted_gets_a_warning() -> None:
+    """The warning comes before the server replicates, since the remedy is a restart."""
+    survey = replace(SURVEY, variables={"log_slave_updates": "OFF"})
+    found = checks(survey, version="10.11.19-MariaDB-log")["log_slave_updates"]
+    assert (found.verdict, found.wanted) == ("warning", {"log_slave_updates": "ON"})
+    assert "cannot be promoted" in found.problem
+
+
+def test_full_row_metadata_is_advised_without_a_warning() -> None:
+    assert "binlog_row_metadata" not in checks()
+    survey = replace(SURVEY, variables=RIGHT | {"binlog_row_metadata": "MINIMAL"})
+    found = checks(survey)["binlog_row_metadata"]
+    assert (found.verdict, found.problem) == ("ok", "")
+    assert found.hint.endswith("SET PERSIST binlog_row_metadata = FULL")
+
+
 def test_unlogged_and_filtered_changes_are_reported() -> None:
     """What a replica does not log, and databases that are left out."""
     variables = RIGHT | {"log_replica_updates": "OFF"}
