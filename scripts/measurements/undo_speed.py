@@ -7,24 +7,21 @@ Prints the seconds of one run of each, and the command's peak memory.
 """
 
 import argparse
-import contextlib
-import re
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from scripts.benchmark.commands import time_command
 from scripts.benchmark.runs import say
 from scripts.benchmark.tables import aligned
 from scripts.runner import environment
-from tests.support import backups, installations, processes
+from tests.support import backups, installations
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
 
 _SETTINGS = ("innodb_buffer_pool_size=1G", "innodb_redo_log_capacity=1G")
-_SECONDS_MAX = 1800
 
 
 def fill(source: MySQLServer, rows: int) -> None:
@@ -50,21 +47,11 @@ def undo(
 ) -> tuple[float, float]:
     """The command's seconds from start to exit, and its peak MB."""
     target = f"mysql://{ADMIN_USER}@{source.host}:{source.port}"
-    began, peak = time.perf_counter(), 0
-    process = processes.start_kingbus(
+    return time_command(
         ["recover", "undo", *selection, "--target", target, "--apply"],
         log=log,
         environment={"KINGBUS_ADMIN": node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD},
     )
-    while process.poll() is None:
-        assert time.perf_counter() - began < _SECONDS_MAX, "the undo does not end"
-        # Not getrusage, which counts this process's memory from before the exec.
-        status = Path(f"/proc/{process.pid}/status").read_text()
-        peak = max([peak, *map(int, re.findall(r"VmHWM:\s*(\d+)", status))])
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(0.05)
-    assert process.poll() == 0, processes.tail(log)
-    return time.perf_counter() - began, peak * 1024 / 1e6
 
 
 def measure(rows: int, directory: Path) -> list[str]:

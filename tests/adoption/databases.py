@@ -34,11 +34,16 @@ class Database:
             self.server.execute(statement)
 
     def set_globals(self, settings: Mapping[str, str]) -> None:
-        """Change global variables until the next `reset`."""
+        """Change global variables until the next `reset` or `restore_globals`."""
         for name, value in settings.items():
             former = self.server.value(f"SELECT @@global.{name}")
             self._former_settings.setdefault(name, str(former).removesuffix(".0"))
             self._set_global(name, value)
+
+    def restore_globals(self) -> None:
+        """Give the variables that `set_globals` has changed their former values."""
+        while self._former_settings:
+            self._set_global(*self._former_settings.popitem())
 
     def _set_global(self, name: str, value: str) -> None:
         self.server.execute(f"SET GLOBAL {name} = %s", int(value) if value.isdecimal() else value)
@@ -134,8 +139,7 @@ class Database:
             clause = self._clause(channel)
             words = f"{clause} ALL" if self.is_mariadb else f"ALL {clause}"
             self.run(f"RESET {self._replica} {words}")
-        while self._former_settings:
-            self._set_global(*self._former_settings.popitem())
+        self.restore_globals()
         self._end_dumps()
         self.run("SET GLOBAL read_only = OFF")
         if not self.server.is_old:

@@ -1,0 +1,20 @@
+"""Short runs of `scripts/drill verify`: a changed replica and an equal one, for each flavor."""
+
+import pytest
+
+from tests.support.installations import MARIADB, MYSQL_9
+from tests.support.world import World
+from tests.verification import drills
+from tests.verification.changes import CHANGES
+from tests.verification.sites import Site, Versions
+
+pytestmark = pytest.mark.mysql
+
+
+@pytest.mark.parametrize("server", [MARIADB, MYSQL_9])
+def test_a_difference_in_a_hot_row_is_found_and_none_is_invented(world: World, server: str) -> None:
+    site = Site(world, Versions(server, server))
+    (change,) = (each for each in CHANGES if each.name == "a cold column of a hot row")
+
+    drills.perform(site, 1, change)
+    drills.perform(site, 2, None)
