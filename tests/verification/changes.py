@@ -67,7 +67,7 @@ def _replace_drawn_value(target: Target) -> str:
 
 CHANGES = (
     Change("a FLOAT's last bit", _set("weight = weight + POW(2, -23)")),
-    Change("a DOUBLE's last bit", _set("ratio = ratio + POW(2, -52)")),
+    Change("a DOUBLE's last bit", _set("ratio = ratio - POW(2, -452)")),
     Change("a trailing space", _set("note = CONCAT(note, ' ')")),
     Change("letter case", _set("note = LOWER(note)")),
     Change("NULL for an empty text", _set("blank = NULL")),
