@@ -12,10 +12,11 @@ from kingbus.statements.statement import Table
 from kingbus.texts import sql_name
 
 _TABLES: Final = (
-    "SELECT table_schema, table_name, table_rows FROM information_schema.tables"
-    " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
-    " AND table_type NOT IN ('VIEW', 'SYSTEM VIEW', 'TEMPORARY')"
+    "SELECT table_schema, table_name, table_rows, create_time FROM information_schema.tables"
+    " WHERE table_type NOT IN ('VIEW', 'SYSTEM VIEW', 'TEMPORARY') AND CAST(table_schema AS BINARY)"
+    " NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')"
 )
+_TABLE_IDS: Final = "SELECT name AS name, table_id AS id FROM information_schema.innodb{}_tables"
 _LIST_SECONDS_MAX: Final = 300.0
 _DISPLAY_ONLY: Final = re.compile(r"(?:(?<=int)|(?<=year))\(\d+\)| zerofill| /\*.*\*/")
 """The parts of a column's type that change no value, and that versions print differently."""
@@ -96,10 +97,25 @@ class Definition:
         return ""
 
 
-def list_tables(server: Server) -> dict[Table, int]:
-    """List the tables of users, each with the server's estimate of its number of rows."""
-    rows = server.rows(_TABLES, seconds=_LIST_SECONDS_MAX)
-    return {Table(_text(schema), _text(name)): int(count or 0) for schema, name, count in rows}
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """A table in the list of a server's tables. `rows` is the server's estimate."""
+
+    rows: int = field(default=0, compare=False)
+    identity: object = None
+    """A value that changes if RENAME TABLE gives the name to another table."""
+
+
+def list_tables(server: Server) -> dict[Table, Listing]:
+    """List the tables of users."""
+    # The time of creation has only seconds, but InnoDB's ids take the privilege PROCESS.
+    known = server.first_allowed(_TABLE_IDS.format(""), _TABLE_IDS.format("_sys")) or []
+    ids = {row["name"]: row["id"] for row in known}
+    found = {}
+    for schema, name, rows, created in server.rows(_TABLES, seconds=_LIST_SECONDS_MAX):
+        table = Table(_text(schema), _text(name))
+        found[table] = Listing(int(rows or 0), (created, ids.get(f"{table.schema}/{table.name}")))
+    return found
 
 
 def read_definition(server: Server, table: Table) -> Definition | None:

@@ -12,18 +12,23 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.servers.errors import ServerError
+from kingbus.servers.locks import blocks_applier
 from kingbus.servers.server import Server
 
 STALL_SECONDS_MAX: Final = 60.0
-"""How long a replica may apply nothing while it is behind."""
-CATCH_UP_SECONDS_MAX: Final = 900.0
+"""How long a replica that is behind may apply nothing, unless it works on a long transaction."""
+CATCH_UP_SECONDS_MAX: Final = 3600.0
+DELAY_SECONDS_MAX: Final = 5
 LOCK_SECONDS_MAX: Final = 0.3
 STATEMENT_SECONDS_MAX: Final = 3600.0
 _STOPPED_SECONDS_MAX: Final = 3.0
 _WATCH_SECONDS: Final = 0.2
 _UNWATCHED_SECONDS_MAX: Final = 0.7
 """How long a statement may run if the user cannot see whether another session waits for it."""
-_SESSION: Final = "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 2"
+_SESSION: Final = (
+    "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 2"
+    " /*!80003 , information_schema_stats_expiry = 0 */"  # otherwise a read stores statistics
+)
 _LOCKING_SESSION: Final = (
     "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 1,"
     " innodb_lock_wait_timeout = 1, wait_timeout = 1"
@@ -124,9 +129,10 @@ class Pair:
         self.lag_seconds = time.monotonic() - begun
         return position
 
-    def read_locked(self, locking: Sequence[str], read: Callable[[], _T]) -> _T | None:
-        """Lock rows at the source, let both servers catch up, and call `read`.
+    def read_locked(self, locking: Sequence[str], queries: Sequence[str]) -> list[Result] | None:
+        """Lock rows at the source, let both servers catch up, and run a query at each.
 
+        The last statement of `locking` is the source's form of that query.
         Nobody can change the rows meanwhile, so they are read at a common position. Returns None
         if the lock is not granted, or if a server needs longer than the lock may be held.
         """
@@ -136,7 +142,8 @@ class Pair:
         timer = threading.Timer(LOCK_SECONDS_MAX, holder.interrupt)
         try:
             try:
-                holder.perform([_LOCKING_SESSION, *locking])
+                holder.perform([_LOCKING_SESSION, *locking[:-1]])
+                held = holder.rows(locking[-1])
             except ServerError:
                 return None
             timer.start()
@@ -145,12 +152,13 @@ class Pair:
                 if not timer.is_alive():
                     return None
                 time.sleep(0.001)
-            found = read()
+            is_source = [server is self.source for server in self.servers]
+            found = self.run(["" if is_source[at] else it for at, it in enumerate(queries)])
             try:
                 holder.ask("DO 0")  # the session is alive, so it has held the lock all the time
             except ServerError:
                 return None
-            return found
+            return [held if is_source[at] else it for at, it in enumerate(found)]
         finally:
             timer.cancel()
             holder.close()
@@ -199,9 +207,11 @@ def _check_progress(server: Server, *, stalled: float, waited: float) -> None:
         why = f"its replication has stopped: {errors[0]}"
     elif channels and not running and stalled > _STOPPED_SECONDS_MAX:
         why = "its replication is stopped"
-    elif running and (delay := min(each.delay for each in running)) >= STALL_SECONDS_MAX:
+    elif running and (delay := min(each.delay for each in running)) > DELAY_SECONDS_MAX:
         why = f"it applies with a delay of {delay} s"
-    elif stalled > STALL_SECONDS_MAX:
+    elif stalled > STALL_SECONDS_MAX and (
+        not any(each.has_backlog for each in running) or blocks_applier(server)
+    ):
         why = f"it has applied nothing for {STALL_SECONDS_MAX:.0f} s"
     elif waited > CATCH_UP_SECONDS_MAX:
         why = f"it has not caught up in {CATCH_UP_SECONDS_MAX:.0f} s"

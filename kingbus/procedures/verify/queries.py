@@ -1,15 +1,16 @@
 """Writes the SQL that hashes a table's rows and selects ranges of its keys. Pure.
 
 Different rows never have the same encoding: it begins with a NULL flag for each nullable column,
-every string is preceded by its length, and no other value contains the separator.
+every string is preceded by its length, and every other value has a fixed length or no separator.
 """
 
 import re
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Final, TypeAlias
 
 from kingbus.procedures.verify.definitions import Column, Definition, Index
-from kingbus.servers.dialect import quoted
+from kingbus.servers.dialect import Dialect, quoted
 from kingbus.texts import plain, sql_name
 
 Key: TypeAlias = tuple[str | None, ...]
@@ -25,6 +26,8 @@ _PRINTED: Final = frozenset(("date", "time", "datetime", "timestamp", "uuid", "i
 _STRINGS: Final = frozenset(("char", "varchar", "binary", "varbinary")) | {
     size + kind for size in ("tiny", "", "medium", "long") for kind in ("text", "blob")
 }
+_OLD_JSON: Final = "json of 5.7"
+"""Stands for `json` if one server is MySQL 5.7, which prints the number 1.0 as 1."""
 _KEY_KINDS: Final = (_NUMBERS | _ORDINALS | _PRINTED | _STRINGS) - {"set"}
 """The types whose values can be written as literals that find the same rows again."""
 _PERIOD: Final = tuple(
@@ -43,11 +46,13 @@ class Queries:
 
     TABLE: Final = "\0"
 
-    def __init__(self, own: Definition, other: Definition, *, is_mariadb: bool) -> None:
+    def __init__(self, own: Definition, other: Definition, dialects: Sequence[Dialect]) -> None:
         named = {column.name: column for column in own.columns}
+        is_mariadb, (older, newer) = dialects[0].is_mariadb, sorted(it.version for it in dialects)
+        json = _OLD_JSON if older < (8,) and older != newer else "json"
         # A virtual column of MariaDB may call NOW(). With the same expression it cannot differ.
         self.columns = [
-            column
+            replace(column, kind=json) if column.kind == "json" else column
             for column, twin in zip(own.columns, other.columns, strict=True)
             if not (is_mariadb and "" != column.virtual_expression == twin.virtual_expression)
         ] + list(_PERIOD if own.has_implicit_period else ())
@@ -150,8 +155,12 @@ def _encoded(column: Column) -> str:
     if kind in _ORDINALS:
         return f"CAST({name} AS UNSIGNED)"
     if kind in {"float", "double"}:
-        # A FLOAT is printed with six digits, but a DOUBLE exactly. ATAN2 sees the sign of a zero.
-        return f"{name} * 1e0, IF({name} = 0, ATAN2({name}, -1) < 0, NULL)"
+        # A point holds the bits of its coordinates, whereas a number may be printed rounded.
+        return f"POINT({name}, 0)"
+    if kind == _OLD_JSON:
+        for end in ",]}":
+            name = f"REPLACE({name}, '.0{end}', '{end}')"
+        name = f"TRIM(TRAILING '.0' FROM {name})"
     # Unlike CAST and CONCAT, SHA2 takes a value that is larger than `max_allowed_packet`.
     digest = f"CAST(SHA2({name}, 256) AS BINARY)"
     if kind not in _STRINGS:

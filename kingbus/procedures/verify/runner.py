@@ -12,7 +12,7 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.member import Member
 from kingbus.procedures.progress import Update
 from kingbus.procedures.semi_sync import source_of
-from kingbus.procedures.verify.definitions import list_tables
+from kingbus.procedures.verify.definitions import Listing, list_tables
 from kingbus.procedures.verify.pair import LagError, Pair
 from kingbus.procedures.verify.tables import (
     DIFFERENT,
@@ -33,7 +33,7 @@ from kingbus.texts import plain
 
 NEEDS: Final[Needs] = (Need(purpose="read all tables", both=("SELECT",)), *SEE_REPLICATION)
 """Without SELECT on `*.*`, a server hides tables, and a missing table would go unnoticed."""
-_LISTINGS: Final = 4
+_LISTINGS_MAX: Final = 5
 """How often the tables are listed, to find those that were created or renamed during the run."""
 _FINDINGS: Final = {
     DIFFERENT: "a comparison found that {} differs",
@@ -76,6 +76,7 @@ class Verification:
         self._member = member
         self._options = options
         self._bar = bar
+        self._verdicts: dict[Table, Verdict] = {}
         self._source_address = self._current_source()
         self._report = Report(options.address, options.against or self._source_address)
 
@@ -85,7 +86,7 @@ class Verification:
                 stack.enter_context(closing(self._options.account.at(address, seconds=30.0)))
                 for address in (self._report.address, self._report.against)
             ]
-            facts = [look(server) for server in servers]
+            facts = [look(server, is_brief=True) for server in servers]
             self._check(servers, facts)
             suspect_number = self._suspect_number(facts[0])
             pair = stack.enter_context(closing(Pair(servers, self._source(stack, servers, facts))))
@@ -96,10 +97,8 @@ class Verification:
                     self._report.error = "a server was restarted during the comparison"
             except (ServerError, LagError) as error:
                 self._report.error = str(error)
+        self._report.tables = list(self._verdicts.values())
         self._check_source_is_unchanged()
-        for verdict in self._report.tables:
-            if verdict.verdict == NOT_COMPARED:
-                verdict.reason = verdict.reason or "the comparison ended early"
         self._report.recorded = self._record(facts, suspect_number)
         return self._report
 
@@ -116,8 +115,8 @@ class Verification:
             )
         if own.dialect.flavor != other.dialect.flavor:
             raise KingbusError("a MySQL server and a MariaDB server have no common GTID position")
-        for server, each in zip(servers, facts, strict=True):
-            each.require(NEEDS)
+        for server in servers:
+            server.require(NEEDS)
             if server.variables(["gtid_mode"]).get("gtid_mode", "ON") != "ON":
                 hint = "restart it with gtid_mode=ON and enforce_gtid_consistency=ON"
                 raise KingbusError(f"{server.address} has no GTIDs", hint=hint)
@@ -146,38 +145,44 @@ class Verification:
         return next((it.get("suspect_number", 0) for it in rows if it["identity"] == facts.uuid), 0)
 
     def _compare(self, pair: Pair) -> None:
-        """Compare each table. Until its turn has come, the report calls it not compared."""
-        verdicts, known, total = self._report.tables, set[Table](), 0
-        for _ in range(_LISTINGS):
-            new = {key: it for key, it in self._tables(pair).items() if key not in known}
-            known.update(new)
-            total += sum(rows for _, rows in new.values())
+        """Compare each table, and then those that have been created or replaced meanwhile."""
+        verdicts, total = self._verdicts, 0
+        compared: dict[Table, Listing] = {}
+        for _ in range(_LISTINGS_MAX):
+            due = {
+                table: (names, listing)
+                for table, (names, listing) in self._tables(pair).items()
+                if table not in verdicts
+                or (verdicts[table].verdict == EQUAL and compared[table] != listing)
+            }
+            if not due:
+                return
+            total += sum(listing.rows for _, listing in due.values())
             self._bar(total=total)
-            at = len(verdicts)
-            verdicts += [Verdict(str(table), NOT_COMPARED) for table in new]
-            for table, (names, _) in new.items():
+            verdicts |= {it: Verdict(str(it), NOT_COMPARED, "the run ended early") for it in due}
+            for table, (names, listing) in due.items():
                 self._bar(description=str(table))
                 verdict = TableComparison(pair, names, lambda rows: self._bar(advance=rows)).run()
-                verdicts[at : at + 1] = [verdict] if verdict else []
-                at += bool(verdict)
-            if not new:
-                return
+                if verdict is None:
+                    del verdicts[table]
+                else:
+                    verdicts[table], compared[table] = verdict, listing
 
-    def _tables(self, pair: Pair) -> dict[Table, tuple[list[Table], int]]:
-        """List the chosen tables of both servers, each with its two names and its size in rows."""
+    def _tables(self, pair: Pair) -> dict[Table, tuple[list[Table], Listing]]:
+        """List the chosen tables of both servers, each with its name at either server."""
         folds = [bool(it.rows("SELECT @@lower_case_table_names")[0][0]) for it in pair.servers]
         own, other = map(list_tables, pair.servers)
         twins = {_lower(table): table for table in own} if any(folds) else {}
         found = {}
-        for table, rows in other.items():
+        for table, listing in other.items():
             twin = table if table in own else twins.get(_lower(table), table)
             own.pop(twin, None)
-            found[table] = [twin, table], rows
-        found |= {table: ([table, table], 0) for table in own}
+            found[table] = [twin, table], listing
+        found |= {table: ([table, table], Listing()) for table in own}
         if self._options.tables:
             patterns = TablePatterns.parse(self._options.tables, ignore_case=any(folds))
             unmatched = patterns.unmatched((it.schema, it.name) for it in found)
-            if unmatched and not self._report.tables:
+            if unmatched and not self._verdicts:
                 raise KingbusError(f"--tables: no table matches {plain(', '.join(unmatched), 300)}")
             found = {it: found[it] for it in found if patterns.pattern_of(it.schema, it.name)}
         return dict(sorted(found.items(), key=lambda item: str(item[0])))
@@ -191,7 +196,7 @@ class Verification:
         except AdminApiError as error:
             self._report.error = f"the relay does not say whether the source is the same: {error}"
         self._report.tables = [
-            each if each.verdict == EQUAL else Verdict(each.table, NOT_COMPARED)
+            each if each.verdict == EQUAL else Verdict(each.table, NOT_COMPARED, self._report.error)
             for each in self._report.tables
         ]
 

@@ -106,7 +106,7 @@ class TableComparison:
             raise _UndecidedError("it is versioned by transaction ids, which differ by server")
         if len(own.columns) * COLUMN_BYTES_MAX > self._pair.packet_bytes:
             raise _UndecidedError("max_allowed_packet is too small for this many columns")
-        queries = Queries(own, other, is_mariadb=self._pair.is_mariadb)
+        queries = Queries(own, other, [server.dialect() for server in self._pair.servers])
         if queries.order != self._order:  # after other DDL, the finished chunks are still valid
             self._order, self._after, verdict.rows = queries.order, None, 0
         verdict.keys = []
@@ -147,10 +147,9 @@ class TableComparison:
             chunk, begun = queries.between(self._after, last), time.monotonic()
             totals, is_quiet = self._sample(queries.totals(chunk))
             seconds = max(time.monotonic() - begun - self._pair.lag_seconds, goal / 4)
+            needs_second = not (is_quiet or self._pair.logs_rows)  # see `Evidence`
             is_equal = totals[0] == totals[1] and (
-                is_quiet
-                or self._pair.logs_rows
-                or self._sample(queries.totals(chunk))[0] == totals  # see `evidence`
+                not needs_second or self._sample(queries.totals(chunk))[0] == totals
             )
             if not (is_equal or self._compare_buckets(queries, chunk)):
                 return False
@@ -166,42 +165,39 @@ class TableComparison:
         query = queries.bucket_totals(chunk)
         if not queries.key:
             return self._compare_without_key(query)
-        buckets = self._unsettled(query, 1)
+        buckets = _unequal(self._settled(query), 1)
         largest = max((totals[0] for totals in buckets.values()), default=1)
         for batch in _batches(list(buckets), max(1, _LISTED_ROWS_MAX // largest // 4)):
-            listing = queries.row_hashes(chunk, (int(str(it[0])) for it in batch), _LISTED_ROWS_MAX)
-            keys = sorted(self._unsettled(listing, len(queries.key)), key=_natural_order)
+            numbers = (int(str(number)) for (number,) in batch)
+            listed = self._settled(queries.row_hashes(chunk, numbers, _LISTED_ROWS_MAX))
+            keys = sorted(_unequal(listed, len(queries.key)), key=_natural_order)
             for some in _batches(keys, max(1, min(200, _VALUES_AT_ONCE // len(queries.columns)))):
                 if not self._compare_rows(queries, some):
                     return False
-        if largest > _LISTED_ROWS_MAX // 2:
-            raise _UndecidedError("it changes, and has no index by which to read it in parts")
+            if max(map(len, listed)) >= _LISTED_ROWS_MAX:
+                raise ServerRefusedError("too many of its rows change at once")
         return True
 
-    def _unsettled(self, query: str, key_width: int) -> _Rows:
-        """Run a query at both servers, and return the rows that are not known to be equal."""
+    def _settled(self, query: str) -> list[Result]:
+        """Run a query at both servers, as often as it takes for equal results to be evidence."""
         first, is_quiet = self._sample(query)
-        results = first if is_quiet or self._pair.logs_rows else first + self._sample(query)[0]
-        keyed = [_by_key(result, key_width) for result in results]
-        return {
-            key: max(each[key] for each in keyed if key in each)
-            for key in set().union(*keyed)
-            if len({each.get(key) for each in keyed}) > 1
-        }
+        return first if is_quiet or self._pair.logs_rows else first + self._sample(query)[0]
 
     def _compare_rows(self, queries: Queries, keys: Sequence[Key]) -> bool:
         """Read rows again until each is known to be equal, or some are known to differ."""
         evidence = Evidence(keys, len(queries.columns), logs_rows=self._pair.logs_rows)
 
-        def read(some: Sequence[Key] = ()) -> list[_Rows]:
-            query = queries.column_hashes(some or evidence.undecided)
-            return [_by_key(it, len(queries.key)) for it in self._pair.run(self._at_both(query))]
+        def keyed(results: list[Result]) -> list[_Rows]:
+            return [_by_key(result, len(queries.key)) for result in results]
+
+        def read() -> list[_Rows]:
+            return keyed(self._pair.run(self._at_both(queries.column_hashes(evidence.undecided))))
 
         def prove() -> None:
             for key in random.sample(list(evidence.undecided), min(5, len(evidence.undecided))):
-                locking = self._locking(queries.column_hashes([key]), waits=queries.is_key_primary)
-                if locking and (rows := self._pair.read_locked(locking, lambda: read([key]))):  # noqa: B023
-                    evidence.add_proof(rows, key)
+                query = queries.column_hashes([key])
+                if results := self._read_locked(query, waits=queries.is_key_primary):
+                    evidence.add_proof(keyed(results), key)
 
         self._gather(evidence, read, prove, glimpses=self._pair.logs_rows)
         for key in sorted(evidence.different, key=_natural_order)[:KEYS_SHOWN_MAX]:
@@ -239,9 +235,8 @@ class TableComparison:
             if evidence.different or self._pair.logs_rows or not has_lost_rows:
                 return not evidence.different
             is_small = sum(count for count, _ in counts.values()) <= _LOCKED_ROWS_MAX
-            locking = self._locking(query, waits=False) if is_small else []
-            if locking and (rows := self._pair.read_locked(locking, read)):
-                return rows[0] == rows[1]
+            if is_small and (results := self._read_locked(query, waits=False)):
+                return not _unequal(results, 1)
         raise _UndecidedError("it has no unique key, and statements keep changing its rows")
 
     def _gather(
@@ -275,23 +270,24 @@ class TableComparison:
             else:
                 _pause()
 
-    def _locking(self, query: str, *, waits: bool) -> list[str]:
-        """Write the statements that lock a query's rows at the source; none if that is unsafe.
+    def _read_locked(self, query: str, *, waits: bool) -> list[Result] | None:
+        """Run a query at both servers while its rows are locked; None if that is not possible.
 
         A session that waits for one lock while it holds another can be part of a deadlock. So only
         the lookup of one row by its primary key `waits`.
         """
-        source, query = self._pair.source, self._at_both(query)[1]
-        if source is None:
-            return []
-        if self._engines <= {"MYISAM", "ARIA", "MEMORY"}:
-            return self._at_both(f"LOCK TABLES {Queries.TABLE} READ")[1:]
-        dialect = source.dialect()
+        if self._pair.source is None:
+            return None
+        dialect, queries = self._pair.source.dialect(), self._at_both(query)
         has_nowait = dialect.version >= ((10, 3) if dialect.is_mariadb else (8,))
-        if self._engines != {"INNODB"} or not (waits or has_nowait):
-            return []
-        clause = "LOCK IN SHARE MODE" if waits or dialect.is_mariadb else "FOR SHARE"
-        return ["BEGIN", f"{query} {clause}{'' if waits else ' NOWAIT'}"]
+        if self._engines <= {"MYISAM", "ARIA", "MEMORY"}:
+            locking = [self._at_both(f"LOCK TABLES {Queries.TABLE} READ")[1], queries[1]]
+        elif self._engines == {"INNODB"} and (waits or has_nowait):
+            clause = "LOCK IN SHARE MODE" if waits or dialect.is_mariadb else "FOR SHARE"
+            locking = ["BEGIN", f"{queries[1]} {clause}{'' if waits else ' NOWAIT'}"]
+        else:
+            return None
+        return self._pair.read_locked(locking, queries)
 
     def _sample(self, query: str) -> tuple[list[Result], bool]:
         return self._pair.sample(lambda: self._pair.run(self._at_both(query)))
@@ -303,6 +299,16 @@ class TableComparison:
 
 def _by_key(result: Result, key_width: int) -> _Rows:
     return {row[:key_width]: row[key_width:] for row in result}
+
+
+def _unequal(results: Sequence[Result], key_width: int) -> _Rows:
+    """Return the rows that are not the same in all results, each with its largest values."""
+    keyed = [_by_key(result, key_width) for result in results]
+    return {
+        key: max(each[key] for each in keyed if key in each)
+        for key in set().union(*keyed)
+        if len({each.get(key) for each in keyed}) > 1
+    }
 
 
 def _natural_order(key: Key) -> list[tuple[int, str]]:
