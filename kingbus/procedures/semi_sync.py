@@ -149,6 +149,19 @@ def _read_only_error(state: Facts) -> KingbusError:
     )
 
 
+def accounts_named(server: Server, user: str) -> list[Grants]:
+    """Read the global privileges of all accounts with this user name.
+
+    A login sees the privileges of other accounts only if it may read the schema `mysql`.
+    """
+    lines: dict[str, list[str]] = {}
+    for grantee, privilege in server.rows(_PRIVILEGES):
+        account = grantee[1:-1].replace("'@'", "@")
+        if account.rpartition("@")[0] == user:
+            lines.setdefault(account, []).append(f"GRANT {privilege} ON *.* TO {account}")
+    return [Grants(lines=own, account=account) for account, own in lines.items()]
+
+
 def _grant_reserved_connection(server: Server, user: str, report: Callable[[str], None]) -> bool:
     """Let the relay's accounts log in at a full source. Returns whether all are known to have that.
 
@@ -157,14 +170,10 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
     dialect, own = server.dialect(), [str(row[0]) for row in server.rows("SHOW GRANTS")]
     name = reserved_connection.least_privilege(dialect)
     may_grant = any(" ON *.* " in line and "GRANT OPTION" in line for line in own)
-    grants: dict[str, list[str]] = {}
-    # A login sees the privileges of other accounts only if it may read the schema `mysql`.
-    for grantee, privilege in server.rows(_PRIVILEGES):
-        account = grantee[1:-1].replace("'@'", "@")
-        if account.rpartition("@")[0] == user:
-            grants.setdefault(account, []).append(f"GRANT {privilege} ON *.* TO {account}")
-    for account, lines in grants.items():
-        if reserved_connection.is_admitted(Grants(lines=lines), dialect):
+    accounts = accounts_named(server, user)
+    for grants in accounts:
+        account = grants.account
+        if reserved_connection.is_admitted(grants, dialect):
             continue
         if not (may_grant and reserved_connection.protects_replicas(dialect)):
             return False
@@ -176,7 +185,7 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
         except ServerRefusedError:
             return False  # the relay reports the statements, for a user who may run them
         report(f"granted {name} to {account}, so that the relay can log in at a full source")
-    return bool(grants)
+    return bool(accounts)
 
 
 def protect(server: Server) -> dict[str, str]:

@@ -182,14 +182,40 @@ class Grants:
         is_logged: bool = False,
         is_super_read_only: bool = False,
     ) -> None:
-        """Raise `error` if a privilege is lacking, with the statements that grant all of them.
-
-        Unless they are logged, they leave the server's GTID set as it is.
-        """
+        """Raise `error` if a privilege is lacking, with the statements that grant all of them."""
         lacked = list(self._lacked(needs, dialect, tables))
         if not lacked:
             return
+        statements = self.granting(
+            needs,
+            dialect,
+            tables=tables,
+            is_logged=is_logged,
+            is_super_read_only=is_super_read_only,
+        )
+        purposes = "; ".join(dict.fromkeys(f"to {need.purpose}" for need, _, _ in lacked))
+        raise error(
+            f"the user lacks privileges at {address} {purposes}",
+            hint=f"name another user, or run there as an administrator: {'; '.join(statements)}",
+        )
+
+    def granting(
+        self,
+        needs: Needs,
+        dialect: Dialect,
+        *,
+        tables: Collection[Table] = (),
+        is_logged: bool = False,
+        is_super_read_only: bool = False,
+    ) -> list[str]:
+        """List the statements that grant the lacking privileges; none if nothing is lacking.
+
+        Unless the statements are logged, they leave the server's GTID set as it is.
+        """
+        lacked = self._lacked(needs, dialect, tables)
         granted = _by_place((name, place) for _, name, place in lacked)
+        if not granted:
+            return []
         user, _, host = self.account.rpartition("@")
         statements = [f"GRANT {what} TO {quoted(user)}@{quoted(host)}" for what in granted]
         if is_super_read_only:  # `read_only` stays on meanwhile
@@ -197,11 +223,7 @@ class Grants:
             statements = [setting("OFF"), *statements, setting("ON")]
         if not is_logged:
             statements = ["SET sql_log_bin = 0", *statements, "SET sql_log_bin = 1"]
-        purposes = "; ".join(dict.fromkeys(f"to {need.purpose}" for need, _, _ in lacked))
-        raise error(
-            f"the user lacks privileges at {address} {purposes}",
-            hint=f"name another user, or run there as an administrator: {'; '.join(statements)}",
-        )
+        return statements
 
     def _lacked(
         self, needs: Needs, dialect: Dialect, tables: Collection[Table]

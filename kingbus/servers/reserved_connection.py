@@ -12,6 +12,9 @@ from kingbus.servers.dialect import Dialect
 from kingbus.servers.privileges import Grants, Need
 from kingbus.texts import sql_string
 
+POOL_OPTIONS: Final = {"extra_port": "3307", "extra_max_connections": "5"}
+"""The options that let the relay bypass MariaDB's thread pool."""
+
 _UNUSED_PASSWORD: Final = "Unused-While-Locked-1"
 _CONNECTION_ADMIN: Final = Need(
     purpose="use the reserved connection",
@@ -83,7 +86,7 @@ def pool_lockout(address: str) -> Problem:
     Each waiting commit blocks a worker, and the pool adds only a few workers a second. The relay's
     login then queues behind the applications for longer than it waits.
     """
-    settings = "`extra_port = 3307` and `extra_max_connections = 5`"
+    settings = " and ".join(f"`{name} = {value}`" for name, value in POOL_OPTIONS.items())
     action = (
         f"at the source and every candidate: put {settings} into the configuration, and restart. "
         "The nodes must reach both ports directly"

@@ -9,9 +9,18 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import check_user, password
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Json, PasswordFile, TokenFile
 from kingbus.cli.common.output import complain, say, show_json
+from kingbus.cli.source.logins import TargetPasswordFile, account_of
 from kingbus.cli.status import fetch_report, findings_of, verdict_as_json
 from kingbus.health.checks.failed_requests import unanswered
-from kingbus.health.checks.finding import EXIT_CODES, Finding, together, worst_first, worst_of
+from kingbus.health.checks.finding import (
+    EXIT_CODES,
+    OK,
+    WARNING,
+    Finding,
+    together,
+    worst_first,
+    worst_of,
+)
 from kingbus.health.checks.source_logins import refused_logins, user_of
 from kingbus.health.report import Report, attached_replicas
 from kingbus.health.status_rows import replica_names
@@ -21,12 +30,23 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
+    from kingbus.procedures.readiness.runner import Readiness
     from kingbus.security.secrets import Secret
 
 _REPLICA_HINT: Final = "with --replica-user NAME, doctor also checks what they have applied"
 
 
 def doctor(
+    user: Annotated[
+        str | None,
+        typer.Option(
+            "--as",
+            metavar="USER",
+            help="Also log in to every recorded server as this user, and say whether the site is "
+            "ready for the relay, semi-sync, automatic failover and undo.",
+        ),
+    ] = None,
+    target_password_file: TargetPasswordFile = None,
     replica_user: Annotated[
         str,
         typer.Option(
@@ -53,12 +73,18 @@ def doctor(
     Each is DOWN, DEGRADED or a WARNING, as in `kingbus status`. Exits with 0 if nothing is found,
     2 if something does not work now, and otherwise 1. The password of --replica-user is in
     --password-file or KINGBUS_REPLICA_PASSWORD.
+
+    With --as, it also prints the lines of my.cnf and the grants that each server lacks, and exits
+    with 1 if something stands in the way of a step. It changes nothing.
     """
     from kingbus.admin.api.client import AdminApiError, UntrustedError
 
     secret = _password_of(replica_user, password_file)
+    if user is None and target_password_file is not None:
+        raise UsageError("--target-password-file is for --as")
+    account = None if user is None else account_of("--as", user, target_password_file)
     not_asked: list[dict[str, str]] = []
-    is_alone = False
+    is_alone, report = False, None
     try:
         report = fetch_report(admin, token_file)
     except AdminApiError as error:
@@ -80,12 +106,28 @@ def doctor(
             not_asked.append({"subject": "replicas", "reason": _REPLICA_HINT})
         verdict = verdict_of(report["cluster"], findings)
     status = worst_of(findings)
+    sites: list[Readiness] = []
+    if account is not None:
+        # Imported late, because the plain command should start without the procedures.
+        from kingbus.cli.doctor.readiness import ask_readiness, readiness_as_json, show_readiness
+
+        outage = verdict.reason if verdict.status == DOWN else ""
+        sites = ask_readiness(report, admin, token_file, account, outage=outage)
+        if status == OK and any(each.has_obstacles for each in sites):
+            status = WARNING
     if as_json:
         listed = [_as_json(finding) for finding in findings]
         own = {"status": status, "findings": listed, "not_asked": not_asked}
-        show_json(own | verdict_as_json(verdict, findings))
+        more = {"readiness": [readiness_as_json(each) for each in sites]} if sites else {}
+        show_json(own | more | verdict_as_json(verdict, findings))
     else:
-        _show(findings, is_alone=is_alone)
+        if findings or status == OK:
+            _show(findings, is_alone=is_alone)
+        else:
+            say("WARNING the cluster has no problem now, but the site is not ready for every step")
+        for site in sites:
+            say("")
+            show_readiness(site)
         for skipped in not_asked:
             complain(f"kingbus: not checked: {skipped['subject']}: {skipped['reason']}")
     if code := EXIT_CODES[status]:

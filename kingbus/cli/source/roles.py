@@ -122,6 +122,7 @@ def semi_sync(
 
     With off, commits that are stuck get an error; none of them is confirmed.
     """
+    from kingbus.procedures.readiness.notes import about_candidates
     from kingbus.procedures.semi_sync import switch_on
     from kingbus.procedures.semi_sync_off import switch_off
 
@@ -135,7 +136,9 @@ def semi_sync(
     account = account_of("--as", user, target_password_file)
     with working(channel) as stack:
         if is_on:
-            notes = switch_on(AnyMember(stack, admin, token_file), channel, account, say)
+            member = AnyMember(stack, admin, token_file)
+            notes = switch_on(member, channel, account, say)
+            notes += about_candidates(member, channel, account)
         else:
             notes = switch_off(LateMember(stack, admin, token_file), channel, account, address, say)
     show_notes(notes, channel)

@@ -1,0 +1,123 @@
+"""The part of `kingbus doctor` that `--as USER` adds: asks for the readiness, and prints it."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final
+
+from kingbus.admin.api.client import AdminApiError
+from kingbus.cli.common.any_member import LateMember
+from kingbus.cli.common.output import say
+from kingbus.health.report import Report
+from kingbus.procedures.readiness.runner import Readiness, ServerReadiness, check_channel, unready
+from kingbus.procedures.readiness.shortfalls import Shortfall, Step
+from kingbus.servers.server import Account
+from kingbus.state.instances import SOURCE
+from kingbus.texts import for_channel
+
+_TITLES: Final = {
+    Step.RELAY: "1. a relay",
+    Step.SEMI_SYNC: "2. semi-sync",
+    Step.FAILOVER: "3. automatic failover",
+    Step.UNDO: "undo",
+}
+
+
+def ask_readiness(
+    report: Report | None, admin: str, token_file: Path | None, account: Account, *, outage: str
+) -> list[Readiness]:
+    """Check every channel that has a source. `report` is None if the node has not answered."""
+    if report is None:
+        return [unready("", "the node does not answer, so the servers are unknown")]
+    found = []
+    with ExitStack() as stack:
+        member = LateMember(stack, admin, token_file)
+        for name in [each["name"] for each in report["channels"] if each["source"]] or [""]:
+            try:
+                found.append(check_channel(member, name, account, outage=outage))
+            except AdminApiError as error:
+                found.append(unready(name, f"the servers could not be listed: {error}", error.hint))
+    return found
+
+
+def readiness_as_json(site: Readiness) -> dict[str, Any]:
+    def listed(shortfalls: Sequence[Shortfall]) -> list[dict[str, Any]]:
+        return [
+            {
+                "step": each.step.value,
+                "is_advice": each.is_advice,
+                "problem": each.text,
+                "action": for_channel(each.action, site.channel) or None,
+            }
+            for each in shortfalls
+        ]
+
+    return {
+        "channel": site.channel,
+        "steps": [
+            {
+                "step": each.step.value,
+                "ready": each.is_ready,
+                "detail": for_channel(each.detail, site.channel),
+            }
+            for each in site.steps
+        ],
+        "shortfalls": listed(site.shortfalls),
+        "servers": [
+            {
+                "address": each.address,
+                "role": each.role,
+                "version": each.version or None,
+                "shortfalls": listed(each.shortfalls),
+                "my_cnf": list(each.remedies.my_cnf),
+                "statements": list(each.remedies.statements),
+                "restart_for": list(each.remedies.restart_for),
+                "on_command_line": list(each.remedies.on_command_line),
+            }
+            for each in site.servers
+        ],
+    }
+
+
+def show_readiness(site: Readiness) -> None:
+    say(*(for_channel(line, site.channel) for line in _lines(site)))
+
+
+def _lines(site: Readiness) -> Iterator[str]:
+    yield f"READINESS of channel {site.channel}" if site.channel else "READINESS"
+    width = max(map(len, _TITLES.values()))
+    for each in site.steps:
+        word = "ready" if each.is_ready else "NOT READY"
+        yield f"{_TITLES[each.step]:<{width}}  {word}{each.detail and ': '}{each.detail}"
+    if actionable := [each for each in site.shortfalls if each.action]:
+        yield from ("", "the relay", *_shortfall_lines(actionable))
+    for server in site.servers:
+        yield from ("", *_server_lines(server))
+
+
+def _server_lines(server: ServerReadiness) -> Iterator[str]:
+    role = "candidate" if server.is_candidate else server.role
+    title = f"{server.address} ({', '.join(filter(None, (role, server.version)))})"
+    yield title if server.shortfalls else f"{title} lacks nothing"
+    yield from _shortfall_lines(server.shortfalls)
+    remedies = server.remedies
+    if remedies.statements:
+        yield "  Run there as an administrator, in one session:"
+        yield from (f"    {statement};" for statement in remedies.statements)
+    if remedies.my_cnf:
+        yield "  Its my.cnf needs these lines, in place of any others for the same options:"
+        yield from (f"    {line}" for line in ("[mysqld]", *remedies.my_cnf))
+    if remedies.on_command_line:
+        names = ", ".join(remedies.on_command_line)
+        yield f"  Remove from its command line, which overrides my.cnf: {names}"
+    if remedies.restart_for:
+        yield f"  Then restart it, for {', '.join(remedies.restart_for)}."
+        if server.role == SOURCE:
+            yield "  If a guard runs, first suspend its failover: kingbus source maintenance on"
+
+
+def _shortfall_lines(shortfalls: Sequence[Shortfall]) -> Iterator[str]:
+    for each in sorted(shortfalls, key=lambda each: (each.is_advice, list(Step).index(each.step))):
+        yield f"  {'advice for' if each.is_advice else 'BLOCKS'} {each.step}: {each.text}"
+        if each.action:
+            yield f"    to do: {each.action}"

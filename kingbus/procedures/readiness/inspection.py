@@ -1,0 +1,111 @@
+"""Reads everything about one server on which its readiness depends. Changes nothing."""
+
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Final
+from uuid import uuid4
+
+import trio
+
+from kingbus.procedures.semi_sync import accounts_named
+from kingbus.servers.connection import HEARTBEAT_SECONDS, SourceConnection
+from kingbus.servers.facts import Facts
+from kingbus.servers.look import look
+from kingbus.servers.privileges import Grants
+from kingbus.servers.server import Account, Server
+from kingbus.source.choice.advice import Check, checks_of
+
+LOGIN_SECONDS_MAX: Final = 5.0
+ANSWER_SECONDS_MAX: Final = 10.0
+_MARIADB_ORIGINS: Final = (
+    "SELECT variable_name AS name, global_value_origin AS origin"
+    " FROM information_schema.system_variables"
+)
+_MYSQL_ORIGINS: Final = (
+    "SELECT variable_name AS name, variable_source AS origin FROM performance_schema.variables_info"
+)
+_PERSISTED: Final = "SELECT variable_name AS name FROM performance_schema.persisted_variables"
+
+
+class Origin(Enum):
+    """Where the value of a variable comes from."""
+
+    DEFAULT = auto()
+    OPTION_FILE = auto()
+    COMMAND_LINE = auto()
+    UNKNOWN = auto()
+    """A SET statement has hidden the value of the option file, or the server does not tell."""
+
+
+_ORIGINS: Final = {
+    **dict.fromkeys(("COMPILED", "COMPILE-TIME", "AUTO"), Origin.DEFAULT),
+    **dict.fromkeys(
+        ("CONFIG", "GLOBAL", "SERVER", "EXPLICIT", "EXTRA", "USER"), Origin.OPTION_FILE
+    ),
+    **dict.fromkeys(("COMMAND_LINE", "COMMAND-LINE"), Origin.COMMAND_LINE),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Inspection:
+    """One server, as the operator's login sees it.
+
+    `checks` are the results of `kingbus source check`. `persisted` names the variables that SET
+    PERSIST has stored, which take precedence over `my.cnf`. `relay_accounts` are the accounts with
+    the name of the relay's user, as far as the login may see them.
+    """
+
+    facts: Facts
+    checks: Sequence[Check] = ()
+    origins: Mapping[str, Origin] = field(default_factory=dict)
+    persisted: frozenset[str] = frozenset()
+    relay_accounts: Sequence[Grants] = ()
+    has_pool_without_extra_port: bool = False
+
+    def origin_of(self, variable: str) -> Origin:
+        return self.origins.get(variable, Origin.UNKNOWN)
+
+
+def inspect(account: Account, address: str, *, relay_user: str, mode: str) -> Inspection:
+    """Read a server. `mode` is the relay's `source.mode`. Blocks, and raises KingbusErrors."""
+    server = account.at(address, login_seconds=LOGIN_SECONDS_MAX, seconds=ANSWER_SECONDS_MAX)
+    with closing(server):
+        facts = look(server)
+        origins, persisted = _origins(server, facts), server.first_allowed(_PERSISTED) or ()
+        relay_accounts = accounts_named(server, relay_user)
+        pool = server.variables(("thread_handling", "extra_port"))
+    return Inspection(
+        facts=facts,
+        checks=trio.run(_check_as_source, account, address, mode),
+        origins=origins,
+        persisted=frozenset(str(row["name"]).lower() for row in persisted),
+        relay_accounts=relay_accounts,
+        has_pool_without_extra_port=facts.dialect.is_mariadb
+        and pool == {"thread_handling": "pool-of-threads", "extra_port": "0"},
+    )
+
+
+def _origins(server: Server, facts: Facts) -> dict[str, Origin]:
+    rows = server.first_allowed(_MARIADB_ORIGINS if facts.dialect.is_mariadb else _MYSQL_ORIGINS)
+    return {
+        str(row["name"]).lower(): _ORIGINS.get(row["origin"], Origin.UNKNOWN) for row in rows or ()
+    }
+
+
+async def _check_as_source(account: Account, address: str, mode: str) -> list[Check]:
+    """Run the checks of `kingbus source check`, which need the receiver's kind of connection."""
+    connection = await SourceConnection.open(
+        address,
+        user=account.user,
+        password=account.password,
+        tls=account.policy.tls,
+        is_trusted=True,
+        seconds=ANSWER_SECONDS_MAX,
+    )
+    with closing(connection):
+        info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=HEARTBEAT_SECONDS)
+        clock = time.time()
+        return checks_of(info, await connection.survey(), clock=clock, mode=mode)

@@ -1,0 +1,56 @@
+"""Warns of a candidate that could not be promoted, while there is still time to mend it."""
+
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from typing import Final
+
+from kingbus.errors import KingbusError
+from kingbus.procedures import roles
+from kingbus.procedures.member import Member
+from kingbus.procedures.readiness.server_rules import obstacles_to_promotion
+from kingbus.procedures.shared.next_source import Request
+from kingbus.procedures.shared.relay import Relay
+from kingbus.servers.look import look
+from kingbus.servers.server import Account
+from kingbus.source.choice.fitness import Flaw
+from kingbus.state.instances import REPLICA, Instance
+from kingbus.texts import shell_word
+
+ANSWER_SECONDS_MAX: Final = 3.0
+_PASSING: Final = frozenset({Flaw.STOPPED, Flaw.LOCKED, Flaw.BLOCKED})
+"""The flaws that end by themselves, or that a promotion repairs."""
+
+
+def about_candidates(member: Member, channel: str, account: Account) -> list[str]:
+    """Name what would make the promotion of each recorded candidate impossible."""
+    entries: list[Instance] = []
+    with suppress(KingbusError):
+        entries = roles.entries(member, channel)
+    candidates = [each for each in entries if each.role == REPLICA and each.may_promote]
+    return [note for e in candidates for note in _notes(member, channel, account, e.address, e)]
+
+
+def about_server(member: Member, channel: str, account: Account, address: str) -> list[str]:
+    """Name what would make the promotion of one server impossible. It need not be recorded."""
+    entry = None
+    with suppress(KingbusError):
+        entry = roles.entry_at(member, channel, address)
+    is_candidate = entry is not None and entry.role == REPLICA and entry.may_promote
+    return list(_notes(member, channel, account, address, entry if is_candidate else None))
+
+
+def _notes(
+    member: Member, channel: str, account: Account, address: str, entry: Instance | None
+) -> Iterator[str]:
+    """Yield the notes about one server. An error is a note too: the command's own work is done."""
+    doctor = f"kingbus doctor --as {shell_word(account.user)}"
+    try:
+        relay = Relay(member, Request(to=address, channel=channel)).state()
+        with closing(account.at(address, seconds=ANSWER_SECONDS_MAX)) as server:
+            facts = look(server)
+    except KingbusError as error:
+        yield f"it is unknown whether {address} could be promoted: {error}. To check: {doctor}"
+        return
+    for flaw, reason, _ in obstacles_to_promotion(entry, facts, relay.own | relay.upstream):
+        if flaw not in _PASSING:
+            yield f"a promotion would be refused: {reason}. For the remedy: {doctor}"

@@ -1,0 +1,63 @@
+"""Merges the shortfalls of one server into one block of `my.cnf` and one list of SQL. Pure."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus.procedures.readiness.inspection import Inspection, Origin
+from kingbus.procedures.readiness.shortfalls import Shortfall
+from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX
+
+_SET_ONLINE: Final = frozenset(
+    (
+        *("sync_binlog", "innodb_flush_log_at_trx_commit", "gtid_strict_mode"),
+        *("binlog_checksum", "binlog_row_metadata"),
+        *("binlog_expire_logs_seconds", "expire_logs_days"),
+    )
+)
+"""The options that a SET statement changes for all sessions at once.
+
+`binlog_format` and `binlog_row_image` are not among them: open sessions keep their values.
+"""
+_FOR_NEXT_START: Final = ("read_only", SEMI_SYNC_PREFIX)
+"""The options that only decide how a server starts. While it runs, kingbus sets them."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Remedies:
+    """The lines for the section `[mysqld]`, and the statements for an administrator's session.
+
+    `restart_for` names the options that take effect only with a restart. `on_command_line` names
+    those that the server's command line sets, where a line of `my.cnf` cannot override them.
+    """
+
+    my_cnf: Sequence[str] = ()
+    statements: Sequence[str] = ()
+    restart_for: Sequence[str] = ()
+    on_command_line: Sequence[str] = ()
+
+
+def remedies_for(found: Inspection, shortfalls: Sequence[Shortfall]) -> Remedies:
+    facts = found.facts
+    options = {name: value for each in shortfalls for name, value in each.options.items()}
+    statements = facts.grants.granting(
+        tuple(need for each in shortfalls for need in each.needs),
+        facts.dialect,
+        is_super_read_only="super_read_only" in facts.guards,
+    )
+    statements += [statement for each in shortfalls for statement in each.statements]
+    for name, value in options.items():
+        if name in _SET_ONLINE:
+            statements.append(f"SET {facts.dialect.lasting_scope} {name} = {value}")
+        elif name in found.persisted:  # the persisted value would win over the line
+            statements.append(f"RESET PERSIST IF EXISTS {name}")
+    return Remedies(
+        my_cnf=[f"{name} = {value}" for name, value in options.items()],
+        statements=statements,
+        restart_for=[
+            name
+            for name in options
+            if not (name in _SET_ONLINE or name.startswith(_FOR_NEXT_START))
+        ],
+        on_command_line=[name for name in options if found.origin_of(name) is Origin.COMMAND_LINE],
+    )

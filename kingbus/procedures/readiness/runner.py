@@ -1,0 +1,125 @@
+"""Inspects the recorded servers of a channel, and judges the site. Changes nothing."""
+
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from typing import Final
+
+from kingbus.api_types import InstanceData
+from kingbus.errors import KingbusError
+from kingbus.procedures.member import Member
+from kingbus.procedures.readiness import server_rules, site_rules
+from kingbus.procedures.readiness.inspection import inspect
+from kingbus.procedures.readiness.remedies import Remedies, remedies_for
+from kingbus.procedures.readiness.shortfalls import (
+    Shortfall,
+    Step,
+    StepVerdict,
+    obstacles,
+    verdicts,
+)
+from kingbus.procedures.shared.relay import relay_state
+from kingbus.servers.server import Account
+from kingbus.servers.server_info import GTID, POSITION
+from kingbus.state.instances import SOURCE
+
+AT_ONCE: Final = 8
+COMPARE_SECONDS_MAX: Final = 60.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerReadiness:
+    """A recorded server. `version` is empty if the server could not be read."""
+
+    address: str
+    role: str
+    is_candidate: bool
+    version: str
+    shortfalls: Sequence[Shortfall]
+    remedies: Remedies = field(default_factory=Remedies)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Readiness:
+    """One channel. `shortfalls` are those of the relay, which belong to none of the `servers`."""
+
+    channel: str
+    steps: Sequence[StepVerdict]
+    shortfalls: Sequence[Shortfall] = ()
+    servers: Sequence[ServerReadiness] = ()
+
+    @property
+    def has_obstacles(self) -> bool:
+        """Whether a step is not ready, or a candidate is not, even if another one would do."""
+        is_ready = all(each.is_ready for each in self.steps)
+        return not is_ready or any(obstacles(each.shortfalls) for each in self.servers)
+
+
+def unready(channel: str, reason: str, action: str = "") -> Readiness:
+    """Describe a channel whose servers cannot be checked at all."""
+    shortfalls = [Shortfall(step=Step.RELAY, text=reason, action=action)]
+    return Readiness(channel=channel, steps=verdicts(shortfalls, (), {}, {}), shortfalls=shortfalls)
+
+
+def check_channel(member: Member, channel: str, account: Account, *, outage: str = "") -> Readiness:
+    """Judge the site of one channel. Blocks, and raises AdminApiError.
+
+    `outage` says why the cluster as a whole does not work now, if it does not.
+    """
+    api = member.api
+    status = api.get_binlog_syncer_status(channel=channel)
+    listeners = api.get_binlog_server_nodes(channel=channel)
+    rows = api.get_instances(channel=channel, compare=True, seconds=COMPARE_SECONDS_MAX)
+    relay = relay_state(status, listeners["nodes"], to="")
+    is_by_position = bool(listeners.get("by_position"))
+
+    def check_server(row: InstanceData) -> ServerReadiness:
+        address, is_source = row["address"], row["role"] == SOURCE
+        is_candidate = row["may_promote"] and not is_source
+        mode = POSITION if is_by_position else GTID
+        try:
+            found = inspect(account, address, relay_user=status["mysql_user"], mode=mode)
+        except KingbusError as error:
+            version, remedies = "", Remedies()
+            shortfalls = [
+                Shortfall(
+                    step=Step.RELAY if is_source else Step.FAILOVER,
+                    text=f"it could not be checked as {account.user}: {error}",
+                    action=error.hint,
+                )
+            ]
+        else:
+            if is_source:
+                shortfalls = server_rules.of_source(found, row, status)
+            elif is_candidate:
+                shortfalls = server_rules.of_candidate(found, row, relay.own | relay.upstream)
+            else:
+                shortfalls = server_rules.of_other_replica(found)
+            version, remedies = found.facts.version, remedies_for(found, shortfalls)
+        return ServerReadiness(
+            address=address,
+            role=row["role"],
+            is_candidate=is_candidate,
+            version=version,
+            shortfalls=shortfalls,
+            remedies=remedies,
+        )
+
+    with ThreadPoolExecutor(AT_ONCE) as threads:
+        servers = list(threads.map(check_server, sorted(rows, key=lambda e: e["role"] != SOURCE)))
+    sources = [each for each in servers if each.role == SOURCE]
+    of_source = [shortfall for each in sources for shortfall in each.shortfalls]
+    candidates = {each.address: each.shortfalls for each in servers if each.is_candidate}
+    of_site = [
+        each
+        for each in site_rules.of_site(
+            status, has_candidates=bool(candidates), is_by_position=is_by_position
+        )
+        if all(each.text != other.text for other in of_source)
+    ]
+    if outage:
+        of_site.insert(0, Shortfall(step=Step.RELAY, text=outage))
+    if not sources:
+        of_site.append(Shortfall(step=Step.RELAY, text="no server is recorded as the source yet"))
+    steps = verdicts(of_site, of_source, candidates, site_rules.usage(status, account.user))
+    return Readiness(channel=channel, steps=steps, shortfalls=of_site, servers=servers)

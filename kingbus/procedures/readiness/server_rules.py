@@ -1,0 +1,307 @@
+"""Finds what one server lacks for each step, by asking the code that enforces it. Pure."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from kingbus.api_types import InstanceData, SyncerStatusData
+from kingbus.procedures.readiness.inspection import Inspection, Origin
+from kingbus.procedures.readiness.shortfalls import Shortfall, Step
+from kingbus.procedures.rejoin import rights as rejoin_rights
+from kingbus.procedures.shared import rights, statements
+from kingbus.procedures.undo import rights as undo_rights
+from kingbus.servers import reserved_connection
+from kingbus.servers.facts import Facts
+from kingbus.servers.privileges import EVERYWHERE, SEE_REPLICATION, Need, Needs
+from kingbus.servers.reader import LOGS_APPLIED
+from kingbus.servers.semi_sync import SAFE_SETTINGS, breach
+from kingbus.source.choice.advice import ERROR, WARNING, Check
+from kingbus.source.choice.fitness import Flaw, Obstacle, judge, on_record, suspicion
+from kingbus.state.approvals import approve_command
+from kingbus.state.instances import Instance
+from kingbus.statements.statement import Table
+from kingbus.texts import add_command, reseeded_command, unmarked
+
+OF_THE_LOGIN: Final = frozenset({Flaw.PRIVILEGES.value, Flaw.PLUGIN.value})
+"""The flaws that are not the server's, but those of the user who would promote it."""
+
+_SEE_ACCOUNTS: Final[Needs] = (
+    Need(purpose="see other accounts", both=("SELECT",), on=Table("mysql", "")),
+)
+_FLUSHING: Final = ("sync_binlog", "innodb_flush_log_at_trx_commit")
+_STEP_OF_CHECK: Final = {
+    "binlog_format": Step.UNDO,
+    "binlog_row_image": Step.UNDO,
+    "binlog_row_metadata": Step.UNDO,
+    "gtid_strict_mode": Step.FAILOVER,
+    **dict.fromkeys(LOGS_APPLIED, Step.FAILOVER),
+    **dict.fromkeys(_FLUSHING, Step.FAILOVER),
+}
+"""The step for which a result of `source check` matters. The other results concern the relay."""
+_LOG_FILTERS: Final = frozenset({"binlog_do_db", "binlog_ignore_db"})
+_NEEDED_AT_SOURCE: Final = _LOG_FILTERS | {"binlog_format", "binlog_row_image"}
+"""The warnings of `source check` that stand in the way of their step."""
+_JUDGED_ELSEWHERE: Final = frozenset({"tls", "semi_sync", "replication_group", *_FLUSHING})
+"""Warnings that would describe the operator's connection, or that other code judges better."""
+
+
+def of_source(found: Inspection, row: InstanceData, status: SyncerStatusData) -> list[Shortfall]:
+    """List the shortfalls of the source."""
+    facts = found.facts
+    switching = rights.SWITCH + (rights.INSTALL if facts.semi_sync is None else ())
+    undoing = undo_rights.ALWAYS
+    if any(each.name == "binlog_format" and each.verdict == WARNING for each in found.checks):
+        undoing += undo_rights.SET_FORMAT
+    shortfalls = [
+        *_of_settings(found, is_source=True),
+        *_of_read_only_source(facts),
+        *_of_acknowledgements(found, status),
+        *_of_thread_pool(found, is_source=True),
+        *_of_approval(row),
+        *_of_privileges(facts, Step.SEMI_SYNC, switching, rights.END_COMMITS + rights.END_SESSIONS),
+        *_of_failover_privileges(facts),
+        *_of_privileges(facts, Step.UNDO, undoing, undo_rights.SEE_TRIGGERS),
+    ]
+    if (entry := Instance.of(row)).suspect:
+        action = f"to accept its rows as they are: {reseeded_command(facts.uuid)}"
+        shortfalls.append(
+            Shortfall(step=Step.FAILOVER, text=suspicion(entry).reason, action=action)
+        )
+    if status["semi_sync"]:
+        shortfalls += [*_of_semi_sync_after_restart(found), *_of_read_only_after_restart(found)]
+    return shortfalls
+
+
+def of_candidate(found: Inspection, row: InstanceData, ours: frozenset[str]) -> list[Shortfall]:
+    """List the shortfalls of a server that guards may promote.
+
+    `ours` are the addresses and identities of the relay and its sources.
+    """
+    facts = found.facts
+    flaws = obstacles_to_promotion(Instance.of(row), facts, ours)
+    shortfalls = [_of_flaw(each, found) for each in flaws]
+    known = {each.flaw.value for each in flaws}
+    if not facts.grants.meet(rights.ALWAYS, facts.dialect):
+        known |= OF_THE_LOGIN
+    # The leader has compared the server's history with the relay's, and knows the guards' login.
+    if row["verdict"] in {"unfit", "unreachable"} and row["code"] not in known:
+        text = f"the relay reports: {row['reason']}"
+        shortfalls.append(Shortfall(step=Step.FAILOVER, text=text, action=row["hint"]))
+    explained = {name for each in shortfalls for name in each.options} | _LOG_FILTERS
+    return [
+        *shortfalls,
+        *_of_settings(
+            replace(found, checks=[each for each in found.checks if each.name not in explained]),
+            is_source=False,
+        ),
+        *_of_thread_pool(found, is_source=False),
+        *_of_waiting_applier(facts),
+        *_of_approval(row),
+        *_of_failover_privileges(facts),
+        *_of_read_only_after_restart(found),
+    ]
+
+
+def of_other_replica(found: Inspection) -> list[Shortfall]:
+    """List advice for a server that is never promoted, but that guards keep replicating."""
+    shortfalls = [
+        *_of_waiting_applier(found.facts),
+        *_of_privileges(found.facts, Step.FAILOVER, rejoin_rights.ALWAYS),
+        *_of_read_only_after_restart(found),
+    ]
+    return [replace(each, is_advice=True) for each in shortfalls]
+
+
+def obstacles_to_promotion(
+    entry: Instance | None, facts: Facts, ours: frozenset[str]
+) -> list[Obstacle]:
+    """List all flaws of a server, of which a promotion names only the first one."""
+    found = [] if entry is None else list(on_record(entry, facts.uuid))
+    waived = {Flaw(each) for each in OF_THE_LOGIN}
+    if not facts.grants.meet(SEE_REPLICATION, facts.dialect):
+        waived.add(Flaw.STOPPED)  # this login does not see the server's channels
+    while (judged := judge(None, facts, None, ours=ours, waived=waived)).verdict == "unfit":
+        found.append(Obstacle(Flaw(judged.code), judged.reason, judged.hint))
+        waived.add(Flaw(judged.code))
+    return found
+
+
+def _of_flaw(obstacle: Obstacle, found: Inspection) -> Shortfall:
+    shortfall = Shortfall(step=Step.FAILOVER, text=obstacle.reason, action=obstacle.hint)
+    if obstacle.flaw is Flaw.UNLOGGED:
+        return replace(shortfall, options={found.facts.unlogged: "ON"})
+    return shortfall
+
+
+# -- settings -------------------------------------------------------------------------------
+
+
+def _of_settings(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
+    """Turn the results of `source check` into shortfalls.
+
+    A candidate's settings matter only once it is the source, so most are mere advice there.
+    """
+    lax = {each.partition("=")[0] for each in found.facts.lax_flushing}
+    for check in found.checks:
+        step, text = _STEP_OF_CHECK.get(check.name, Step.RELAY), _described(check)
+        is_advice = not (is_source and check.name in _NEEDED_AT_SOURCE)
+        if check.verdict == ERROR:
+            step, is_advice = Step.RELAY if is_source else Step.FAILOVER, False
+        elif check.name in lax:
+            is_advice = False
+            text = (
+                f"{check.name} is {check.value}: a crash can lose rows, and would make the server "
+                "suspect, so that no guard promotes it or makes it writable"
+            )
+        elif check.name in _JUDGED_ELSEWHERE or not (check.verdict == WARNING or check.wanted):
+            continue
+        elif check.name in LOGS_APPLIED:
+            text = f"{check.name} is OFF: its binary log lacks what it applies as a replica"
+        yield Shortfall(
+            step=step,
+            text=text,
+            is_advice=is_advice,
+            action="" if check.wanted else check.hint,
+            options=check.wanted,
+        )
+
+
+def _described(check: Check) -> str:
+    # A check that only advises has its reason before the statement.
+    return f"{check.name} is {check.value}: {check.problem or check.hint.partition(': ')[0]}"
+
+
+def _of_read_only_source(facts: Facts) -> Iterator[Shortfall]:
+    if facts.guards:
+        opening = "; ".join(statements.opening(facts))
+        action = f"if it is meant to be the primary, run there: {opening}"
+        for step, what in ((Step.SEMI_SYNC, "confirms no commits"), (Step.UNDO, "takes no undo")):
+            yield Shortfall(step=step, text=f"the source is read-only, and {what}", action=action)
+
+
+def _of_read_only_after_restart(found: Inspection) -> Iterator[Shortfall]:
+    """Advise `read_only = ON`, unless the server shows that it was started with that."""
+    facts, configured = found.facts, {Origin.OPTION_FILE, Origin.COMMAND_LINE}
+    if any(found.origin_of(name) in configured for name in facts.guards):
+        return
+    is_unknown = found.origin_of("read_only") is Origin.UNKNOWN
+    yield Shortfall(
+        step=Step.FAILOVER,
+        text="every server should start read-only, "
+        + ("and this one does not show whether it does" if is_unknown else "but my.cnf lacks that"),
+        is_advice=True,
+        action="after a restart of the source, a guard makes it writable. Without a guard, run "
+        "there: SET GLOBAL read_only = OFF"
+        if facts.is_writable
+        else "",
+        options={"read_only": "ON"},
+    )
+
+
+# -- semi-sync ------------------------------------------------------------------------------
+
+
+def _of_acknowledgements(found: Inspection, status: SyncerStatusData) -> Iterator[Shortfall]:
+    """Find what would keep the relay from logging in, or from acknowledging the commits."""
+    facts, semi_sync = found.facts, found.facts.semi_sync
+    if semi_sync is not None and not status["semi_sync"]:  # otherwise the relay reports it
+        settings = {**semi_sync.settings, "enabled": "ON"}
+        waiting = replace(semi_sync, settings=settings, is_waiting=True)
+        if shared := breach(facts.address, waiting, others=semi_sync.clients):
+            yield Shortfall(step=Step.SEMI_SYNC, text=shared.cause, action=unmarked(shared.advice))
+    if not (found.relay_accounts or status["semi_sync"]):
+        yield Shortfall(
+            step=Step.SEMI_SYNC,
+            text=f"the privileges of the relay's user {status['mysql_user']} were not checked, "
+            f"because {facts.grants.account} may not read the schema mysql",
+            is_advice=True,
+            action="grant the privileges, and repeat this command",
+            needs=_SEE_ACCOUNTS,
+        )
+    for grants in found.relay_accounts:
+        if lockout := reserved_connection.lockout(facts.address, grants, facts.dialect):
+            is_harmless = reserved_connection.protects_replicas(facts.dialect)
+            yield Shortfall(
+                step=Step.SEMI_SYNC,
+                text=lockout.text,
+                action="" if is_harmless else unmarked(lockout.advice),
+                statements=reserved_connection.granting(grants.account, facts.dialect)
+                if is_harmless
+                else (),
+            )
+
+
+def _of_thread_pool(found: Inspection, *, is_source: bool) -> Iterator[Shortfall]:
+    if found.has_pool_without_extra_port:
+        yield Shortfall(
+            step=Step.SEMI_SYNC if is_source else Step.FAILOVER,
+            text=reserved_connection.pool_lockout(found.facts.address).text,
+            action="let the nodes reach both ports directly",
+            options=reserved_connection.POOL_OPTIONS,
+        )
+
+
+def _of_semi_sync_after_restart(found: Inspection) -> Iterator[Shortfall]:
+    """Advise the semi-sync options of a source that has no SET PERSIST."""
+    semi_sync = found.facts.semi_sync
+    if semi_sync is None or not semi_sync.is_enabled or found.facts.dialect.can_persist:
+        return
+    options = {
+        variable: value
+        for name, value in (SAFE_SETTINGS | {"enabled": "ON"}).items()
+        if name in semi_sync.settings
+        and found.origin_of(variable := semi_sync.variable(name)) is Origin.UNKNOWN
+    }
+    if options and not found.facts.is_in_group:
+        yield Shortfall(
+            step=Step.SEMI_SYNC,
+            text="a restart switches semi-sync off unless my.cnf has its settings, and the server "
+            "does not show whether it has them",
+            is_advice=True,
+            options=options,
+        )
+
+
+def _of_waiting_applier(facts: Facts) -> Iterator[Shortfall]:
+    if facts.semi_sync is not None and facts.semi_sync.lacks_acknowledger:
+        yield Shortfall(
+            step=Step.FAILOVER,
+            text="semi-sync is on at this replica, so its applier waits for acknowledgements "
+            "that nobody sends",
+            action=add_command(facts.address),
+            options={facts.semi_sync.variable("enabled"): "OFF"},
+        )
+
+
+# -- logins ---------------------------------------------------------------------------------
+
+
+def _of_approval(row: InstanceData) -> Iterator[Shortfall]:
+    if not row.get("is_approved", True):
+        yield Shortfall(
+            step=Step.FAILOVER,
+            text="guards do not log in there, because no administrator has approved the address",
+            action=approve_command(row["address"]),
+        )
+
+
+def _of_failover_privileges(facts: Facts) -> Iterator[Shortfall]:
+    """Ask for the same privileges at every server, since a failover swaps their roles."""
+    always = rights.ALWAYS + rejoin_rights.ALWAYS
+    always += rights.INSTALL if facts.semi_sync is None else ()
+    return _of_privileges(facts, Step.FAILOVER, always, rejoin_rights.SOMETIMES)
+
+
+def _of_privileges(
+    facts: Facts, step: Step, always: Needs, sometimes: Needs = ()
+) -> Iterator[Shortfall]:
+    """Find the privileges that a step needs `always`, and advise those that it needs `sometimes`.
+
+    Any table may need an undo some day, so the privileges on tables are asked for on `*.*`.
+    """
+    for needs, is_advice in ((always, False), (sometimes, True)):
+        everywhere = (replace(need, on=need.on or EVERYWHERE) for need in needs)
+        if lacked := tuple(n for n in everywhere if not facts.grants.meet((n,), facts.dialect)):
+            purposes = "; ".join(dict.fromkeys(f"to {need.purpose}" for need in lacked))
+            text = f"{facts.grants.account} lacks privileges {purposes}"
+            yield Shortfall(step=step, text=text, is_advice=is_advice, needs=lacked)

@@ -1,0 +1,61 @@
+"""Finds the shortfalls that the relay itself knows of, and says which steps are in use. Pure."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus.api_types import SyncerStatusData
+from kingbus.problems import LOCKOUT
+from kingbus.procedures.readiness.shortfalls import Shortfall, Step
+from kingbus.texts import shell_word, unmarked
+
+_SEMI_SYNC_CODES: Final = ("semi-sync-", "commits-wait", LOCKOUT)
+"""How the codes of the receiver's problems with semi-sync begin."""
+
+
+def of_site(
+    status: SyncerStatusData, *, has_candidates: bool, is_by_position: bool
+) -> Iterator[Shortfall]:
+    """Yield the shortfalls that show without a login at the servers."""
+    if status["status"] != "running":
+        text = f"the receiver is {status['status']}"
+        yield Shortfall(step=Step.RELAY, text=text, action="kingbus source status")
+    for problem in status.get("problems", ()):
+        if problem["code"].startswith(_SEMI_SYNC_CODES):
+            action = problem.get("step") or unmarked(problem["action"])
+            yield Shortfall(step=Step.SEMI_SYNC, text=problem["text"], action=action)
+    if is_by_position:
+        for step in (Step.FAILOVER, Step.UNDO):
+            yield Shortfall(step=step, text="the relay pulls without GTIDs")
+    elif not status.get("keeps_instances"):
+        yield Shortfall(
+            step=Step.FAILOVER,
+            text="the relay has not pulled from a source yet, or a member is too old",
+            action="kingbus cluster upgrade-check",
+        )
+    elif not has_candidates:
+        yield Shortfall(
+            step=Step.FAILOVER,
+            text="no replica is recorded as a candidate",
+            action="kingbus instance add HOST:PORT --as USER",
+        )
+    failover = status.get("failover")
+    if failover and failover["is_guarded"] and not failover["candidate"]:
+        text = f"a guard would not fail over now: {unmarked(failover['obstacle'])}"
+        yield Shortfall(step=Step.FAILOVER, text=text)
+
+
+def usage(status: SyncerStatusData, user: str) -> dict[Step, str]:
+    """Say of each step that it is in use, or how to begin using it."""
+    login, failover = f"--as {shell_word(user)}", status.get("failover")
+    found = {
+        Step.RELAY: f"it pulls from {status['current_addr']}",
+        Step.SEMI_SYNC: f"it is off; to switch it on: kingbus source semi-sync on {login}",
+        Step.FAILOVER: f"no guard runs; once semi-sync is on: kingbus source guard {login}",
+    }
+    if status["semi_sync"]:
+        is_safe = status.get("commits_are_safe")
+        found[Step.SEMI_SYNC] = "it is on" + (", and commits are safe" if is_safe else "")
+        found[Step.FAILOVER] = f"no guard runs; to start one: kingbus source guard {login}"
+    if failover and failover["candidate"]:
+        found[Step.FAILOVER] = f"a guard would promote {failover['candidate']}"
+    return found
