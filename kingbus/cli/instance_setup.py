@@ -59,12 +59,15 @@ def add(
     goes on as before.
     """
     from kingbus.procedures.adoption.runner import Adoption
+    from kingbus.procedures.readiness.notes import about_server
 
     options = _adding(server, user, relay_ca, replica_user, listener, target_password_file, channel)
     with working(channel) as stack:
         member = AnyMember(stack, admin, token_file)
         work = Adoption(member, replace(options, may_promote=not no_promote), _say_now)
         work.run(is_dry=dry_run)
+        if not no_promote:
+            work.notes += about_server(member, channel, options.account, options.address)
     show_notes(work.notes, channel)
 
 
@@ -76,7 +79,8 @@ def seed(
         typer.Option(
             "--from",
             metavar="HOST:PORT",
-            help="The server to copy (default: a fit replica, otherwise the source).",
+            help="The server to copy (default: a replica that could be promoted, otherwise the "
+            "source). The copy of a suspect server is suspect too.",
         ),
     ] = "",
     command: Annotated[
@@ -131,11 +135,12 @@ def seed(
         )
         try:
             copy.run()
-            work.run()
+            work.run(judge_copy=copy.judge_copy)
         except KeyboardInterrupt:
             complain(f"kingbus: {options.address} may have no data now; run the command again")
             raise
-    show_notes(work.notes, channel)
+        copy.check_result()
+    show_notes(work.notes + copy.notes, channel)
 
 
 def _say_now(line: str) -> None:

@@ -4,9 +4,11 @@ import os
 import signal
 import subprocess
 import sys
+from typing import Any
 
 import pytest
 
+from kingbus.cli.common.connection import client
 from tests.support import seeds
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_80, REPOSITORY
@@ -68,7 +70,8 @@ def test_a_direct_replica_is_added_and_an_empty_server_seeded(world: World, name
     with pair.writing():
         done = seeds.seed(empty, *login(pair, ADMIN_USER), environment=environment)
     assert done.returncode == 0, done
-    assert f"{address(first)} to {address(empty)}" in done.stdout
+    assert f"not copying from {address(first)}" in done.stdout  # it is never promoted
+    assert f"{address(pair.source)} to {address(empty)}" in done.stdout
     assert channel_of(empty) == ("replica_7", port)
     pair.replicas.insert(0, empty)
     pair.check_replica(empty)
@@ -92,6 +95,58 @@ def test_a_direct_replica_is_added_and_an_empty_server_seeded(world: World, name
             "instance", "add", address(first), *login(pair), environment=environment
         )
     assert "or their rows: shop.orders" in refused.stderr, refused
+
+
+@thorough
+@pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
+def test_a_copy_inherits_the_mark_of_a_named_donor(world: World, name: str) -> None:
+    pair = Pair(world, name)
+    pair.check()
+    (donor,), node = pair.replicas, pair.cluster.leader()
+    must(pair, "instance", "add", address(donor), *login(pair))
+    extra = () if pair.is_mariadb else ("performance_schema=ON",)
+    new = world.server(donor.installation, "new", server_id=7, extra=extra)
+
+    def seeded(*words: str) -> tuple[str, str | None]:
+        """Seed the new server. Returns the output, and the reason why the server is suspect."""
+        words = (*login(pair, ADMIN_USER), "--erase", *words)
+        done = seeds.seed(new, *words, environment=pair.environment())
+        assert done.returncode == 0, done
+        return done.stdout, rows()[address(new)]["suspect"]
+
+    def rows() -> dict[str, Any]:
+        return {row["address"]: row for row in node.get("/instances")}
+
+    identity = rows()[address(donor)]["identity"]
+    with client(node.admin_url, None) as api:
+        api.put_instances_suspect({"identity": identity, "reason": "its disk has failed"})
+    _, suspect = seeded("--from", address(donor))
+    assert "its disk has failed" in str(suspect)
+
+    output, suspect = seeded()
+    assert (f"{address(pair.source)} to {address(new)}" in output, suspect) == (True, None)
+
+
+def test_no_candidate_is_copied_from_a_replica_that_lacks_a_table(world: World) -> None:
+    pair = Pair(world, MYSQL_9)
+    write(pair.source, "CREATE TABLE customers (id INT PRIMARY KEY)", "INSERT customers VALUES (1)")
+    pair.check()
+    (donor,) = pair.replicas
+    must(pair, "instance", "add", address(donor), *login(pair))
+    ask(donor, "SET GLOBAL super_read_only = OFF")
+    write(donor, "SET sql_log_bin = 0", "DROP TABLE customers")
+    new = world.server(donor.installation, "new", server_id=7, extra=("performance_schema=ON",))
+    words = (*login(pair, ADMIN_USER), "--from", address(donor))
+
+    before = held(new)
+    refused = seeds.seed(new, *words, environment=pair.environment())
+    assert (refused.returncode, "rows: shop.customers" in refused.stderr) == (1, True), refused
+    assert held(new) == before
+
+    done = seeds.seed(new, *words, "--no-promote", environment=pair.environment())
+    assert done.returncode == 0, done
+    rows = {row["address"]: row for row in pair.cluster.leader().get("/instances")}
+    assert "shop.customers" in rows[address(new)]["suspect"]
 
 
 @thorough

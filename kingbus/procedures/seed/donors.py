@@ -1,8 +1,11 @@
-"""Chooses the server to copy from: a replica if one is fit, which spares the source."""
+"""Chooses the server to copy from: a replica that could be promoted, which spares the source.
+
+A copy has every fault of its donor's data, so only an operator may choose a doubtful donor.
+"""
 
 from collections.abc import Callable
-from contextlib import closing
-from dataclasses import replace
+from contextlib import closing, suppress
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
@@ -10,7 +13,9 @@ from kingbus.errors import KingbusError
 from kingbus.procedures import roles
 from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
+from kingbus.procedures.seed.comparison import lacking_tables
 from kingbus.procedures.semi_sync import is_source, source_of
+from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.server import Account, Server
@@ -18,11 +23,21 @@ from kingbus.source.choice.fitness import Flaw, Judgement, judge
 from kingbus.state.choice import written_by
 from kingbus.state.instances import REPLICA, SOURCE, Instance
 
-_HARMLESS: Final = (Flaw.NOT_PERMITTED, Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
-"""Flaws that prevent a server's promotion, but not a copy from it."""
+_HARMLESS: Final = (Flaw.PRIVILEGES, Flaw.PLUGIN, Flaw.UNSUPPORTED)
+"""Flaws that prevent a server's promotion, but say nothing about its data."""
+_LEFT_TO_THE_OPERATOR: Final = (Flaw.NOT_PERMITTED, Flaw.SUSPECT, Flaw.RESTORED)
+"""Flaws of a server that is copied only if `--from` names it."""
 _SECONDS_MAX: Final = 120.0
 _STALL_SECONDS_MAX: Final = 15.0
 """How long the relay may receive nothing while it lacks transactions of the source."""
+
+
+@dataclass(frozen=True, slots=True)
+class Donor:
+    """The server to copy. `suspect` says why its rows may differ; the copy inherits that."""
+
+    facts: Facts
+    suspect: str
 
 
 class Donors:
@@ -43,45 +58,64 @@ class Donors:
         self._check = check
         self._status = member.api.get_binlog_syncer_status(channel=channel)
 
-    def choose(self, named: str, report: Callable[[str], None]) -> Facts:
-        """Return the `named` donor, else a fit replica, else the source. Raises KingbusErrors."""
+    def choose(self, named: str, report: Callable[[str], None]) -> Donor:
+        """Return the `named` donor, else a replica that could be promoted, else the source.
+
+        Raises KingbusErrors.
+        """
         # The last one first, since guards prefer the first for a promotion.
         for entry in () if named else reversed(roles.entries(self._member, self._channel)):
             if entry.role == REPLICA and entry.address != self._target.address:
                 try:
-                    return self._checked(entry, report)
+                    return self._checked(entry, report, is_named=False)
                 except KingbusError as error:
                     report(f"not copying from {entry.address}: {error}")
         address = named or source_of(self._status)
-        return self._checked(roles.entry_at(self._member, self._channel, address), report)
+        entry = roles.entry_at(self._member, self._channel, address)
+        return self._checked(entry, report, is_named=bool(named))
 
-    def _checked(self, entry: Instance, report: Callable[[str], None]) -> Facts:
+    def _checked(self, entry: Instance, report: Callable[[str], None], *, is_named: bool) -> Donor:
         with closing(self._account.at(entry.address, login_seconds=5.0)) as server:
             facts = look(server)
             if facts.uuid == self._target.identity:
                 raise KingbusError(f"{self._target.address} cannot be copied from itself")
             if entry.identity not in {"", facts.uuid}:
                 raise KingbusError(f"{entry.address} is another server now: {facts.uuid}")
-            self._check_transactions(entry, facts, report)
+            # `--from` may name a recorded server by another address, such as one of IPv4.
+            is_the_source = entry.role == SOURCE or is_source(self._status, facts)
+            recorded = roles.entries(self._member, self._channel)
+            suspect = next((e.suspect for e in recorded if e.identity == facts.uuid), entry.suspect)
+            if not is_the_source:
+                suspect = self._judge(entry, facts, is_named=is_named) or suspect
+            self._check_transactions(facts, report, is_the_source=is_the_source)
+            if not is_the_source and (self._target.may_promote or not is_named):
+                self._check_tables(server, report)
             self._check(server, facts)  # last, because it may install a plugin
-        return facts
+        return Donor(facts, suspect)
+
+    def _check_tables(self, donor: Server, report: Callable[[str], None]) -> None:
+        """Refuse a replica that lacks tables of the source, before anything is erased for it."""
+        with suppress(ServerError):  # the source may be down, and the copy is compared again
+            if lacking := lacking_tables(self._member, self._channel, self._account, donor, report):
+                raise KingbusError(
+                    f"{donor.address} lacks tables of the source, or their rows: {lacking}",
+                    hint="name another donor, or leave out --from. For a copy that is never "
+                    "promoted, add --no-promote",
+                )
 
     def _check_transactions(
-        self, entry: Instance, facts: Facts, report: Callable[[str], None]
+        self, facts: Facts, report: Callable[[str], None], *, is_the_source: bool
     ) -> None:
         """Refuse a donor from whose copy the relay could not continue."""
         relayed = GtidSet.parse(self._status["executed_gtid_set"])
-        # `--from` may name the source by another address, such as one of IPv4.
-        is_the_source = entry.role == SOURCE or is_source(self._status, facts)
         if is_the_source:
             needed = written_by(facts.uuid, relayed)
         else:
             needed = written_by(self._target.identity, relayed)  # a replica skips its own events
-            self._judge(entry, facts)
             if facts.lacks(GtidSet.parse(self._status["purged_gtid_set"])):
-                raise KingbusError(f"{entry.address} lacks transactions that the relay has purged")
+                raise KingbusError(f"{facts.address} lacks transactions that the relay has purged")
         if facts.lacks(needed):
-            raise KingbusError(f"{entry.address} lacks transactions that the copy must have")
+            raise KingbusError(f"{facts.address} lacks transactions that the copy must have")
         if is_the_source:
             self._await_relay(facts, report)
 
@@ -107,7 +141,11 @@ class Donors:
                 f"{error}, so it could not serve a copy of that server", hint="kingbus status"
             ) from error
 
-    def _judge(self, entry: Instance, facts: Facts) -> None:
+    def _judge(self, entry: Instance, facts: Facts, *, is_named: bool) -> str:
+        """Refuse a replica that could not be promoted. Returns the reason if it is suspect.
+
+        The relay knows that reason also for a server that is not recorded.
+        """
         (row,) = self._member.api.get_binlog_syncer_candidates(
             to=entry.address,
             accept_loss=True,
@@ -116,6 +154,8 @@ class Donors:
             seconds=_SECONDS_MAX,
         )
         ours = frozenset(link.address for link in facts.links)
-        found = judge(entry, facts, Judgement.of(row), ours=ours, waived=_HARMLESS)
+        waived = _HARMLESS + (_LEFT_TO_THE_OPERATOR if is_named else ())
+        found = judge(entry, facts, Judgement.of(row), ours=ours, waived=waived)
         if not found.is_promotable and found.verdict != "source":
             raise KingbusError(found.reason, hint="name another donor, or leave out --from")
+        return row.get("suspect") or ""

@@ -21,11 +21,12 @@ from kingbus.procedures.contents import tables_at
 from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
 from kingbus.procedures.seed import clone, copy_command, prerequisites, rights
+from kingbus.procedures.seed.comparison import lacking_tables
 from kingbus.procedures.seed.donors import Donors
 from kingbus.procedures.seed.rehearsal import Rehearsal
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.relay import Relay
-from kingbus.servers.errors import ServerLostError, ServerRefusedError
+from kingbus.servers.errors import ServerError, ServerLostError, ServerRefusedError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import Needs
@@ -33,7 +34,7 @@ from kingbus.servers.server import Account, Server
 from kingbus.source.choice.fitness import leads_to
 from kingbus.state.instances import SEEDING, Instance
 from kingbus.statements.statement import Table
-from kingbus.texts import plain
+from kingbus.texts import plain, seed_command, verify_command
 
 LOCK: Final = "kingbus_seed"
 START_SECONDS_MAX: Final = 900.0
@@ -72,6 +73,11 @@ class Seed:
         isolate: Callable[[str], None],
         prove_relay: Callable[[], None] = lambda: None,
     ) -> None:
+        self.notes: list[str] = []
+        self._inherited = ""
+        """Why the copy is suspect on account of its donor."""
+        self._lacking = ""
+        """The tables of the source that the copy lacks."""
         self._member = member
         self._options = options
         self._report = report
@@ -90,6 +96,31 @@ class Seed:
                 self._clone(entry)
             identity = look(self._server).uuid
         self._isolate(identity)  # a copy may bring the donor's channels
+
+    def judge_copy(self, copy: Server) -> str:
+        """Compare the attached copy with the source, and say why it is suspect; "" if it is not."""
+        member, options = self._member, self._options
+        try:
+            self._lacking = lacking_tables(
+                member, options.channel, options.account, copy, self._report
+            )
+        except ServerError as error:
+            self.notes.append(f"its tables were not compared with the source's: {error}")
+        if self._lacking:
+            return f"its copy lacks tables of the source, or their rows: {self._lacking}"
+        return self._inherited
+
+    def check_result(self) -> None:
+        """Raise KingbusError if a recorded candidate lacks tables, and note any other mark."""
+        address, user = self._address, self._options.account.user
+        entry = roles.entry_at(self._member, self._options.channel, address)
+        if not entry.suspect:
+            return
+        text = f"{address} replicates, but is suspect, so no guard promotes it: {entry.suspect}"
+        if self._lacking and entry.may_promote:
+            hint = f"copy all tables: {seed_command(address, user)}"
+            raise KingbusError(text, hint=hint)
+        self.notes.append(f"{text}. To compare its rows: {verify_command(address)}")
 
     # -- the two ways to copy ---------------------------------------------------------------
 
@@ -111,15 +142,17 @@ class Seed:
                 prerequisites.check(server, facts, other, found)
                 rehearsal.run(other)
 
-            donor = self._donor(replace(entry, identity=facts.uuid), check_donor)
+            donor = self._choose_donor(entry, facts.uuid, check_donor)
             with closing(account.at(donor.address)) as other:
                 tables = tables_at(other)
             self._prove_relay()
         self._begin(entry, facts)
-        # Only now, and only for a clone: `_has_clone` relies on it.
-        self._member.api.put_instances(
-            {"address": self._address, "started": facts.started}, channel=self._options.channel
-        )
+        # Only now, and only for a clone: `_has_clone` relies on it. A repeated run does not know
+        # the donor, so it must not take over the clone of a suspect one.
+        if not self._inherited:
+            self._member.api.put_instances(
+                {"address": self._address, "started": facts.started}, channel=self._options.channel
+            )
         self._report(f"cloning {donor.address} to {self._address}")
         try:
             restarts = clone.copy(server, donor.address, account, self._report)
@@ -151,8 +184,8 @@ class Seed:
                 raise
         else:
             self._check(entry, facts)
-        target = entry if facts is None else replace(entry, identity=facts.uuid)
-        donor = self._donor(target, self._check_rights)
+        identity = entry.identity if facts is None else facts.uuid
+        donor = self._choose_donor(entry, identity, self._check_rights)
         with closing(account.at(donor.address)) as other:
             tables = tables_at(other)
         environment = copy_command.environment_of(
@@ -249,10 +282,21 @@ class Seed:
             raise KingbusError(f"another command is seeding {self._address}")
         self._server.ask(f"SET SESSION wait_timeout = {int(clone.COPY_SECONDS_MAX)}")
 
-    def _donor(self, target: Instance, check: Callable[[Server, Facts], None]) -> Facts:
+    def _choose_donor(
+        self, entry: Instance, identity: str, check: Callable[[Server, Facts], None]
+    ) -> Facts:
+        """Choose the donor for the server of this entry and identity, and remember its mark."""
         options = self._options
+        target = replace(entry, identity=identity, may_promote=self._may_promote(entry))
         donors = Donors(self._member, options.channel, options.account, target, check)
-        return donors.choose(options.donor, self._report)
+        donor = donors.choose(options.donor, self._report)
+        if donor.suspect:
+            self._inherited = f"its donor {donor.facts.address} was suspect: {donor.suspect}"
+        return donor.facts
+
+    def _may_promote(self, entry: Instance) -> bool:
+        """Tell whether the copy is to be a candidate. A recorded --no-promote outlasts a seed."""
+        return self._options.may_promote and (entry.may_promote or not entry.identity)
 
     def _begin(self, entry: Instance, facts: Facts) -> None:
         """Record the role, delete its GTIDs, and let only administrators write there."""
@@ -263,13 +307,12 @@ class Seed:
         # After an interruption its channel may be the donor's.
         links = () if entry.role == SEEDING else facts.links
         tls = next((link.tls for link in links if link.address in relay), None)
-        is_barred = bool(entry.identity) and not entry.may_promote
         self._member.api.put_instances(
             {
                 "address": self._address,
                 "identity": facts.uuid,
                 "role": "seeding",
-                "may_promote": self._options.may_promote and not is_barred,
+                "may_promote": self._may_promote(entry),
                 "started": 0,
                 "tls": dict(tls or entry.tls),
             },

@@ -1,0 +1,29 @@
+"""Compares the tables of a donor or a copy with the source's, as `instance add` does."""
+
+from collections.abc import Callable
+from contextlib import closing
+
+from kingbus.procedures import contents
+from kingbus.procedures.member import Member
+from kingbus.procedures.rejoin.replication import catch_up
+from kingbus.procedures.semi_sync import source_of
+from kingbus.servers.look import look
+from kingbus.servers.server import Account, Server
+from kingbus.texts import plain
+
+
+def lacking_tables(
+    member: Member, channel: str, account: Account, replica: Server, report: Callable[[str], None]
+) -> str:
+    """Name the source's tables that are missing or empty at a replica; "" if there are none.
+
+    A replica that seems to lack some gets the time to catch up first. Raises KingbusErrors.
+    """
+    address = source_of(member.api.get_binlog_syncer_status(channel=channel))
+    with closing(account.at(address, login_seconds=3.0)) as source:
+        if not (suspected := contents.suspects(replica, source)):
+            return ""
+        catch_up(member, replica, look(source).executed, report)
+        source.close()  # the wait may have outlasted its wait_timeout
+        lacking = contents.still_lacking(replica, source, suspected)
+    return plain(", ".join(map(str, lacking)), 200)
