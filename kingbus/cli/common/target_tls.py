@@ -4,14 +4,13 @@ They are added to the finished commands, so that no such command can lack them.
 """
 
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.trust import all_commands, authorities_in
+from kingbus.cli.common.trust import all_commands, authorities_in, recording_option
 
 if TYPE_CHECKING:
     from kingbus.servers.login_policy import LoginPolicy
@@ -28,14 +27,7 @@ class _Given:
 
 
 _given = _Given()
-
-
-def _note(parameter: typer.CallbackParam, value: Any) -> Any:
-    setattr(_given, parameter.name or "", value)
-    return value
-
-
-_option = partial(typer.Option, callback=_note, expose_value=False, readable=False)
+_option = recording_option(_given)
 _template = typer.Typer(add_completion=False)
 
 
@@ -64,11 +56,11 @@ def _options(
 
 
 def add_target_options(command: Any) -> Any:
-    """Add the options to `doctor`, and to every subcommand that takes --target-password-file."""
+    """Add the options to every subcommand that takes --target-password-file."""
     template = typer.main.get_command(_template)
     options = [each for each in template.params if hasattr(_given, each.name or "")]
     for each in all_commands(command):
-        if each.name == "doctor" or any("--target-password-file" in p.opts for p in each.params):
+        if any("--target-password-file" in p.opts for p in each.params):
             each.params.extend(options)
     return command
 

@@ -3,7 +3,7 @@
 They are added to the finished commands, so that no command has to pass them on.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -28,15 +28,21 @@ class _Given:
     key: Path | None = None
 
 
+def recording_option(record: object) -> Callable[..., Any]:
+    """Make a `typer.Option` that stores its value in `record`, under the parameter's name.
+
+    The command's function does not get the value, so the option can be added to any command.
+    """
+
+    def store(parameter: typer.CallbackParam, value: Any) -> Any:
+        setattr(record, parameter.name or "", value)
+        return value
+
+    return partial(typer.Option, callback=store, expose_value=False, readable=False)
+
+
 _given = _Given()
-
-
-def _note(parameter: typer.CallbackParam, value: Path | None) -> Path | None:
-    setattr(_given, parameter.name or "", value)
-    return value
-
-
-_option = partial(typer.Option, callback=_note, expose_value=False, readable=False)
+_option = recording_option(_given)
 _template = typer.Typer(add_completion=False)
 
 
