@@ -168,8 +168,10 @@ def _tend_source(view: GuardViewData, entry: Instance, facts: Facts) -> Do:
         return Do.WATCH
     if facts.is_writable or read_only.is_operators(entry, facts):
         return Do.NOTE_START if is_new_start else Do.WATCH
+    if entry.suspect:  # it may have lost rows in a crash, although it has all GTIDs
+        return Do.WATCH
     is_told = "semi_sync" in view  # a leader of 0.3.0 does not say whether commits must wait
-    return Do.OPEN if is_told and not (facts.loading or entry.suspect) else Do.WATCH
+    return Do.OPEN if is_told and not facts.loading else Do.WATCH
 
 
 def _is_standby(view: GuardViewData, facts: Facts) -> bool:

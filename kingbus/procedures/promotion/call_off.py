@@ -20,7 +20,7 @@ from kingbus.procedures.shared.observations import (
     TakenError,
     is_temporary,
 )
-from kingbus.procedures.shared.read_only import would_reopen_unprotected
+from kingbus.procedures.shared.read_only import has_started_read_only, would_reopen_unprotected
 from kingbus.procedures.shared.record import Records, record_of
 from kingbus.procedures.shared.relay import Relay
 from kingbus.servers.errors import ServerError, ServerLostError
@@ -155,8 +155,7 @@ def _reopen(
         if identity not in {"", facts.uuid}:
             return [f"{before.address} leads to another server now, which is left as it is"]
         restoring = statements.restoring(facts, before)
-        has_restarted = facts.guards and not facts.guards & facts.set_by_hand
-        if has_restarted and (reason := suspect(server, facts)):
+        if has_started_read_only(facts) and (reason := suspect(server, facts)):
             return [f"{before.address} stays read-only, because it is suspect: {reason}"]
         if would_reopen_unprotected(relay, before, facts):
             why = f"{before.address} has restarted without semi-sync, so it stays read-only"

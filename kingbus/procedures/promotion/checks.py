@@ -19,10 +19,11 @@ from kingbus.procedures.shared.observations import (
     PromotionError,
     Reach,
 )
+from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.servers.privileges import SEE_REPLICATION
 from kingbus.source.choice.fitness import CLOSE_SECONDS, Flaw, judge, leads_to, unlogged
 from kingbus.state.instances import Instance
-from kingbus.state.promotion import SWITCHED
+from kingbus.state.promotion import BEGUN, SWITCHED
 from kingbus.texts import shell_word
 
 _MAKE_REACHABLE: Final = (
@@ -41,6 +42,11 @@ def check(scene: Scene) -> None:
     # Even a read-only one is better than a candidate that may need minutes: a guard opens it.
     if scene.by_guard and is_back and old.state is not None and not _stays_closed(scene):
         raise PromotionError(f"the relay reaches {relay.source} again")
+    if _would_hide_restart(scene):
+        raise PromotionError(
+            f"{old.address} has restarted during the promotion, and is suspect",
+            hint="repeat the command",
+        )
     for replaced in (old, *scene.upstreams):
         if replaced.state is not None:
             rights.check(
@@ -66,6 +72,21 @@ def check(scene: Scene) -> None:
 def _stays_closed(scene: Scene) -> bool:
     """Tell whether the old source is read-only and suspect, so that no guard would open it."""
     return scene.is_old_suspect and scene.old.state is not None and not scene.old.state.is_writable
+
+
+def _would_hide_restart(scene: Scene) -> bool:
+    """Tell whether a fence would let a later call-off make a suspect source writable.
+
+    The record says that the source was writable, but the source has restarted read-only since.
+    After a fence, a call-off would take that read-only for the promotion's own. A new promotion
+    records the source as it is now.
+    """
+    old, record = scene.old, scene.relay.promotion
+    if not scene.is_old_suspect or old.state is None or record is None or record.state != BEGUN:
+        return False
+    notes = (each for each in record.fenced if each.address == old.address)
+    was_writable = any("read_only" not in each.were_on for each in notes)
+    return was_writable and has_started_read_only(old.state) and not is_fenced(scene, old)
 
 
 def check_candidate(scene: Scene) -> None:

@@ -41,6 +41,7 @@ from kingbus.procedures.shared.observations import (
 )
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.procedures.shared.plugin import install_semi_sync
+from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.procedures.shared.record import Records
 from kingbus.procedures.shared.relay import Relay
 from kingbus.procedures.shared.sets import beyond
@@ -317,8 +318,10 @@ class Promotion:
         )
 
     def _is_suspect(self, relay: RelayState, old: Old) -> bool:
-        """Tell whether the source that has come back during a guard's promotion is suspect."""
-        if not self._options.by_guard or old.state is None or relay.is_changed:
+        """Tell whether the source that has come back during the promotion is suspect."""
+        if old.state is None or relay.is_changed:
+            return False
+        if not (self._options.by_guard or has_started_read_only(old.state)):
             return False
         server = self._olds[old.address].server
         return bool(self._old_reporter.suspect(server, sighting_of(old.state, frozenset())))

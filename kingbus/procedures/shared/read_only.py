@@ -19,6 +19,11 @@ def is_operators(entry: Instance, facts: Facts) -> bool:
     return not has_restarted or bool(facts.guards & facts.set_by_hand)
 
 
+def has_started_read_only(facts: Facts) -> bool:
+    """Tell whether a server is read-only by its configuration, and not by a later statement."""
+    return bool(facts.guards) and not facts.guards & facts.set_by_hand
+
+
 def would_reopen_unprotected(relay: RelayState, before: Before, facts: Facts) -> bool:
     """Tell whether undoing a fence would let the source confirm commits without the relay.
 

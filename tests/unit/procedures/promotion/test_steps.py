@@ -13,7 +13,14 @@ from kingbus.inputs.addresses import Address
 from kingbus.procedures.promotion.scene import Kind, Scene, is_wiped, upstream_links
 from kingbus.procedures.promotion.steps import next_step
 from kingbus.procedures.shared import statements
-from kingbus.procedures.shared.observations import Old, PromotionError, Reach, Record, RelayState
+from kingbus.procedures.shared.observations import (
+    Before,
+    Old,
+    PromotionError,
+    Reach,
+    Record,
+    RelayState,
+)
 from kingbus.procedures.shared.relay import relay_state
 from kingbus.servers.dialect import Dialect
 from kingbus.servers.facts import Facts
@@ -473,3 +480,19 @@ def test_only_what_nobody_was_told_of_is_left_at_a_source_that_is_cut_off(
     assert next_step(replace(now, old=ahead(guards=READ_ONLY))).kind is kind
     restarted = replace(now, old=ahead(guards=READ_ONLY), was_unprotected=True)
     assert next_step(restarted).kind is Kind.WAIT
+
+
+def test_a_suspect_source_that_restarts_during_the_promotion_is_not_fenced_again() -> None:
+    """A call-off would take its read-only for the fence, and would make the source writable."""
+    restarted = old(guards=frozenset({"read_only"}))
+
+    def after_note_of(source: Old, *, is_suspect: bool) -> Scene:
+        record = Record(id=1, state="begun", replaces="old:3306", candidate="new:3306")
+        relay = replace(RELAY, promotion=replace(record, fenced=(Before.of(source.state),)))
+        found = replace(restarted, address="old:3306")
+        return scene(relay=relay, old=found, is_old_suspect=is_suspect)
+
+    with pytest.raises(PromotionError, match="has restarted during the promotion"):
+        next_step(after_note_of(old(), is_suspect=True))
+    assert next_step(after_note_of(old(), is_suspect=False)).kind is Kind.FENCE
+    assert next_step(after_note_of(restarted, is_suspect=True)).kind is Kind.FENCE
