@@ -4,8 +4,9 @@ The model in tests/failover_search runs the real rules of the guard and of a pro
 record. The main scenarios get three faults, and the others one or two. Each violation is printed
 with the steps that lead to it.
 
-With --rules, each of the guard's rules is removed in turn, and the drill prints the invariant that
-then fails under at most two faults. A rule without which nothing fails counts as a violation.
+With --rules, each rule of the guard, and each rule about suspect servers, is removed in turn. The
+drill prints the invariant that then fails under at most two faults. A rule without which nothing
+fails counts as a violation.
 """
 
 import argparse

@@ -6,11 +6,12 @@ the function in a scenario. If the fault ends by itself, let `repairs` yield its
 
 from collections.abc import Iterator
 from dataclasses import replace
+from operator import attrgetter
 from typing import Final
 
 from kingbus.procedures.guard.witness import Testimony
 from kingbus.state.promotion import open_promotion
-from tests.failover_search import background, mysql, operators, promotions, relay
+from tests.failover_search import background, mysql, operators, promotions, relay, sightings
 from tests.failover_search.world import (
     ADDRESSES,
     EARLIER_START,
@@ -47,7 +48,8 @@ def _distinct(world: World) -> list[int]:
     source = relay.source_of(world)
     first, second = (each for each in SERVERS if each != source)
     one, other = (world.servers[each] for each in (first, second))
-    is_alike = (one.is_up, one.channel, one.lags) == (other.is_up, other.channel, other.lags)
+    traits = attrgetter("is_up", "channel", "lags", "is_lax", "has_filter", "lacks_rows")
+    is_alike = traits(one) == traits(other)
     is_candidate = relay.parsed(world.record).promotion.candidate.startswith(NAMES[second])
     return [source, first] if is_alike and not is_candidate else [source, first, second]
 
@@ -57,12 +59,20 @@ def _is_operator_free(world: World) -> bool:
 
 
 def crashed(world: World, server: int) -> World:
+    if world.servers[server].is_lax:
+        world = world.with_server(server, lacks_rows=True, has_unseen_crash=True)
+    return _stopped(world, server)
+
+
+def _stopped(world: World, server: int) -> World:
+    world = sightings.before_restart(world, server)
     world = mysql.end_waiting_commits(world, server, "unknown").with_server(
         server,
         is_up=False,
         on=frozenset(),
         set_by_hand=frozenset(),
         lags=False,
+        has_filter=False,
         is_kept_read_only=False,
         is_kept_stopped=False,
     )
@@ -84,6 +94,23 @@ def crash(world: World) -> Iterator[Step]:
     for server in _distinct(world):
         if world.servers[server].is_up:
             yield _fault(f"{NAMES[server]} crashes", crashed(world, server))
+
+
+def shutdown(world: World) -> Iterator[Step]:
+    """Stop a server in an orderly way, while no commit waits that this would confirm."""
+    for server in _distinct(world):
+        if world.servers[server].is_up and not mysql.has_waiting_commit(world, server):
+            yield _fault(f"{NAMES[server]} is shut down", _stopped(world, server))
+
+
+def replication_filter(world: World) -> Iterator[Step]:
+    """Give a replica a filter. A restart that removes the filter again is no further fault."""
+    for server in _replicas(world)[:1]:
+        after = world.with_server(server, has_filter=True)
+        yield _fault(f"{NAMES[server]} gets a replication filter", after)
+        if world.is_relay_up:
+            after = _stopped(sightings.report(after, server), server)
+            yield _fault(f"{NAMES[server]} is seen with a filter, and is shut down", after)
 
 
 def cut_from_relay(world: World) -> Iterator[Step]:

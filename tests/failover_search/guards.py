@@ -1,7 +1,7 @@
 """Asks the real rules what a guard does next, and performs that in the model."""
 
 from collections.abc import Iterator
-from dataclasses import fields
+from dataclasses import fields, replace
 from functools import cache
 from typing import Any
 
@@ -12,14 +12,14 @@ from kingbus.source.choice.fitness import Judgement, judge
 from kingbus.source.monitor.safety import note_unsafe
 from kingbus.state.instances import REPLICA, Instance, note_rejoined
 from kingbus.state.promotion import BEGUN, CALLING_OFF, last_failover, open_promotion
-from tests.failover_search import background, mysql, promotions, relay
+from tests.failover_search import background, mysql, promotions, relay, sightings
 from tests.failover_search.promotions import Outcome
 from tests.failover_search.world import (
     ADDRESSES,
     NAMES,
     NOW,
+    OURS,
     RELAY,
-    RELAY_ADDRESS,
     SERVERS,
     THIS_START,
     Rules,
@@ -29,7 +29,6 @@ from tests.failover_search.world import (
     agent_name,
 )
 
-_OURS = frozenset({RELAY_ADDRESS, *ADDRESSES})
 _Sights = tuple[tuple[mysql.Appearance, relay.Comparison] | None, ...]
 
 
@@ -56,13 +55,17 @@ def steps(world: World, guard: int) -> Iterator[Step]:
         if outcome := _act(world, guard, action):
             yield Step(name, f"{name} {outcome[0]}", _noting_haste(world, action.do, outcome[1]))
     for server, sight in enumerate(sights):
-        is_unwatched = server == relay.source_of(world) and key[2:] == ("lost", False)
-        if sight is not None and not is_unwatched:
-            do = _tend(world.scenario.rules, key, sight[0])
-            if do is not Do.WATCH and (do is Do.NOTE_START or not world.is_locked(server)):
-                text = f"{name} takes the step {do.name} at {NAMES[server]}"
-                after = _noting_haste(world, do, _perform(world, server, do))
-                yield Step(f"{name} at {NAMES[server]}", text, after)
+        is_lost = key[2] in {"lost", relay.CLOSED} and not key[3]
+        if sight is None or (is_lost and server == relay.source_of(world)):
+            continue
+        actor, seen = f"{name} at {NAMES[server]}", sightings.report(world, server)
+        if seen is not world:
+            yield Step(actor, f"{name} looks at {NAMES[server]}", seen)
+        # As in `guard.watcher`, the view is older than the relay's answer to the look.
+        do = _tend(world.scenario.rules, key, sight[0], sightings.suspect(seen, server))
+        if do is not Do.WATCH and (do is Do.NOTE_START or not world.is_locked(server)):
+            text = f"{name} takes the step {do.name} at {NAMES[server]}"
+            yield Step(actor, text, _noting_haste(world, do, _perform(seen, server, do)))
 
 
 def _noting_haste(before: World, do: Do, after: World) -> World:
@@ -91,8 +94,10 @@ def note_replicas_starts(world: World) -> World:
             for each in world.guards
             if world.agents[each].is_running and not world.agents[each].run
         )
-        if any(world.reaches(guard, server) for guard in idle):
-            do = _tend(world.scenario.rules, relay.view_key(world), relay.appearance(world, server))
+        is_reached = any(world.reaches(guard, server) for guard in idle)
+        if is_reached and sightings.report(world, server) == world:
+            key, seen = relay.view_key(world), relay.appearance(world, server)
+            do = _tend(world.scenario.rules, key, seen, entry.suspect)
             world = _perform(world, server, do) if do is Do.NOTE_START else world
     return world
 
@@ -135,14 +140,14 @@ def _judge(
     entry_key: tuple[tuple[str, Any], ...], seen: mysql.Appearance, compared: relay.Comparison
 ) -> Judgement:
     entry = Instance(**dict(entry_key))
-    return judge(entry, mysql.facts_of(seen), relay.judgement_of(compared), ours=_OURS)
+    return judge(entry, mysql.facts_of(seen), relay.judgement_of(compared), ours=OURS)
 
 
 @cache
-def _tend(rules: Rules, key: relay.ViewKey, seen: mysql.Appearance) -> Do:
-    entry = relay.entries(key[0])[seen.number]
+def _tend(rules: Rules, key: relay.ViewKey, seen: mysql.Appearance, suspect: str) -> Do:
+    entry = replace(relay.entries(key[0])[seen.number], suspect=suspect)
     facts, before = mysql.facts_of(seen), mysql.facts_before(seen)
-    do: Do = rules.tend(relay.view_of(key), entry, facts, _OURS, before)
+    do: Do = rules.tend(relay.view_of(key), entry, facts, OURS, before)
     return do
 
 
@@ -189,7 +194,7 @@ def rejoin(world: World, server: int, *, rewinds: bool) -> World:
     own = world.only_at(server, RELAY)
     if server == relay.source_of(world) or (own and not rewinds):
         return world
-    world = mysql.fence(world, server)
+    world = sightings.report(mysql.fence(world, server), server)
     if not world.relay_reaches(server):
         return world
     # A confirmed transaction stays without a holder, so that the invariant sees the loss.

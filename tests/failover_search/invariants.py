@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.state.instances import FORMER_SOURCE
 from kingbus.state.promotion import CALLING_OFF, open_promotion
-from tests.failover_search import guards, mysql, relay
+from tests.failover_search import guards, mysql, relay, sightings
 from tests.failover_search.world import RELAY, SERVERS, THIS_START, Server, World
 
 _WIPES: Final = frozenset({"wiped", "reset", "dumped"})
@@ -61,7 +61,8 @@ def guards_respect_maintenance_patience_and_cool_down(world: World) -> bool:
 
 def _is_fit(server: Server) -> bool:
     is_well = server.is_up and not (server.lags or server.is_cut or server.damage)
-    return is_well and server.channel == "running"
+    is_complete = not (server.lacks_rows or server.has_filter)
+    return is_well and is_complete and server.channel == "running"
 
 
 def _may_fail_over(world: World) -> bool:
@@ -120,6 +121,11 @@ def a_source_that_has_lost_commits_becomes_read_only(world: World) -> bool:
     return not (relay.has_lost_commits(world) and mysql.is_writable(source))
 
 
+def a_read_only_source_that_lacks_rows_is_replaced_if_a_fit_candidate_lives(world: World) -> bool:
+    source = world.servers[relay.source_of(world)]
+    return not (source.lacks_rows and not mysql.is_writable(source) and _may_fail_over(world))
+
+
 def a_dead_source_is_replaced_if_a_fit_candidate_lives(world: World) -> bool:
     """Check the failover, except of a source that is cut off and has restarted.
 
@@ -151,6 +157,15 @@ def a_load_or_a_backup_is_not_disturbed(world: World) -> bool:
     )
 
 
+def no_server_that_lacks_rows_is_promoted_or_made_writable(world: World) -> bool:
+    is_open = any(each.lacks_rows and mysql.is_writable(each) for each in world.servers)
+    return not (is_open or world.has_chosen_incomplete)
+
+
+def a_restart_that_has_lost_nothing_marks_nobody(world: World) -> bool:
+    return all(world.servers[each].lacks_rows for each in SERVERS if sightings.suspect(world, each))
+
+
 def no_guard_attempts_a_failover(world: World) -> bool:
     return not any(world.agents[each].run or world.agents[each].failed for each in world.guards)
 
@@ -173,6 +188,7 @@ ALWAYS: Final = (
     guards_respect_maintenance_patience_and_cool_down,
 )
 AT_REST: Final = (
+    a_read_only_source_that_lacks_rows_is_replaced_if_a_fit_candidate_lives,
     a_writable_primary_with_semi_sync_appears,
     every_other_server_becomes_a_read_only_replica,
     no_promotion_stays_open,

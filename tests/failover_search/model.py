@@ -10,6 +10,8 @@ The model makes these assumptions, so it does not report what follows from them:
   it starts only after the operator has repeated the exit with the relay back.
 - A guard or a command performs a step before what it has observed changes, and the relay polls the
   source after every step.
+- Every crash of a lax server costs it rows, and its binary log always shows how it has stopped. A
+  filter that nobody has seen before a restart removes it costs no rows, since nobody could know.
 - A rejoin takes back exactly the transactions that the relay lacks.
 """
 
@@ -20,7 +22,16 @@ from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import SAFE_SETTINGS
 from kingbus.state.instances import REPLICA, SOURCE
-from tests.failover_search import background, faults, guards, mysql, operators, promotions, relay
+from tests.failover_search import (
+    background,
+    faults,
+    guards,
+    mysql,
+    operators,
+    promotions,
+    relay,
+    sightings,
+)
 from tests.failover_search.world import (
     ADDRESSES,
     NAMES,
@@ -43,6 +54,7 @@ def first_state(scenario: Scenario) -> World:
     """Set up a writable source with semi-sync, and two read-only replicas."""
     identities = [mysql.identity(each, is_mariadb=scenario.is_mariadb) for each in SERVERS]
     choice = SourceChoice(address=ADDRESSES[0], server_uuid=identities[0])
+    choice.is_guarded = scenario.has_guard_run
     for server in SERVERS:
         choice.instances.add(
             address=ADDRESSES[server],
@@ -55,6 +67,7 @@ def first_state(scenario: Scenario) -> World:
         Server(
             channel="running" if server else "",
             other_channel="leftover" if server == scenario.leftover_channel_at else "",
+            is_lax=server in scenario.lax,
         )
         for server in SERVERS
     )
@@ -67,6 +80,8 @@ def first_state(scenario: Scenario) -> World:
         for server in SERVERS[1:]:
             world = mysql.execute(world, server, ["SET GLOBAL super_read_only = ON"])
     world = mysql.execute(world, 0, statements.switching_on(relay.facts(world, 0), SAFE_SETTINGS))
+    for server in SERVERS:
+        world = sightings.report(world, server)
     return background.settle(world)
 
 
@@ -84,6 +99,7 @@ def steps(world: World) -> list[Step]:
         *faults.repairs(world, is_busy=bool(found)),
         *operators.deaths(world),
         *_catch_ups(world),
+        *sightings.by_the_relay(world),
     ]
     if not found:
         others += [*_timeouts(world), *operators.duties(world)]

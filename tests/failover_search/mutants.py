@@ -2,6 +2,8 @@
 
 A rule is one way to an action or a refusal in `rule.py`: an `if` statement, or a function's last
 `return`. The syntax tree is changed in memory, so nothing here quotes the file's lines.
+
+The rules about suspect servers are removed by hiding one fact at a time from the real functions.
 """
 
 import ast
@@ -9,11 +11,13 @@ import inspect
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, Final
 
 from kingbus.procedures.guard import rule
+from kingbus.state import instances, suspects
 from tests.failover_search.search import Search, Violation
-from tests.failover_search.world import REAL_RULES, Rules, Scenario
+from tests.failover_search.world import REAL_RULES, Rules, Scenario, note_sighting
 
 _ONLY_FOR_MESSAGES: Final = frozenset({"readiness", "_reason"})
 _INSTEAD_OF_THE_LAST_RETURN: Final = {
@@ -24,6 +28,11 @@ _INSTEAD_OF_THE_LAST_RETURN: Final = {
     "tuple[list[str], str]": "[each.address for each in others], ''",
 }
 """What a function answers without its last rule, by its type. The last of `choose` is a refusal."""
+_HIDDEN_FROM_SIGHTINGS: Final[dict[str, dict[str, Any]]] = {
+    "a filter marks a replica": {"omissions": None},
+    "a crash marks a lax server": {"shutdown": "orderly"},
+    "an orderly shutdown marks nobody": {"shutdown": "unproven"},
+}
 
 
 @dataclass(frozen=True)
@@ -40,6 +49,28 @@ class Mutant:
 
 
 def mutants() -> Iterator[Mutant]:
+    yield from _of_the_guard()
+    yield from about_suspects()
+
+
+def about_suspects() -> Iterator[Mutant]:
+    """Yield the mutants that mark too few or too many servers, or keep a suspect source."""
+    line = suspects.note_sighting.__code__.co_firstlineno
+    for text, hidden in _HIDDEN_FROM_SIGHTINGS.items():
+        rules = REAL_RULES._replace(note_sighting=partial(_note_changed_sighting, hidden))
+        yield Mutant("note_sighting", line, text, rules)
+    line = instances.stays_closed.__code__.co_firstlineno
+    rules = REAL_RULES._replace(stays_closed=lambda _: False)
+    yield Mutant("stays_closed", line, "a suspect source that starts read-only is lost", rules)
+
+
+def _note_changed_sighting(
+    changes: dict[str, Any], record: bytes, sighting: suspects.Sighting
+) -> bytes:
+    return note_sighting(record, replace(sighting, **changes))
+
+
+def _of_the_guard() -> Iterator[Mutant]:
     tree = ast.parse(inspect.getsource(rule))
     functions = [each for each in tree.body if isinstance(each, ast.FunctionDef)]
     for function in functions:

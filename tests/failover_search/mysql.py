@@ -157,6 +157,7 @@ def facts_of(seen: Appearance) -> Facts:
         links=tuple(_channels(seen)),
         grants=_AllGrants(),
         binlog_filters={},
+        lax_flushing=("innodb_flush_log_at_trx_commit=0",) if server.is_lax else (),
         started=THIS_START,
         set_by_hand=frozenset(switch if each == SEMI_SYNC else each for each in server.set_by_hand),
     )
@@ -186,6 +187,7 @@ def _channels(seen: Appearance) -> Iterable[ReplicaStatus]:
             receive_error=error,
             applies=server.channel != "stopped",
             is_by_gtid=True,
+            filters=("Replicate_Ignore_DB=shop",) if server.has_filter else (),
             received=gtid_set(seen.received, is_mariadb=seen.is_mariadb),
             has_backlog=seen.received != seen.executed,
             seconds_behind=LAG_SECONDS if server.lags else 0,

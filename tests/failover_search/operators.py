@@ -6,7 +6,7 @@ from kingbus.procedures.shared import statements
 from kingbus.servers.semi_sync import SAFE_SETTINGS
 from kingbus.source.monitor.safety import note_unsafe
 from kingbus.state.instances import FORMER_SOURCE
-from tests.failover_search import background, guards, mysql, promotions, relay
+from tests.failover_search import background, guards, mysql, promotions, relay, sightings
 from tests.failover_search.world import NAMES, OPERATOR, THIS_START, Step, World
 
 _NAME = "the operator"
@@ -57,6 +57,7 @@ def duties(world: World) -> Iterator[Step]:
     source = relay.source_of(world)
     if not world.is_relay_up or world.agents[OPERATOR].run:
         return
+    yield from sightings.reseeded(world, only_as_advised=True)
     server = world.servers[source]
     if world.exit == "released" and server.is_up:
         after = _tell_relay(world)._replace(exit="complete")

@@ -18,7 +18,7 @@ from kingbus.procedures.shared.observations import Before, Reach
 from kingbus.state.choice import FAILOVER, replaced
 from kingbus.state.instances import note_roles
 from kingbus.state.promotion import BEGUN, CALLED_OFF, CALLING_OFF, DONE
-from tests.failover_search import mysql, relay, scenes
+from tests.failover_search import mysql, relay, scenes, sightings
 from tests.failover_search.world import ADDRESSES, NAMES, NOW, OPERATOR, RELAY, Run, World
 
 Outcome = tuple[str, World]
@@ -51,6 +51,13 @@ def take_step(world: World, agent: int) -> Outcome | None:
     if run.has_restarted:
         return give_up(world, agent, "it has restarted")
     former = ADDRESSES.index(run.former or relay.state_for(world, run.candidate).former)
+    world = sightings.report(world, run.candidate)
+    is_back = former == relay.source_of(world) and world.reaches(agent, former)
+    is_doubted = agent != OPERATOR or (
+        world.scenario.has_sightings and read_only.has_started_read_only(relay.facts(world, former))
+    )
+    if sights_old := is_back and is_doubted:
+        world = sightings.report(world, former)
     sight = scenes.Sight(
         relay.without_guards_notes(relay.view_key(world)),
         mysql.held_by(world.transactions, RELAY),
@@ -62,6 +69,8 @@ def take_step(world: World, agent: int) -> Outcome | None:
         is_old_heard=world.relay_reaches(former),
         is_old_locked=world.is_locked(former),
         by_guard=agent != OPERATOR,
+        suspect=sightings.suspect(world, run.candidate),
+        is_old_suspect=sights_old and bool(sightings.suspect(world, former)),
     )
     scene, run, kind = scenes.decide(sight, run)
     world = world.with_agent(agent, run=run)
@@ -108,6 +117,9 @@ def restore(world: World, agent: int) -> World:
         is_left = relay.has_lost_commits(world) or world.servers[server].damage == "stranger"
         facts, state = relay.facts(world, server), relay.state_for(world, candidate)
         is_left = is_left or read_only.would_reopen_unprotected(state, before, facts)
+        if world.reaches(agent, server) and read_only.has_started_read_only(facts):
+            world = sightings.report(world, server)
+            is_left = is_left or bool(sightings.suspect(world, server))
         if world.reaches(agent, server) and not is_left:
             world = mysql.execute(world, server, statements.restoring(facts, before))
             if "read_only" not in before.were_on:
@@ -143,7 +155,8 @@ def _begin(world: World, agent: int, scene: Scene) -> World:
         had_semi_sync=mysql.SEMI_SYNC in world.servers[run.candidate].on,
         abandons=choice.promotion.id if scene.abandons else 0,
     )
-    is_lost = promotion_record.needs_reach(choice, request) and relay.reach(world) == "lost"
+    is_gone = relay.reach(world) in {"lost", relay.CLOSED}
+    is_lost = promotion_record.needs_reach(choice, request) and is_gone
     config = relay.CONFIGS[world.asks_for_semi_sync]
     world = relay.amend(
         world,
@@ -227,5 +240,7 @@ def _change(world: World, candidate: int, scene: Scene) -> Outcome | None:
     choice.is_replica = True
     note_roles(before, choice)
     world = relay.store(world, choice)._replace(is_pulling=False)
+    if world.servers[candidate].lacks_rows or world.servers[candidate].has_filter:
+        world = world._replace(has_chosen_incomplete=True)
     world = world.with_server(source, is_kept_read_only=False)
     return f"changes the relay's source to {NAMES[candidate]}", world

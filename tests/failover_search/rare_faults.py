@@ -102,3 +102,18 @@ def failover_by_hand(world: World) -> Iterator[Step]:
     """Crash the source, and begin to promote the replica that a guard would not prefer."""
     if outcome := promotions.start(background.settle(faults.crashed(world, 0)), OPERATOR, 2):
         yield Step("", f"db1 crashes, and the operator {outcome[0]}", outcome[1])
+
+
+def crash_after_fence_is_recorded(world: World) -> Iterator[Step]:
+    """Crash the source when a promotion by hand has recorded that the source was writable."""
+    for step in faults.operators_promotion(world):
+        if outcome := promotions.take_step(step.world, OPERATOR):
+            text = f"{step.text} and {outcome[0]}, and db1 crashes"
+            yield Step("", text, faults.crashed(outcome[1], 0))
+
+
+def crash_after_filter(world: World) -> Iterator[Step]:
+    """Crash the source when the preferred candidate has a filter, or has had one."""
+    for step in faults.replication_filter(world):
+        after = faults.crashed(background.settle(step.world), 0)
+        yield Step("", f"{step.text}, and db1 crashes", after)

@@ -20,11 +20,13 @@ from kingbus.state.choice import primary_evidence, under_config
 from kingbus.state.instances import Instance
 from kingbus.state.promotion import DONE, OPEN, last_failover
 from tests.failover_search import mysql
-from tests.failover_search.world import ADDRESSES, NOW, RELAY, RELAY_ADDRESS, Step, World
+from tests.failover_search.world import ADDRESSES, NOW, RELAY, RELAY_ADDRESS, Rules, Step, World
 
 CONFIGS: Final = {
     asks: SourceConfig(addresses=ADDRESSES, started=True, semi_sync=asks) for asks in (False, True)
 }
+CLOSED: Final = "closed"
+"""The relay pulls from the source, which has restarted read-only and is suspect."""
 _NUMBER: Final = 10
 _FORGOTTEN_ID: Final = 3
 
@@ -123,10 +125,20 @@ def has_lost_commits(world: World) -> bool:
     return is_same and world.relay_reaches(source) and bool(world.only_at(RELAY, source))
 
 
+@cache
+def _stays_closed(rules: Rules, record: bytes) -> bool:
+    return rules.stays_closed(parsed(record))
+
+
 def reach(world: World) -> str:
+    """Follow `admin.channels.reach`. Guards are told that a `CLOSED` source is lost."""
     source = source_of(world)
     if world.is_pulling:
-        return "heard"
+        may_be_closed = world.scenario.has_sightings and not mysql.is_writable(
+            world.servers[source]
+        )
+        is_closed = may_be_closed and _stays_closed(world.scenario.rules, world.record)
+        return CLOSED if is_closed else "heard"
     return "reached" if world.relay_reaches(source) and not world.only_at(RELAY, source) else "lost"
 
 
@@ -149,6 +161,7 @@ def without_guards_notes(key: ViewKey) -> ViewKey:
     """Drop what a promotion does not read in the status, so that more decisions are cached."""
     choice = SourceChoice.FromString(key[0])
     choice.ClearField("instances")
+    choice.ClearField("servers")
     choice.ClearField("maintenance_until")
     return choice.SerializeToString(deterministic=True), *key[1:]
 
@@ -161,7 +174,7 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
     is_paused = instances.in_maintenance(choice, NOW)
     return {
         "source": choice.address,
-        "reach": state,
+        "reach": "lost" if state == CLOSED else state,
         "obstacle": MAINTENANCE if is_paused else safety.guard_obstacle(choice, CONFIGS[asks]),
         "promotion": views.promotion(choice.promotion).model_dump()
         if choice.promotion.id
@@ -184,8 +197,9 @@ def state_for(world: World, candidate: int) -> RelayState:
 def state_of(key: ViewKey, candidate: int, gtids: mysql.Gtids, *, is_mariadb: bool) -> RelayState:
     record, asks, state, is_rolled_back = key
     choice = parsed(record)
+    is_running = state in {"heard", CLOSED}
     status: Any = {
-        "status": "running" if state == "heard" else "error" if is_rolled_back else "connecting",
+        "status": "running" if is_running else "error" if is_rolled_back else "connecting",
         "error": "",
         "current_addr": choice.address,
         "mysql_addrs": ADDRESSES,
@@ -197,7 +211,7 @@ def state_of(key: ViewKey, candidate: int, gtids: mysql.Gtids, *, is_mariadb: bo
         ],
         "executed_gtid_set": str(mysql.gtid_set(gtids, is_mariadb=is_mariadb)),
         "semi_sync": asks,
-        "semi_sync_active": asks and state == "heard",
+        "semi_sync_active": asks and is_running,
         "syncer_uuid": "",
         "syncer_id": 0,
         "known_loss": safety.known_loss(choice, CONFIGS[asks], unseen_seconds=60),

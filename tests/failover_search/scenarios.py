@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Final
 
-from tests.failover_search import faults, invariants, rare_faults
+from tests.failover_search import faults, invariants, rare_faults, sightings
 from tests.failover_search.mysql import SEMI_SYNC, SHORT_TIMEOUT
 from tests.failover_search.world import Scenario
 
@@ -27,6 +27,16 @@ _variant: Final = partial(Scenario, faults_in_test=1, is_relay_slow=True)
 _single: Final = partial(Scenario, faults_in_test=1, faults_in_drill=1)
 _TRUE_WIPES: Final = (invariants.only_a_wiped_server_is_recorded_as_wiped,)
 _UNDISTURBED: Final = (invariants.a_load_or_a_backup_is_not_disturbed,)
+_with_sightings: Final = partial(
+    Scenario,
+    has_sightings=True,
+    faults_in_test=1,
+    invariants=(
+        invariants.no_server_that_lacks_rows_is_promoted_or_made_writable,
+        invariants.a_restart_that_has_lost_nothing_marks_nobody,
+    ),
+)
+_LAX_FAULTS: Final = faults.crash, faults.shutdown, sightings.reseeded
 
 SCENARIOS: Final = (
     _main(name="MySQL", faults=_USUAL),
@@ -67,6 +77,37 @@ SCENARIOS: Final = (
     ),
     _variant(name="MySQL loses data", faults=_LOSSES, invariants=_TRUE_WIPES),
     _variant(name="MariaDB loses data", faults=_LOSSES, is_mariadb=True, is_relay_slow=False),
+    _with_sightings(name="all MySQL servers are lax", faults=_LAX_FAULTS, lax=(0, 1, 2)),
+    _with_sightings(
+        name="two MariaDB servers are lax", faults=_LAX_FAULTS, lax=(0, 1), is_mariadb=True
+    ),
+    _with_sightings(
+        name="lax MySQL servers fail during a promotion",
+        faults=(
+            faults.crash,
+            faults.cut_from_relay,
+            faults.guard_death,
+            faults.operators_promotion,
+        ),
+        lax=(0, 1),
+    ),
+    _with_sightings(
+        name="a lax MariaDB source crashes during a promotion by hand",
+        faults=(rare_faults.crash_after_fence_is_recorded,),
+        lax=(0,),
+        is_mariadb=True,
+        faults_in_drill=1,
+    ),
+    _with_sightings(
+        name="a replica has a filter until its restart",
+        faults=(faults.replication_filter, faults.crash, sightings.reseeded),
+        faults_in_drill=3,
+    ),
+    _with_sightings(
+        name="the source crashes after a replica's filter",
+        faults=(rare_faults.crash_after_filter,),
+        faults_in_drill=1,
+    ),
     Scenario(
         name="channels break",
         faults=(faults.crash, faults.maintenance, faults.broken_channel),

@@ -25,6 +25,8 @@ class Sight(NamedTuple):
     is_old_heard: bool
     is_old_locked: bool
     by_guard: bool
+    suspect: str
+    is_old_suspect: bool
 
 
 @cache
@@ -72,6 +74,8 @@ def _observe(sight: Sight, run: Run) -> tuple[Scene, Run]:
         done=frozenset((kind, "") for kind in run.done),
         is_cut_off=is_cut_off,
         by_guard=sight.by_guard,
+        suspect=sight.suspect,
+        is_old_suspect=sight.is_old_suspect,
         abandons=run.abandons,
         was_unprotected=bool(run.was_unprotected),
     )

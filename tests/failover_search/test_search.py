@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kingbus.procedures.guard import rule
+from tests.failover_search.mutants import about_suspects
 from tests.failover_search.scenarios import SCENARIOS
 from tests.failover_search.search import Search
 from tests.failover_search.world import Rules
@@ -25,3 +26,9 @@ def test_a_guard_that_never_opens_a_restarted_source_yields_a_short_counterexamp
     (violation,) = Search(scenario).run(faults=1).violations.values()
     assert violation.invariant == "a writable primary with semi sync appears"
     assert violation.steps == ("FAULT: db1 crashes", "db1 starts")
+
+
+@pytest.mark.parametrize("mutant", list(about_suspects()), ids=lambda each: each.text)
+def test_each_rule_about_suspect_servers_is_needed_for_an_invariant(mutant):
+    scenarios = (replace(each, rules=mutant.rules) for each in SCENARIOS if each.has_sightings)
+    assert any(Search(each, stops_at_first=True).run(faults=1).violations for each in scenarios)

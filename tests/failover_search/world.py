@@ -4,10 +4,12 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Self
 
+from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.procedures.guard import rule
 from kingbus.procedures.guard.witness import Testimony
 from kingbus.procedures.promotion.scene import Kind
 from kingbus.procedures.shared.observations import Record
+from kingbus.state import instances, suspects
 
 ADDRESSES: Final = ("db1:3306", "db2:3306", "db3:3306")
 NAMES: Final = ("db1", "db2", "db3")
@@ -16,6 +18,7 @@ RELAY: Final = len(ADDRESSES)
 """Stands for the relay among the holders of a transaction."""
 EVERYBODY: Final = frozenset({*SERVERS, RELAY})
 RELAY_ADDRESS: Final = "relay:3390"
+OURS: Final = frozenset({RELAY_ADDRESS, *ADDRESSES})
 OPERATOR: Final = 0
 """The operator's index in `World.agents`. All other agents are guards."""
 
@@ -24,13 +27,26 @@ NOW: Final = 1000
 THIS_START: Final = 2
 EARLIER_START: Final = 1
 """Every server shows `THIS_START`. A crash turns each note of its start into `EARLIER_START`."""
+OTHER_START: Final = 3
+"""Stands for a second earlier start, where two notes were about different ones."""
+
+
+def note_sighting(record: bytes, sighting: suspects.Sighting) -> bytes:
+    """Apply the real function to a serialized record, and drop the counter of marks."""
+    choice = SourceChoice.FromString(record)
+    suspects.note_sighting(choice, sighting)
+    for each in choice.servers:
+        each.suspect_number = 0
+    return choice.SerializeToString(deterministic=True)
 
 
 class Rules(NamedTuple):
-    """The guard's rules, which `mutants` replaces with defective ones."""
+    """The rules for guards and for suspect servers, which `mutants` makes defective."""
 
     decide: Callable[..., rule.Action]
     tend: Callable[..., rule.Do]
+    note_sighting: Callable[[bytes, suspects.Sighting], bytes] = note_sighting
+    stays_closed: Callable[[SourceChoice], bool] = instances.stays_closed
 
 
 REAL_RULES: Final = Rules(rule.decide, rule.tend)
@@ -52,6 +68,10 @@ class Scenario:
     option_file: frozenset[str] = frozenset({"read_only"})
     """The settings that are on after any server's start, unless SET PERSIST overrides them."""
     leftover_channel_at: int | None = None
+    has_sightings: bool = False
+    """Whether the record follows each server's restarts and filters; see `sightings`."""
+    lax: tuple[int, ...] = ()
+    """The servers without durable flushing. They need `has_sightings`."""
     has_guard_run: bool = True
     guards: int = 1
     is_patient: bool = False
@@ -82,6 +102,13 @@ class Server(NamedTuple):
 
     `rare_faults` adds reset, dumped, unsynced, loading, seeding, backup and hanging.
     """
+    is_lax: bool = False
+    has_filter: bool = False
+    """A replication filter was set while the server ran, so a restart removes it."""
+    lacks_rows: bool = False
+    """Its GTIDs hide that it has crashed while it was lax, or has been seen with a filter."""
+    has_unseen_crash: bool = False
+    """It is lax, and its binary log shows a crash that nobody has reported yet."""
 
 
 class Transaction(NamedTuple):
@@ -136,6 +163,8 @@ class World(NamedTuple):
     """The progress of the emergency exit: "", released (at the source) or complete."""
     was_hasty: bool = False
     """A guard has acted despite maintenance, its patience or its cool-down."""
+    has_chosen_incomplete: bool = False
+    """A promotion has changed the relay's source to a server that lacked rows."""
 
     def with_server(self, index: int, server: Server | None = None, **changes: Any) -> Self:
         changed = (server or self.servers[index])._replace(**changes)
