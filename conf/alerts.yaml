@@ -500,7 +500,7 @@ groups:
   - alert: KingbusInstanceLost
     expr: |-
       max by (job, code, severity) (
-        kingbus_problem{code=~"instance-down|instance-replaced|instance-unfit"} > 0
+        kingbus_problem{code=~"instance-down|instance-replaced|instance-unfit|instance-suspect"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
     for: 2m
     labels:
@@ -509,23 +509,25 @@ groups:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "instance-down" }}a recorded database server
         does not answer{{ end }}{{ if eq $labels.code "instance-replaced" }}another server, or a wiped
         one, answers at the address of a recorded one{{ end }}{{ if eq $labels.code "instance-unfit" }}a
-        replica that guards may promote is not fit for that{{ end }}'
+        replica that guards may promote is not fit for that{{ end }}{{ if eq $labels.code "instance-suspect"
+        }}a candidate may have other rows than the source, so guards do not promote it{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusServersDiverge
     expr: |-
       max by (job, code, severity) (
-        kingbus_problem{code=~"transactions-kept|incident|second-writer|stranded|ahead|history-differs|gap|errant|stray|abandoned|unproven"} > 0
+        kingbus_problem{code=~"source-suspect|transactions-kept|incident|second-writer|stranded|ahead|history-differs|gap|errant|stray|abandoned|unproven"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
     for: 30s
     labels:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
-      summary: '{{ $labels.job }}: {{ if eq $labels.code "transactions-kept" }}a former source has transactions
-        that a guard will not take back{{ end }}{{ if eq $labels.code "incident" }}the source has logged
-        an INCIDENT event: its binary log lacks changes{{ end }}{{ if eq $labels.code "second-writer"
-        }}another server takes writes that the relay will not get{{ end }}{{ if eq $labels.code "stranded"
-        }}a former source has transactions that the relay will not get{{ end }}{{ if eq $labels.code "ahead"
-        }}a server receives transactions that the read-only source does not{{ end }}{{ if eq $labels.code
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "source-suspect" }}the source may have lost rows,
+        so guards do not make it writable{{ end }}{{ if eq $labels.code "transactions-kept" }}a former
+        source has transactions that a guard will not take back{{ end }}{{ if eq $labels.code "incident"
+        }}the source has logged an INCIDENT event: its binary log lacks changes{{ end }}{{ if eq $labels.code
+        "second-writer" }}another server takes writes that the relay will not get{{ end }}{{ if eq $labels.code
+        "stranded" }}a former source has transactions that the relay will not get{{ end }}{{ if eq $labels.code
+        "ahead" }}a server receives transactions that the read-only source does not{{ end }}{{ if eq $labels.code
         "history-differs" }}a server has lost or replaced transactions of the relay{{ end }}{{ if eq $labels.code
         "gap" }}a server that would be the source has purged what the relay lacks{{ end }}{{ if eq $labels.code
         "errant" }}a server that would be the source has errant transactions{{ end }}{{ if eq $labels.code

@@ -899,6 +899,7 @@ class ServerStatusData(TypedDict):
 
 class SightingData(TypedDict):
     suspect: str
+    suspect_number: int
     wants_binlog: bool
     shutdown_since: str | None
 

@@ -290,6 +290,7 @@ class SightingData(Data):
     """
 
     suspect: str
+    suspect_number: int
     wants_binlog: bool
     shutdown_since: str | None
 

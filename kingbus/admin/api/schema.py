@@ -692,12 +692,13 @@ class EditInstance(NameInstance):
     inherits: _Reason = ""
 
 
-class ServerSighting(NameInstance):
+class ServerSighting(OfChannel):
     """What a login at a server has shown. `lax_flushing` and `omissions` list the settings with
     which a crash loses rows, and with which replication leaves rows out. `binlog` is its newest
     file. `shutdown` says how its runs since the recorded one have ended.
     """
 
+    address: HostPort
     identity: _Identity
     started: Annotated[int, Field(ge=0, lt=1 << 63)]
     lax_flushing: _Settings = ""

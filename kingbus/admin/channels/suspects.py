@@ -74,6 +74,7 @@ class Suspects:
         is_noted = record.binlog and record.started == sighting.started
         return replies.SightingData(
             suspect=suspect_of(choice, sighting.identity),
+            suspect_number=record.suspect_number,
             wants_binlog=since is not None or bool(sighting.lax_flushing and not is_noted),
             shutdown_since=since,
         )
@@ -141,7 +142,7 @@ class Suspects:
         "/binlog/syncer/reseeded",
         role=Role.OPERATE,
         summary="Declare that a suspect server has all rows",
-        description="The relay does not check that; `kingbus instance verify` does.",
+        description="The relay does not check that; `instance verify` does.",
         repeat=Repeat(refused=404),
     )
     async def note_reseeded(self, request: schema.NameServer) -> str:

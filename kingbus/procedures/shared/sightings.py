@@ -36,7 +36,12 @@ def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
 
 
 def report(member: Member, channel: str, server: Server, sighting: Sighting) -> str:
-    """Report a sighting, and return why the server is suspect; "" if it is not.
+    """Report a sighting, and return why the server is suspect; "" if it is not."""
+    return answer_to(member, channel, server, sighting)["suspect"]
+
+
+def answer_to(member: Member, channel: str, server: Server, sighting: Sighting) -> SightingData:
+    """Report a sighting, with what the relay wants to know about the server's binary log.
 
     Raises AdminApiError and ServerError.
     """
@@ -56,8 +61,9 @@ def report(member: Member, channel: str, server: Server, sighting: Sighting) -> 
     except AdminApiError as error:
         if error.status not in _NO_ROUTE and error.code != NO_SUCH_OPERATION:
             raise
-        return ""  # a member of version 0.4.0 does not know the route
-    return answer["suspect"]
+        # A member of version 0.4.0 does not know the route.
+        return {"suspect": "", "suspect_number": 0, "wants_binlog": False, "shutdown_since": None}
+    return answer
 
 
 class Reporter:

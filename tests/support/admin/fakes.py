@@ -315,6 +315,9 @@ class FakeConnection:
     async def extra_port(self) -> int:
         return 0
 
+    async def read(self, _ask: object) -> None:
+        raise SourceUnreachableError("this server answers no queries")
+
     async def is_over_limit(self) -> bool:
         return False
 

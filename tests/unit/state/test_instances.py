@@ -71,10 +71,10 @@ def test_only_seeding_makes_a_filtered_server_complete():
     for _ in range(2):
         remove(choice, "b:1")
         edit(choice, entries(choice)["b:1"], {"identity": "b", "role": "replica"})
-        assert entries(choice)["b:1"].lacks
+        assert entries(choice)["b:1"].suspect
     for role in ("seeding", "replica"):
         edit(choice, entries(choice)["b:1"], {"role": role})
-    assert not entries(choice)["b:1"].lacks
+    assert not entries(choice)["b:1"].suspect
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,49 @@
+"""Real servers show whether they were shut down in order."""
+
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from kingbus.security.secrets import Secret
+from kingbus.servers.server import Account
+from kingbus.servers.sighting import read_signs, with_binlog
+from tests.support import installations, servers
+from tests.support.scenes.failover import address
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
+from tests.support.world import World
+
+pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+
+SERVERS = {
+    "mariadb": (servers.mariadb, ()),
+    "mysql": (servers.modern, ()),
+    "mysql-5.7": (partial(servers.release, installations.MYSQL_57), ("binlog_checksum=NONE",)),
+}
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_a_crash_is_found_behind_rotations_and_a_later_orderly_restart(world: World, name: str):
+    installation, lines = SERVERS[name]
+    server = world.server(installation(), "db", server_id=1, extra=("sync_binlog=0", *lines))
+    account = Account(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
+
+    def sighting(since):
+        server.execute("FLUSH BINARY LOGS")
+        with closing(account.at(address(server))) as login:
+            return with_binlog(login, read_signs(login, login.address).sighting(), since=since)
+
+    first = sighting(None)
+    assert (first.lax_flushing, first.shutdown) == ("sync_binlog=0", None)
+    server.restart()
+    second = sighting(first.binlog)
+    assert second.shutdown == "orderly"
+    server.kill9()
+    server.start()
+    assert sighting("").shutdown == "crash"
+    server.restart()
+    last = sighting(second.binlog)
+    assert last.shutdown == "crash"
+    server.restart()
+    assert sighting(last.binlog).shutdown == "orderly"
+    assert sighting(sighting(None).binlog).shutdown == "unproven"

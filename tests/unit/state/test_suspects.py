@@ -1,0 +1,142 @@
+"""The record of why a server's rows may differ from the source's."""
+
+from dataclasses import replace
+
+import pytest
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.state import suspects
+from kingbus.state.choice import FAILOVER, replaced, with_restored
+from kingbus.state.command import SUSPECTS_VERSION, version_of_choice
+from kingbus.state.instances import Instance, edit, instances_of, mark_wipes, remove, stays_closed
+from kingbus.state.suspects import Sighting, Verification, note_sighting, record_of, suspect_of
+
+LAX = "innodb_flush_log_at_trx_commit=0"
+FILTER = "Replicate_Ignore_Table=shop.orders"
+REPLICA = Sighting(identity="b", address="b:1", started=100, omissions="")
+MISTAKE = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:7")
+
+
+@pytest.fixture
+def choice():
+    found = SourceChoice(address="a:1", server_uuid="a", is_guarded=True)
+    for name in "bc":
+        edit(found, Instance(address=f"{name}:1"), {"identity": name, "role": "replica"})
+    return found
+
+
+def verify(choice, identity="b", **fields):
+    number = record_of(choice, identity).suspect_number
+    given = {"against": "a", "suspect_number": number, "difference": "", "is_complete": True}
+    return suspects.note_verification(choice, Verification(identity=identity, **given | fields), 5)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "shutdown", "is_marked"),
+    [
+        ("", "", None, False),
+        (LAX, LAX, "orderly", False),
+        (LAX, LAX, "crash", True),
+        (LAX, "", "crash", True),
+        ("", LAX, "crash", True),
+        (LAX, LAX, "unproven", True),
+    ],
+)
+def test_a_restart_marks_a_server_unless_it_provably_lost_nothing(
+    choice, before, after, shutdown, is_marked
+):
+    note_sighting(choice, replace(REPLICA, lax_flushing=before))
+    note_sighting(choice, replace(REPLICA, started=200, lax_flushing=after, shutdown=shutdown))
+    assert (LAX in suspect_of(choice, "b")) == is_marked
+    assert record_of(choice, "b").started == 200
+
+
+def test_a_restart_waits_for_somebody_who_can_examine_the_shutdown(choice):
+    note_sighting(choice, replace(REPLICA, lax_flushing=LAX, binlog="bin.1"))
+    restarted = replace(REPLICA, started=200, binlog="bin.2")
+    note_sighting(choice, restarted)
+    record = record_of(choice, "b")
+    assert (record.suspect, record.binlog) == ("", "bin.1")
+    assert suspects.needs_shutdown(record, restarted)
+
+
+def test_a_mark_outlives_its_cause_a_new_address_and_a_failover(choice):
+    note_sighting(choice, replace(REPLICA, omissions=FILTER))
+    note_sighting(choice, replace(REPLICA, started=200))
+    remove(choice, "b:1")
+    choice = replaced(choice, GtidSet(), address="c:1", server_uuid="c", reason=FAILOVER)
+    edit(choice, Instance(address="moved:1"), {"identity": "b", "role": "replica"})
+    assert FILTER in {each.address: each for each in instances_of(choice, None)}["moved:1"].suspect
+    assert version_of_choice(choice) == SUSPECTS_VERSION
+    for role in ("seeding", "replica"):
+        edit(choice, instances_of(choice, None)[1], {"role": role})
+    assert not suspect_of(choice, "b")
+
+
+def test_a_filter_in_the_configuration_of_the_source_marks_nothing(choice):
+    note_sighting(choice, replace(REPLICA, identity="a", address="a:1", omissions=FILTER))
+    assert not suspect_of(choice, "a")
+
+
+def test_adding_a_wiped_server_again_does_not_clear_its_mark(choice):
+    edit(choice, instances_of(choice, None)[0], {"is_wiped": True})
+    assert suspect_of(choice, "b") == suspects.WIPED, "as version 0.4.0 has stored it"
+    mark_wipes(choice)
+    edit(choice, instances_of(choice, None)[0], {"role": "replica"})
+    assert suspect_of(choice, "b") == suspects.WIPED
+
+
+def test_a_recovered_server_is_suspect_until_it_is_the_source_and_then_the_others_are(choice):
+    before = with_restored(choice, "b", MISTAKE)
+    assert suspect_of(before, "b") == suspects.LEFT_OUT
+    after = replaced(before, GtidSet(), address="b:1", server_uuid="b", reason=FAILOVER)
+    after.left_out = MISTAKE.encode()
+    suspects.note_left_out(before, after)
+    assert [bool(suspect_of(after, each)) for each in "bc"] == [False, True]
+
+
+def test_a_complete_comparison_clears_the_mark_and_records_the_time(choice):
+    choice.filtered.add(server_uuid="b", user="cdc")
+    suspects.mark(choice, "b", "it has crashed")
+    assert "no longer suspect" in verify(choice)
+    assert (suspect_of(choice, "b"), record_of(choice, "b").verified_at) == ("", 5)
+
+
+@pytest.mark.parametrize("obstacle", ["some tables", "suspect reference", "marked", "filter"])
+def test_a_comparison_that_proves_too_little_clears_nothing(choice, obstacle):
+    note_sighting(choice, replace(REPLICA, omissions=FILTER))
+    number = record_of(choice, "b").suspect_number
+    if obstacle != "filter":
+        note_sighting(choice, REPLICA)
+        number += obstacle != "marked"
+    if obstacle == "suspect reference":
+        suspects.mark(choice, "a", "it has crashed")
+    verify(choice, suspect_number=number, is_complete=obstacle != "some tables")
+    assert FILTER in suspect_of(choice, "b")
+    assert not record_of(choice, "b").verified_at
+
+
+def test_a_difference_marks_the_server_that_is_not_trusted(choice):
+    verify(choice, "a", against="b", difference="shop.orders differs")
+    assert [suspect_of(choice, each) for each in "ab"] == ["", "shop.orders differs"]
+    verify(choice, "c", against="b", difference="shop.orders differs")
+    assert not suspect_of(choice, "c")
+
+
+def test_a_suspect_source_stays_closed_only_until_it_was_seen_in_use(choice):
+    source = Sighting(identity="a", address="a:1", started=100, lax_flushing=LAX)
+    note_sighting(choice, source)
+    note_sighting(choice, replace(source, started=200, shutdown="crash"))
+    assert stays_closed(choice)
+    edit(choice, instances_of(choice, None)[-1], {"started": 200})
+    assert not stays_closed(choice)
+
+
+def test_no_mark_is_dropped_to_make_room(choice):
+    note_sighting(choice, replace(REPLICA, identity="unmarked", address="d:1"))
+    for number in range(suspects.RECORDS_MAX):
+        suspects.mark(choice, f"server-{number}", "it has crashed")
+    with pytest.raises(suspects.TooManySuspectsError):
+        suspects.mark(choice, "b", "it has crashed")
+    assert all(each.suspect for each in choice.servers)
