@@ -134,7 +134,8 @@ def _shutdown(reader: Reader, files: Sequence[Mapping[str, Any]], since: str) ->
     if _event_type(reader, str(files[-1]["Log_name"]), 4) is None:
         return None
     names = [str(each["Log_name"]) for each in files]
-    files = files[names.index(since) if since in names else 0 :]
+    # Each start begins a new file. If `since` is the newest, a rewind has begun the numbers anew.
+    files = files[names.index(since) if since in names[:-1] else 0 :]
     found: Shutdown = "unproven"
     for file, following in list(zip(files[-2::-1], files[:0:-1], strict=True))[:_FILES_MAX]:
         name, size = str(file["Log_name"]), int(file["File_size"])

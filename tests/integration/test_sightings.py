@@ -47,3 +47,20 @@ def test_a_crash_is_found_behind_rotations_and_a_later_orderly_restart(world: Wo
     server.restart()
     assert sighting(last.binlog).shutdown == "orderly"
     assert sighting(sighting(None).binlog).shutdown == "unproven"
+
+
+def test_an_orderly_shutdown_is_found_after_a_rewind_has_reset_the_binary_log(world: World):
+    server = world.server(servers.mariadb(), "db", server_id=1, extra=("sync_binlog=0",))
+    account = Account(user=ADMIN_USER, password=Secret(ADMIN_PASSWORD))
+
+    def sighting(since):
+        with closing(account.at(address(server))) as login:
+            return with_binlog(login, read_signs(login, login.address).sighting(), since=since)
+
+    server.execute("RESET MASTER")
+    server.execute("FLUSH BINARY LOGS")
+    before = sighting(None)
+    server.execute("RESET MASTER")
+    server.restart()
+    after = sighting(before.binlog)
+    assert (after.binlog, after.shutdown) == (before.binlog, "orderly")
