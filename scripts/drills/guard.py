@@ -18,11 +18,19 @@ means one fault at the source:
   of the guards
 
 The source may be back in the middle of the failover, and guards may be killed after any step of a
-promotion or a rejoin. Nobody else repairs anything. These are violations:
+promotion or a rejoin. Only the guards repair anything, except at a lax server (see below).
+These are violations:
 
 * a confirmed commit is lost, or two servers confirm commits;
 * the source is replaced while a majority of the nodes reaches it;
 * applications cannot write again, a server's checksums differ, or `status --check` is not OK.
+
+In seeds 6 to 10, 16 to 20 and so on, also with --instances, two or all servers are lax: they do not
+flush each commit, so a kill costs them rows while their GTIDs stay complete. A lax replica is often
+killed and started just before the source's fault, and a lax source that is back at once starts
+read-only. Each lax server that was killed must become suspect, and must not be the source. All
+other servers must have every confirmed row and equal checksums. The drill then does what the status
+advises: `instance verify`, and `instance seed` if that fails or the server cannot replicate.
 
 With --instances the replicas are made by `instance seed`, and a seed means five faults in a row, at
 the source or the preferred candidate. A source restarts with a source's or a replica's settings.
@@ -112,18 +120,19 @@ class _Sites(Generic[S]):
         *,
         draws: bool = True,
         are_clones: bool = False,
+        draws_lax: bool = False,
     ) -> None:
         self._job = job
         self._make = make
         self._draws = draws and not os.environ.get(catalogue.VARIABLE)
-        self._are_clones = are_clones
+        self._draw = functools.partial(Layout.of, are_clones=are_clones, draws_lax=draws_lax)
         self._site: S | None = None
 
     @contextlib.contextmanager
     def use(self, seed: int, fault: Fault | RelayFault | Series | Interruption) -> Iterator[S]:
         layout = TIDY
         if self._draws:
-            layout = Layout.of(seed, fault.flavor, SERVERS, are_clones=self._are_clones)
+            layout = self._draw(seed, fault.flavor, SERVERS)
         try:
             if self._site is None or (self._site.flavor, self._site.layout) != (
                 fault.flavor,
@@ -157,7 +166,7 @@ def _source_job(
     times: Path | None = None,
 ) -> seeds.Perform:
     """Return the function that performs a seed. It appends each outage to the file `times`."""
-    sites = _Sites(job, make, draws=not given.compare)
+    sites = _Sites(job, make, draws=not given.compare, draws_lax=True)
 
     def perform(seed: int) -> seeds.Result:
         fault = Fault.plain(seed, given.only) if given.only else Fault.of(seed)
@@ -172,6 +181,7 @@ def _source_job(
             rewinds=int(outcome.was_rewound),
             guards_killed=int(bool(outcome.killed_after)),
         )
+        counts.update(outcome.suspects)
         return seeds.Result(f"{fault}: {outcome}", is_violation=False, counts=counts)
 
     return perform
@@ -213,7 +223,7 @@ def _interruption_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perfor
 
 
 def _instance_job(job: seeds.Job, given: argparse.Namespace) -> seeds.Perform:
-    sites = _Sites(job, InstanceSite, are_clones=True)
+    sites = _Sites(job, InstanceSite, are_clones=True, draws_lax=True)
 
     def perform(seed: int) -> seeds.Result:
         series = Series.of(seed, kind=given.only, flavor=given.flavor)

@@ -28,6 +28,8 @@ class Fault:
     guard_step: int = 0
     """A guard is killed after so many steps."""
     kills_both_guards: bool = False
+    crashes_lax_replica: bool = False
+    """If a replica lacks durable flushing, it is killed and started just before the fault."""
 
     @classmethod
     def plain(cls, seed: int, kind: str) -> Self:
@@ -52,6 +54,7 @@ class Fault:
             returns_writable=is_race or draw.random() < 0.7,
             guard_step=(1 + seed * 2 // 5 % GUARD_STEPS) * kills_guard,
             kills_both_guards=kills_guard and draw.random() < 0.5,
+            crashes_lax_replica=draw.random() < 0.7,
         )
 
     @property

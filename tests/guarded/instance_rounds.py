@@ -1,6 +1,7 @@
 """One fault of a database server, from a healthy site to the next.
 
-The drill starts servers, and seeds those that lost data. The guards do everything else.
+The drill starts servers, seeds those that lost data, and verifies those that are suspect. The
+guards do everything else.
 """
 
 import time
@@ -8,9 +9,10 @@ from collections import Counter
 
 from tests.estate.estates import ViolationError, linger
 from tests.guarded import instance_faults as faults
-from tests.guarded import rounds
+from tests.guarded import rounds, suspects
 from tests.guarded.instance_faults import InstanceFault
 from tests.guarded.instance_sites import InstanceSite
+from tests.guarded.sites import PASSING
 from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 
@@ -46,6 +48,7 @@ class InstanceRound:
             faults.WIPE: self._wipe,
             faults.STRANGER: self._stranger,
         }[fault.kind](name)
+        self.counts += suspects.resolve(site)
         self._wait_healthy(may_seed=name if fault.may_need_operator else "")
         self._write()
         self._judge_data()
@@ -133,17 +136,20 @@ class InstanceRound:
         self._start(name)
 
     def _kill(self, name: str) -> None:
-        self._site.servers[name].kill9()
+        self._site.kill(name)
         self._struck = time.monotonic()
-        self._site.note(f"killed {name}")
 
     def _stay_away(self) -> None:
         if faults.AT_ONCE not in self._fault.variants:
             self._wait_primary()
 
     def _start(self, name: str) -> None:
-        if not self._site.servers[name].is_running:
-            self._site.start(name, as_source=faults.WRITABLE in self._fault.variants)
+        site, variants = self._site, self._fault.variants
+        if not site.servers[name].is_running:
+            # Only read_only in its file keeps a lax source from going on without its last rows.
+            is_replaced = not {faults.AT_ONCE, faults.WITH_RELAY}.intersection(variants)
+            may_go_on = name in site.lax_crashes and not is_replaced
+            site.start(name, as_source=faults.WRITABLE in variants and not may_go_on)
 
     def _return(self, name: str) -> None:
         self._stay_away()
@@ -182,7 +188,7 @@ class InstanceRound:
             seconds=self._struck + PRIMARY_SECONDS - time.monotonic(),
             stretch=False,
             every=0.2,
-            tolerate=rounds.PASSING,
+            tolerate=PASSING,
             explain=self._unhealthiness,
         )
         self.outage, self._struck = max(self.outage, time.monotonic() - self._struck), 0.0
@@ -222,7 +228,7 @@ class InstanceRound:
             seconds=60,
             stretch=False,
             every=0.5,
-            tolerate=rounds.PASSING,
+            tolerate=PASSING,
             explain=self._unhealthiness,
         )
         if is_given_up():
@@ -244,10 +250,8 @@ class InstanceRound:
     def _judge_data(self) -> None:
         """The source has every commit since the site was built, and every fit server equals it."""
         site = self._site
-        source, commits = site.servers[site.source()], list(site.applications.commits)
-        entries = {entry for (entry,) in source.execute("SELECT id FROM shop.ledger")}
-        if lost := [each for each in commits if each.entry not in entries]:
-            raise ViolationError(f"{len(lost)} confirmed commits are lost, such as {lost[0]}")
+        source = site.servers[site.source()]
+        site.check_confirmed_commits(site.source())
         site.applications.pause()
         fit = [name for name, entry in site.instances().items() if entry["promotable"]]
         wait_for(

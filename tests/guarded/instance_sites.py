@@ -5,11 +5,9 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
-from typing import Any
 
 from kingbus.procedures.seed import rights as seed_rights
-from tests.guarded.sites import OPERATOR, SERVERS, Site, name_at
-from tests.support import seeds
+from tests.guarded.sites import OPERATOR, SERVERS, Site
 from tests.support.privileges import create_user
 from tests.support.servers import MySQLServer
 
@@ -46,11 +44,6 @@ class InstanceSite(Site):
         text = super()._proxy_file()
         return text.replace(" inter 300ms", " inter 1s").replace(" inter 500ms", " inter 3s")
 
-    def instances(self, *, compare: bool = True) -> dict[str, dict[str, Any]]:
-        """The rows of `instance list`, by the names of the servers."""
-        rows = self.cluster.running[0].get(f"/instances?compare={str(compare).lower()}")
-        return {name_at(row["address"]): row for row in rows}
-
     def candidate(self) -> str:
         """The first replica of the record, which a guard prefers."""
         entries = self.instances(compare=False)
@@ -71,11 +64,7 @@ class InstanceSite(Site):
         self.note(f"started {name}")
 
     def seed(self, name: str, *options: str) -> None:
-        self.configure(name, is_writable=False, has_semi_sync=False)
-        words = "--as", OPERATOR, *options
-        done = seeds.seed(self.servers[name], *words, environment=self._environment())
-        self.note(f"seeded {name}: exit {done.returncode}\n{done.stdout}")
-        assert done.returncode == 0, done.stderr[-1500:]
+        self.seed_with(name, "--as", OPERATOR, *options)
 
     @contextlib.contextmanager
     def losing_writes(self, name: str) -> Iterator[None]:

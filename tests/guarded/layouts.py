@@ -9,8 +9,6 @@ from tests.support import catalogue, servers
 from tests.support.catalogue import Configuration, Entry
 from tests.support.installations import Installation
 
-DRAWS_LAX_FLUSHING = False
-"""Whether the guard drills also draw servers whose crash can lose committed transactions."""
 SEEDS_OF_A_LAYOUT = 5
 """So many seeds in a row have the same servers, because building a site costs more than a seed."""
 
@@ -26,19 +24,26 @@ class Layout:
     configurations: tuple[tuple[str, Configuration], ...] = ()
 
     @classmethod
-    def of(cls, seed: int, flavor: str, names: Sequence[str], *, are_clones: bool) -> Self:
+    def of(
+        cls, seed: int, flavor: str, names: Sequence[str], *, are_clones: bool, draws_lax: bool
+    ) -> Self:
         """Draw entries with which each server can be a source and a candidate.
 
         Servers that `are_clones` of each other get the same entries and no forgotten channel,
         because `instance seed` refuses another character set, or a channel from another source.
+        With `draws_lax`, some or all servers of every second layout lack durable flushing. These
+        layouts are clones too, because a server that has lost rows has to be seeded.
         """
         installation = installation_of(flavor)
-        chance = random.Random(f"layout {(seed - 1) // SEEDS_OF_A_LAYOUT}")
+        number = (seed - 1) // SEEDS_OF_A_LAYOUT
+        chance = random.Random(f"layout {number}")
+        has_lax = draws_lax and number % 2 == 1
+        are_clones = are_clones or has_lax
 
         def is_wanted(entry: Entry) -> bool:
             return (
                 entry.can_be_candidate(installation)
-                and (DRAWS_LAX_FLUSHING or not entry.is_lax)
+                and not entry.is_lax
                 and not (are_clones and entry.leftover)
                 and not entry.verifies_tls  # The site's relay has no certificate to verify.
             )
@@ -48,8 +53,12 @@ class Layout:
             drawn = [drawn[0]] * len(names)
         # Applications reach all servers through one address, so all or none must speak TLS.
         shared = [entry.name for each in drawn for entry in each.entries if entry.requires_tls]
+        lax = chance.sample(names, chance.choice((2, len(names)))) if has_lax else []
         drawn = [
-            catalogue.named(*shared, *(entry.name for entry in each.entries)) for each in drawn
+            catalogue.named(
+                *shared, *(entry.name for entry in each.entries), *["lax-flushing"] * (name in lax)
+            )
+            for name, each in zip(names, drawn, strict=True)
         ]
         return cls(tuple(zip(names, drawn, strict=True)))
 

@@ -12,8 +12,8 @@ from tests.estate.estates import ViolationError, linger
 from tests.guarded import relay_faults as faults
 from tests.guarded.pauses import Felt
 from tests.guarded.relay_faults import RelayFault
-from tests.guarded.rounds import PASSING, judge_data
-from tests.guarded.sites import NODES, PROXY, CrowdedSite
+from tests.guarded.rounds import judge_data
+from tests.guarded.sites import NODES, PASSING, PROXY, CrowdedSite
 from tests.support.cluster import KingbusNode
 from tests.support.machines import slow_disk
 from tests.support.waiting import wait_for

@@ -1,24 +1,24 @@
-"""One fault at a site, from a healthy state to the next. Nobody but the guards repairs anything."""
+"""One fault at a site, from a healthy state to the next.
+
+The guards repair everything, except servers that have become suspect; see `suspects`.
+"""
 
 import signal
 import threading
 import time
+from collections import Counter
 from dataclasses import dataclass
 from typing import Self
 
-import httpx
-import pymysql
-
 from tests.estate.estates import ViolationError, linger
-from tests.guarded import faults
+from tests.guarded import faults, suspects
 from tests.guarded.applications import Commit
 from tests.guarded.faults import Fault
-from tests.guarded.sites import GUARDS, PROXY, Site
+from tests.guarded.sites import GUARDS, PASSING, PROXY, Site
 from tests.support.waiting import wait_for
 
 _TEMPTING_SECONDS = 8.0
 """Longer than a guard takes to replace a source that is cut off."""
-PASSING = (httpx.HTTPError, AssertionError, pymysql.err.Error)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +29,8 @@ class Outcome:
     was_rewound: bool
     killed_after: str
     """The last line of the guard that was killed."""
+    suspects: Counter[str]
+    """How many suspect servers the operator has verified, or has had to seed."""
 
     def __str__(self) -> str:
         parts = ["failover" if self.has_failed_over else "no failover"]
@@ -38,6 +40,7 @@ class Outcome:
         ]
         if self.killed_after:
             parts += [f"killed after '{self.killed_after:.60}'"]
+        parts += [f"{what}: {count}" for what, count in self.suspects.items()]
         return ", ".join(parts)
 
 
@@ -49,6 +52,8 @@ def perform(site: Site, fault: Fault) -> Outcome:
     applications.resume()
     wait_for(lambda: sum(each.is_routed for each in applications.commits) > 20, what="writes")
     site.note(f"{old} is the source: {fault}")
+    if fault.crashes_lax_replica:
+        _crash_lax_replica(site, old)
     with _GuardKiller(site, fault) as killer:
         began = _strike(site, fault, old)
         struck = time.monotonic()
@@ -56,6 +61,7 @@ def perform(site: Site, fault: Fault) -> Outcome:
         _mend(site, fault, old)
         first = _written(site, struck)
         _written(site, time.monotonic())
+        resolved = suspects.resolve(site)
         wait_ready(site)
     wait_ready(site)
     _written(site, time.monotonic())
@@ -67,7 +73,16 @@ def perform(site: Site, fault: Fault) -> Outcome:
         outage=first.ended - began,
         was_rewound=any("took them back" in line for line in killer.lines),
         killed_after=killer.killed_after,
+        suspects=resolved,
     )
+
+
+def _crash_lax_replica(site: Site, source: str) -> None:
+    """Kill and start the first replica without durable flushing, if there is one."""
+    for name in [each for each in site.servers if each != source and site.is_lax(each)][:1]:
+        site.kill(name)
+        site.configure(name, is_writable=False, has_semi_sync=False)
+        site.servers[name].start()
 
 
 def _strike(site: Site, fault: Fault, source: str) -> float:
@@ -83,7 +98,7 @@ def _strike(site: Site, fault: Fault, source: str) -> float:
     else:
         if fault.kind == faults.WITH_LEADER:
             nodes[0].kill9()
-        site.servers[source].kill9()
+        site.kill(source)
     return began
 
 
@@ -104,7 +119,10 @@ def _mend(site: Site, fault: Fault, source: str) -> None:
     if fault.kind == faults.FREEZE:
         site.signal(source, signal.SIGCONT)
     if not site.servers[source].is_running:
-        site.configure(source, is_writable=fault.returns_writable, has_semi_sync=True)
+        # Only read_only in its file keeps a lax source from going on without its last rows.
+        may_go_on = site.is_lax(source) and fault.ends_after is not None
+        is_writable = fault.returns_writable and not may_go_on
+        site.configure(source, is_writable=is_writable, has_semi_sync=True)
         site.servers[source].start()
     site.cluster.start()
 
@@ -175,10 +193,8 @@ def judge_data(site: Site, old: str, new: str) -> None:
         every=0.3,
         explain=lambda: {name: each.checksums() for name, each in site.servers.items()},
     )
+    site.check_confirmed_commits(new)
     commits = list(site.applications.commits)
-    entries = {entry for (entry,) in source.execute("SELECT id FROM shop.ledger")}
-    if lost := [each for each in commits if each.entry not in entries]:
-        raise ViolationError(f"{len(lost)} confirmed commits are lost, such as {lost[0]}")
     taken_over = min(each.ended for each in commits if each.server_id == source.server_id)
     for each in commits:
         is_in_turn = each.server_id == site.servers[old].server_id and each.began < taken_over

@@ -12,12 +12,16 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import httpx
+import pymysql
+
 from kingbus.procedures.rejoin import rights as rejoin_rights
 from kingbus.procedures.shared import rights as promotion_rights
+from tests.estate.estates import ViolationError
 from tests.guarded import applications
 from tests.guarded.applications import Applications
 from tests.guarded.layouts import TIDY, Layout, installation_of
-from tests.support import catalogue, installations, processes
+from tests.support import catalogue, installations, processes, seeds
 from tests.support.cluster import (
     LISTENER_PASSWORD,
     LISTENER_USER,
@@ -39,6 +43,8 @@ _DESK = "desk"
 """Where the drill runs, and the applications that go straight to a server."""
 _HOSTS = (*NODES, *SERVERS, *GUARDS, PROXY, _DESK)
 OPERATOR = "operator"
+PASSING = (httpx.HTTPError, AssertionError, pymysql.err.Error)
+"""The errors that a question to a site may raise while the site recovers from a fault."""
 _NOBODY = "02:00:00:00:00:00"
 _ADVISED = re.compile(r"(?:CREATE USER|GRANT [A-Z_, ]+ ON) [^;`\n]+")
 """Finds the statements with which a command advises granting a privilege."""
@@ -73,6 +79,8 @@ class Site:
         self.directory = directory
         self.applications = Applications(self._WRITE_EVERY)
         self.servers: dict[str, MySQLServer] = {}
+        self.lax_crashes: set[str] = set()
+        """The servers that were killed without durable flushing, and are not repaired yet."""
         self.cluster: KingbusCluster
         self._program = THIS_TREE
         self._proxy: processes.Process
@@ -173,7 +181,35 @@ class Site:
             lines += [f"rpl_semi_sync_master_{each}" for each in wanted]
         if drawn.decides("thread_handling", server.installation):  # as the status advises
             lines += ["extra_port=3307", "extra_max_connections=5"]
+        if not drawn.is_lax:  # as the status advises, since MariaDB's default is 0
+            lines.append("sync_binlog=1")
         server.set_extra(lines)
+
+    def is_lax(self, name: str) -> bool:
+        """Tell whether a crash can cost this server rows that it has committed."""
+        drawn = self.servers[name].configuration
+        return drawn is not None and drawn.is_lax
+
+    def kill(self, name: str) -> None:
+        self.servers[name].kill9()
+        self.note(f"killed {name}")
+        if self.is_lax(name):
+            self.lax_crashes.add(name)
+
+    def seed_with(self, name: str, *words: str) -> None:
+        """Run `instance seed` with these words after the server's address."""
+        self.configure(name, is_writable=False, has_semi_sync=False)
+        done = seeds.seed(self.servers[name], *words, environment=self._environment())
+        self.note(f"seeded {name}: exit {done.returncode}\n{done.stdout}")
+        assert done.returncode == 0, done.stderr[-1500:]
+        self.lax_crashes.discard(name)
+
+    def check_confirmed_commits(self, name: str) -> None:
+        """Raise ViolationError if a server lacks the row of a commit that was confirmed."""
+        commits = list(self.applications.commits)
+        entries = {entry for (entry,) in self.servers[name].execute("SELECT id FROM shop.ledger")}
+        if lost := [each for each in commits if each.entry not in entries]:
+            raise ViolationError(f"{len(lost)} confirmed commits are lost, such as {lost[0]}")
 
     def signal(self, name: str, number: signal.Signals) -> None:
         os.kill(self.servers[name].pid, number)
@@ -236,6 +272,11 @@ class Site:
 
     def status(self) -> dict[str, Any]:
         return self.cluster.running[0].receiver_status()
+
+    def instances(self, *, compare: bool = True) -> dict[str, dict[str, Any]]:
+        """The rows of `instance list`, by the names of the servers."""
+        rows = self.cluster.running[0].get(f"/instances?compare={str(compare).lower()}")
+        return {name_at(row["address"]): row for row in rows}
 
     def source(self) -> str:
         """The name of the server that the relay has chosen."""
