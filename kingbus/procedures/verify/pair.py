@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
+from kingbus.procedures.progress import Update
 from kingbus.servers.errors import ServerError
 from kingbus.servers.locks import blocks_applier
 from kingbus.servers.server import Server
@@ -22,6 +23,9 @@ DELAY_SECONDS_MAX: Final = 5
 LOCK_SECONDS_MAX: Final = 0.3
 STATEMENT_SECONDS_MAX: Final = 3600.0
 _STOPPED_SECONDS_MAX: Final = 3.0
+_SHORT_LAG_SECONDS: Final = 0.05
+_WORK_SECONDS: Final = 1.0
+"""How long chunks are read without a pause, after which a replica that lags may catch up."""
 _WATCH_SECONDS: Final = 0.2
 _UNWATCHED_SECONDS_MAX: Final = 0.7
 """How long a statement may run if the user cannot see whether another session waits for it."""
@@ -35,8 +39,9 @@ _LOCKING_SESSION: Final = (
 )
 """With this `wait_timeout`, the source frees the lock even if the command is suspended."""
 _WAITING: Final = (
-    "SELECT 1 FROM information_schema.processlist WHERE time <= %s AND state IN ('Waiting for table"
-    " metadata lock', 'Waiting for table level lock', 'Waiting for table flush') AND id <> %s"
+    "SELECT id FROM information_schema.processlist WHERE time <= %s AND id <> %s AND state IN"
+    " ('Waiting for table metadata lock', 'Waiting for table level lock',"
+    " 'Waiting for table flush')"
 )
 
 _T = TypeVar("_T")
@@ -53,7 +58,11 @@ class Pair:
     `source` may be one of the two, or a third server. It is None if the source is down.
     """
 
-    def __init__(self, servers: Sequence[Server], source: Server | None) -> None:
+    def __init__(self, servers: Sequence[Server], source: Server | None, bar: Update) -> None:
+        self._bar = bar
+        self._caught_up_at = 0.0
+        self.run_seconds = 0.0
+        """How long the last queries took."""
         self.servers = servers
         self.source = source
         self.is_mariadb = servers[0].dialect().is_mariadb
@@ -76,7 +85,7 @@ class Pair:
     def run(self, queries: Sequence[str]) -> list[Result]:
         """Run one query at each server, at the same time. An empty query is skipped.
 
-        A query that takes long is cancelled as soon as another session waits for a table, so that
+        A query that takes long is cancelled if another session keeps waiting for a table, so that
         it holds up neither an ALTER nor the writes behind it. That raises ServerRefusedError.
         """
 
@@ -86,9 +95,13 @@ class Pair:
         begun = time.monotonic()
         reads = [self._threads.submit(read, *it) for it in zip(self.servers, queries, strict=True)]
         try:
-            while running := wait(reads, _WATCH_SECONDS).not_done:
+            pause, waiting = _WATCH_SECONDS, [set[int]() for _ in reads]
+            while running := wait(reads, pause).not_done:
+                pause, seconds = _WATCH_SECONDS / 2, time.monotonic() - begun
                 for at in map(reads.index, running):
-                    if self._is_in_the_way(at, time.monotonic() - begun):
+                    before, waiting[at] = waiting[at], self._waiting_sessions(at, seconds)
+                    is_unwatched = not self.sees_sessions and seconds > _UNWATCHED_SECONDS_MAX
+                    if is_unwatched or before & waiting[at]:
                         self._watchers[at].ask(f"KILL QUERY {self._ids[at]}")
         except BaseException:
             for at, server in enumerate(self.servers):
@@ -97,6 +110,7 @@ class Pair:
                 server.interrupt()
             wait(reads)
             raise
+        self.run_seconds = time.monotonic() - begun
         return [each.result() for each in reads]
 
     def sample(
@@ -107,11 +121,18 @@ class Pair:
         found = read()
         return found, self._position() == position
 
-    def catch_up(self, meanwhile: Callable[[], None] | None = None) -> GtidSet:
-        """Wait until both servers have applied the source's present position, and return it.
+    def first_sample(self, read: Callable[[], _T]) -> tuple[_T, bool]:
+        """Like `sample`, but wait for a replica that lags only after each second of work.
 
-        Every chunk begins with this, so the comparison slows down when a replica lags.
+        The result can show that rows are equal, but not that they differ.
         """
+        is_due = time.monotonic() > self._caught_up_at + _WORK_SECONDS
+        if is_due or not self.logs_rows or self.lag_seconds < _SHORT_LAG_SECONDS:
+            return self.sample(read)
+        return read(), False
+
+    def catch_up(self, meanwhile: Callable[[], None] | None = None) -> GtidSet:
+        """Wait until both servers have applied the source's present position, and return it."""
         begun, position = time.monotonic(), self._position()
         for server in self.servers:
             advanced_at = checked_at = time.monotonic()
@@ -122,11 +143,13 @@ class Pair:
                     advanced_at, before = now, applied
                 if now - checked_at > 1:
                     checked_at = now
+                    self._bar(description=f"waiting for {server.address} to catch up")
                     _check_progress(server, stalled=now - advanced_at, waited=now - begun)
                 if meanwhile is not None:
                     meanwhile()
                 time.sleep(min(0.001 + (now - begun) / 20, 0.005 if meanwhile else 0.1))
-        self.lag_seconds = time.monotonic() - begun
+        self._caught_up_at = time.monotonic()
+        self.lag_seconds = self._caught_up_at - begun
         return position
 
     def read_locked(self, locking: Sequence[str], queries: Sequence[str]) -> list[Result] | None:
@@ -169,10 +192,10 @@ class Pair:
         semi_sync = self.source.semi_sync() if self.source and self.is_mariadb else None
         return bool(semi_sync and semi_sync.waiting)
 
-    def _is_in_the_way(self, at: int, seconds: float) -> bool:
-        if not self.sees_sessions:
-            return seconds > _UNWATCHED_SECONDS_MAX
-        return bool(self._watchers[at].rows(_WAITING, (int(seconds) + 1, self._ids[at])))
+    def _waiting_sessions(self, at: int, seconds: float) -> set[int]:
+        """Find the sessions at a server that have begun to wait for a table in these seconds."""
+        rows = self._watchers[at].rows(_WAITING, (int(seconds) + 1, self._ids[at]))
+        return {session for (session,) in rows}
 
     def _position(self) -> GtidSet:
         """Read a position that includes every transaction that either server can show now."""

@@ -2,16 +2,16 @@
 
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
-from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.member import Member
 from kingbus.procedures.progress import Update
 from kingbus.procedures.semi_sync import source_of
+from kingbus.procedures.shared.relay import relay_state
+from kingbus.procedures.shared.sightings import answer_to, sighting_of
 from kingbus.procedures.verify.definitions import Listing, list_tables
 from kingbus.procedures.verify.pair import LagError, Pair
 from kingbus.procedures.verify.tables import (
@@ -88,8 +88,9 @@ class Verification:
             ]
             facts = [look(server, is_brief=True) for server in servers]
             self._check(servers, facts)
-            suspect_number = self._suspect_number(facts[0])
-            pair = stack.enter_context(closing(Pair(servers, self._source(stack, servers, facts))))
+            suspect_number = self._report_sightings(servers)
+            source = self._source(stack, servers, facts)
+            pair = stack.enter_context(closing(Pair(servers, source, self._bar)))
             try:
                 self._compare(pair)
                 pair.catch_up()  # the applier may have stopped at a row that looked equal
@@ -134,15 +135,19 @@ class Verification:
             (it for it, own in zip(servers, facts, strict=True) if own.uuid == identity), source
         )
 
-    def _suspect_number(self, facts: Facts) -> int:
-        """Read the number of the server's latest mark, so that a later mark is not cleared."""
-        try:
-            rows = self._member.api.get_instances(channel=self._options.channel, compare=False)
-        except AdminApiError as error:
-            if error.status != HTTPStatus.NOT_FOUND and error.code != NO_SUCH_OPERATION:
-                raise
-            return 0
-        return next((it.get("suspect_number", 0) for it in rows if it["identity"] == facts.uuid), 0)
+    def _report_sightings(self, servers: list[Server]) -> int:
+        """Have the relay judge both servers' last restarts and present filters.
+
+        Returns the number of the first server's latest mark, so that a later mark is not cleared.
+        """
+        channel, api = self._options.channel, self._member.api
+        nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]
+        relay = relay_state(api.get_binlog_syncer_status(channel=channel), nodes, to="")
+        own, _ = (
+            answer_to(self._member, channel, it, sighting_of(look(it), relay.own | relay.upstream))
+            for it in servers
+        )
+        return own["suspect_number"]
 
     def _compare(self, pair: Pair) -> None:
         """Compare each table, and then those that have been created or replaced meanwhile."""
@@ -162,7 +167,7 @@ class Verification:
             verdicts |= {it: Verdict(str(it), NOT_COMPARED, "the run ended early") for it in due}
             for table, (names, listing) in due.items():
                 self._bar(description=str(table))
-                verdict = TableComparison(pair, names, lambda rows: self._bar(advance=rows)).run()
+                verdict = TableComparison(pair, names, self._bar).run()
                 if verdict is None:
                     del verdicts[table]
                 else:

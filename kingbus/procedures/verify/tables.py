@@ -4,10 +4,12 @@ import random
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from typing import Any, Final, TypeVar
 
 from kingbus.errors import KingbusError
+from kingbus.procedures.progress import Update
 from kingbus.procedures.verify.definitions import Definition, read_definition
 from kingbus.procedures.verify.evidence import SAMPLES_FOR_DIFFERENCE, Evidence, weight
 from kingbus.procedures.verify.pair import Pair, Result
@@ -60,10 +62,10 @@ class _UndecidedError(KingbusError):
 class TableComparison:
     """The comparison of one table, whose name at each server is in `names`."""
 
-    def __init__(self, pair: Pair, names: Sequence[Table], advance: Callable[[int], None]) -> None:
+    def __init__(self, pair: Pair, names: Sequence[Table], bar: Update) -> None:
         self._pair = pair
         self._names = names
-        self._advance = advance
+        self._bar = bar
         self._verdict = Verdict(str(names[1]), EQUAL)
         self._after: Key | None = None
         self._order: object = None
@@ -124,7 +126,8 @@ class TableComparison:
         """Read both definitions until they agree, or differ for longer than replicated DDL can."""
         last, total, deadline = None, 0, time.monotonic() + _UNDECIDED_SECONDS_MAX
         while True:
-            found, is_quiet = self._pair.sample(self._read_definitions)
+            sample = self._pair.sample if last else self._pair.first_sample
+            found, is_quiet = sample(self._read_definitions)
             own, other = found
             total = (total if found == last else 0) + weight(is_quiet=is_quiet)
             agree = not own.difference_from(other) if own and other else own is other
@@ -144,17 +147,18 @@ class TableComparison:
                 ends = self._at_both(queries.chunk_end(self._after, self._chunk_rows))
                 found = self._pair.run(["", ends[1]])[1]
                 last = found[0] if found and found[0] != self._after else None
-            chunk, begun = queries.between(self._after, last), time.monotonic()
-            totals, is_quiet = self._sample(queries.totals(chunk))
-            seconds = max(time.monotonic() - begun - self._pair.lag_seconds, goal / 4)
+            chunk = queries.between(self._after, last)
+            read = partial(self._pair.run, self._at_both(queries.totals(chunk)))
+            totals, is_quiet = self._pair.first_sample(read)
+            seconds = max(self._pair.run_seconds, goal / 4)
             needs_second = not (is_quiet or self._pair.logs_rows)  # see `Evidence`
             is_equal = totals[0] == totals[1] and (
-                not needs_second or self._sample(queries.totals(chunk))[0] == totals
+                not needs_second or self._pair.sample(read)[0] == totals
             )
             if not (is_equal or self._compare_buckets(queries, chunk)):
                 return False
             self._verdict.rows += totals[1][0][0]
-            self._advance(totals[1][0][0])
+            self._bar(advance=totals[1][0][0], description=self._verdict.table)
             if last is None:
                 return True
             self._after, self._failures = last, 0
@@ -180,8 +184,9 @@ class TableComparison:
 
     def _settled(self, query: str) -> list[Result]:
         """Run a query at both servers, as often as it takes for equal results to be evidence."""
-        first, is_quiet = self._sample(query)
-        return first if is_quiet or self._pair.logs_rows else first + self._sample(query)[0]
+        read = partial(self._pair.run, self._at_both(query))
+        first, is_quiet = self._pair.sample(read)
+        return first if is_quiet or self._pair.logs_rows else first + self._pair.sample(read)[0]
 
     def _compare_rows(self, queries: Queries, keys: Sequence[Key]) -> bool:
         """Read rows again until each is known to be equal, or some are known to differ."""
@@ -288,9 +293,6 @@ class TableComparison:
         else:
             return None
         return self._pair.read_locked(locking, queries)
-
-    def _sample(self, query: str) -> tuple[list[Result], bool]:
-        return self._pair.sample(lambda: self._pair.run(self._at_both(query)))
 
     def _at_both(self, query: str) -> list[str]:
         names = (f"{sql_name(table.schema)}.{sql_name(table.name)}" for table in self._names)
