@@ -49,6 +49,9 @@ CHAPTERS = {
     "sources": ("test_semi_sync.py::test_who_acknowledged_what_is_shown_both_ways[mariadb]",),
     "tools": ("test_tools.py::test_only_replicas_get_the_heartbeats_of_their_tables",),
     "undo-and-restore": ("test_undo_drills.py::test_mistakes_are_undone_or_refused[mariadb]",),
+    "verify": (
+        "test_verify.py::test_tables_and_columns_must_match_and_the_result_is_recorded[mariadb]",
+    ),
 }
 
 CORE = tuple(

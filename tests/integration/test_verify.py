@@ -1,0 +1,342 @@
+"""`instance verify` finds every difference between two servers, and invents none."""
+
+import contextlib
+import json
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80
+from tests.support.scenes.verification import Comparison, address
+from tests.support.servers import ADMIN_PASSWORD
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+pytestmark = pytest.mark.mysql
+
+both = pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
+releases = pytest.mark.parametrize(
+    ("name", "newer"),
+    [
+        (MYSQL_9, ""),
+        (MARIADB, ""),
+        pytest.param(MYSQL_57, MYSQL_80, marks=pytest.mark.thorough),
+        pytest.param(MYSQL_80, MYSQL_9, marks=pytest.mark.thorough),
+    ],
+)
+
+VALUES = [
+    ("FLOAT", "1.0000001", "1.0000002"),
+    ("FLOAT(12,2)", "1.25", "1.26"),
+    ("DOUBLE", "-1.2345678901234567e-100", "-1.2345678901234569e-100"),
+    ("DOUBLE", "-0.00012345678901234567", "-0.00012345678901234570"),
+    ("DOUBLE", "-1.2345678901234567e-14", "-1.2345678901234569e-14"),
+    ("DOUBLE", "1e15", "1000000000000000.125"),
+    ("DECIMAL(65,30)", "1e-30", "0"),
+    ("INT(7) ZEROFILL", "12", "NULL"),
+    ("BIGINT UNSIGNED", "18446744073709551615", "18446744073709551614"),
+    ("VARCHAR(9)", "'a'", "'a '"),
+    ("VARCHAR(9)", "'a'", "'A'"),
+    ("VARCHAR(9)", "''", "NULL"),
+    ("CHAR(9) CHARSET latin1", "'é'", "'e'"),
+    ("VARCHAR(9) CHARSET utf8", "'ß'", "'s'"),
+    ("TEXT CHARSET utf16", "REPEAT('x', 300)", "CONCAT(REPEAT('x', 299), 'X')"),
+    ("VARBINARY(9)", "X'FF'", "X'FE'"),
+    ("LONGBLOB", "REPEAT('x', 2000000)", "CONCAT(REPEAT('x', 1999999), 'y')"),
+    ("BIT(64)", "X'FFFFFFFFFFFFFFFF'", "X'FFFFFFFFFFFFFFFE'"),
+    ("ENUM('b', 'a')", "'a'", "'b'"),
+    ("SET('a', 'b')", "'a,b'", "'a'"),
+    ("YEAR", "2001", "2002"),
+    ("TIME(6)", "'-1:00:00.000001'", "'-1:00:00'"),
+    ("DATETIME(6)", "'2020-01-01 00:00:00.000001'", "'2020-01-01'"),
+    ("TIMESTAMP(3) NULL", "FROM_UNIXTIME(1e9)", "FROM_UNIXTIME(1e9 + 3600)"),
+    ("JSON", """'{"a": [1.0, 1e20, 1.5e-9, "é\\\\n"], "b": 1}'""", """'{"a": [1.0], "b": 1}'"""),
+    ("GEOMETRY", "POINT(1, 2)", "POINT(1, 2.0000000000000004)"),
+    ("GEOMETRYCOLLECTION", "GEOMETRYCOLLECTION(POINT(1, 2))", "NULL"),
+]
+"""A column's type, a value, and a value that is nearly the same."""
+VALUES_OF_MYSQL = [("DOUBLE", "0e0", "-0e0")]
+VALUES_OF_MARIADB = [("UUID", "UUID()", "UUID()"), ("INET6", "'::1'", "'::2'")]
+
+KEYS = {
+    "number": "a BIGINT NOT NULL, PRIMARY KEY (a)",
+    "text": "a VARCHAR(9) CHARSET latin1 COLLATE latin1_german2_ci NOT NULL, PRIMARY KEY (a)",
+    "bytes": "a BINARY(9) NOT NULL, UNIQUE (a)",
+    "bits": "a BIT(20) NOT NULL, PRIMARY KEY (a)",
+    "decimal": "a DECIMAL(30,20) ZEROFILL NOT NULL, PRIMARY KEY (a)",
+    "enum": "a INT NOT NULL, PRIMARY KEY (e, a)",
+    "time": "a INT NOT NULL, PRIMARY KEY (t, a DESC)",
+    "prefix": "a TEXT NOT NULL, PRIMARY KEY (a(9))",
+    "float": "a FLOAT NOT NULL, PRIMARY KEY (a)",
+    "nullable": "a INT, UNIQUE (n, a)",
+    "repeated": "a INT, KEY (e)",
+    "none": "a INT",
+}
+
+
+def numbers(count: int) -> str:
+    """Return a derived table with the column `i`, from 1 to `count`."""
+    digits = " UNION ALL ".join(f"SELECT {digit} AS d" for digit in range(10))
+    places = range(len(str(count - 1)))
+    total = " + ".join(f"p{place}.d * {10**place}" for place in places)
+    tables = ", ".join(f"({digits}) AS p{place}" for place in places)
+    return f"(SELECT 1 + {total} AS i FROM {tables} HAVING i <= {count}) AS numbers"
+
+
+@contextlib.contextmanager
+def writing(scene: Comparison, *scripts: list[str]) -> Iterator[None]:
+    """Repeat each list of statements at the source in a thread of its own. None may fail.
+
+    The writers let the replica catch up now and then, or a busy machine would leave it behind.
+    """
+    stop = threading.Event()
+    position, catch_up = "SELECT @@GLOBAL.gtid_executed", "DO WAIT_FOR_EXECUTED_GTID_SET(%s, 60)"
+    if scene.is_mariadb:
+        position, catch_up = "SELECT @@gtid_binlog_pos", "DO MASTER_GTID_WAIT(%s, 60)"
+
+    def repeat(script: list[str]) -> None:
+        with scene.source.connect() as source, scene.replica.connect() as replica:
+            cursor = source.cursor()
+            while not stop.is_set():
+                for statement in script * (12 // len(script)):
+                    stop.wait(0.002)
+                    cursor.execute(statement)
+                cursor.execute(position)
+                replica.cursor().execute(catch_up, cursor.fetchone())
+
+    with ThreadPoolExecutor(len(scripts)) as pool:
+        writers = [pool.submit(repeat, script) for script in scripts]
+        try:
+            yield
+        finally:
+            stop.set()
+        for writer in writers:
+            writer.result()
+
+
+@releases
+def test_the_smallest_difference_of_each_type_is_found(world: World, name: str, newer: str):
+    scene = Comparison(world, name, newer=newer)
+    values = VALUES + (VALUES_OF_MARIADB if scene.is_mariadb else VALUES_OF_MYSQL)
+    for number, (kind, value, _) in enumerate(values):
+        scene.source.execute(f"CREATE TABLE shop.t{number} (id INT PRIMARY KEY, v {kind})")
+        scene.source.execute(f"INSERT INTO shop.t{number} VALUES (1, {value}), (2, NULL)")
+    hidden = "" if name == MYSQL_57 else "INVISIBLE"
+    scene.write(
+        f"CREATE TABLE shop.hidden (a INT, b INT AS (a + 1) VIRTUAL, c INT DEFAULT 1 {hidden})",
+        "INSERT INTO shop.hidden (a) VALUES (1)",
+        "CREATE TABLE shop.shifted (a VARCHAR(9), b VARCHAR(9), c INT, d INT)",
+        "INSERT INTO shop.shifted VALUES ('a,1', 'b', 1, NULL)",
+        "CREATE TABLE shop.twice (a INT) ENGINE = MyISAM",
+        "INSERT INTO shop.twice VALUES (1), (1), (2)",
+    )
+    assert not scene.unequal()
+
+    scene.tamper(
+        *(f"UPDATE shop.t{at} SET v = {it[2]} WHERE id = 1" for at, it in enumerate(values)),
+        "UPDATE shop.hidden SET c = 2",
+        "UPDATE shop.shifted SET c = NULL, d = 1",
+        "UPDATE shop.twice SET a = 3 WHERE a = 1",
+    )
+    for server in (scene.source, scene.replica):
+        server.execute("SET GLOBAL max_allowed_packet = 1048576")
+        server.execute("SET GLOBAL sql_mode = 'ANSI,PAD_CHAR_TO_FULL_LENGTH', autocommit = 0")
+        server.execute("SET GLOBAL sql_select_limit = 1, GLOBAL max_join_size = 1")
+    found = scene.unequal()
+    for number, case in enumerate(values):
+        assert found.pop(f"t{number}", {}).get("keys") == ["id = 1 differs in v"], case
+    assert {table: it["verdict"] for table, it in found.items()} == dict.fromkeys(
+        ("hidden", "shifted", "twice"), "different"
+    )
+
+
+@releases
+def test_chunks_cover_every_key_of_either_server(world: World, name: str, newer: str):
+    scene = Comparison(world, name, newer=newer)
+    for table, key in KEYS.items():
+        scene.write(
+            f"CREATE TABLE shop.`{table}` (v INT, e ENUM('z', 'b', 'm') NOT NULL DEFAULT 'z',"
+            f" t DATETIME(3) NOT NULL DEFAULT '2000-01-01', n CHAR(1), {key})",
+            f"INSERT INTO shop.`{table}` SELECT i, 1 + i % 3, FROM_UNIXTIME(1e9 + i % 7),"
+            f" ELT(i % 3, 'a', 'B'), i FROM {numbers(2500)}",
+        )
+    report = json.loads(scene.command("--json", "--tables", "shop.*").stdout)
+    assert [(it["verdict"], it["rows"]) for it in report["tables"]] == [("equal", 2500)] * len(KEYS)
+
+    changes = {
+        "INSERT INTO {} (v, a) VALUES (0, 0)": "is extra",
+        "INSERT INTO {} VALUES (0, 'm', '2030-01-01', 'z', 9999)": "is extra",
+        "UPDATE {} SET v = 0 WHERE v = 1000": "differs in v",
+    }
+    for change, finding in changes.items():
+        scene.tamper(*(change.format(f"shop.`{table}`") for table in KEYS))
+        found = scene.unequal()
+        assert {table: it["verdict"] for table, it in found.items()} == dict.fromkeys(
+            KEYS, "different"
+        )
+        assert all(key.endswith(finding) for it in found.values() for key in it["keys"])
+        scene.tamper(*(f"DELETE FROM shop.`{table}` WHERE v = 0" for table in KEYS))
+    found = scene.unequal()
+    assert found["text"]["keys"] == ["a = '1000' is missing"]
+    assert found["enum"]["keys"] == ["e = 2 AND a = 1000 is missing"]
+
+
+@pytest.mark.parametrize(
+    ("name", "log_format"), [(MYSQL_9, "ROW"), (MARIADB, "ROW"), (MARIADB, "MIXED")]
+)
+def test_rows_that_keep_changing_get_a_verdict(world: World, name: str, log_format: str):
+    scene = Comparison(world, name, extra=[f"binlog_format={log_format}"])
+    scene.write(
+        "CREATE TABLE shop.counter (id INT PRIMARY KEY, n INT, cold INT)",
+        "CREATE TABLE shop.toggle (id INT PRIMARY KEY, n INT)",
+        "CREATE TABLE shop.myisam (id INT PRIMARY KEY, n INT) ENGINE = MyISAM",
+        "INSERT INTO shop.myisam VALUES (1, 0)",
+        "CREATE TABLE shop.keyless (n INT)",
+        "CREATE TABLE shop.queue (id INT AUTO_INCREMENT PRIMARY KEY)",
+        "CREATE TABLE shop.altered (id INT PRIMARY KEY)",
+        "INSERT INTO shop.counter VALUES (1, 0, 0)",
+        "INSERT INTO shop.toggle VALUES (1, 0)",
+        "INSERT INTO shop.keyless VALUES (0)",
+        f"INSERT INTO shop.altered SELECT i FROM {numbers(1500)}",
+    )
+    counting = ["SET SESSION binlog_row_image = MINIMAL", "UPDATE shop.counter SET n = n + 1"]
+    toggling = [f"UPDATE shop.toggle SET n = {n}" for n in (1, 0)]
+    others = [
+        "UPDATE shop.keyless SET n = n + 1",
+        "UPDATE shop.myisam SET n = n + 1",
+        "INSERT INTO shop.queue VALUES (), ()",
+        "DELETE FROM shop.queue",
+    ]
+    altering = [
+        "ALTER TABLE shop.altered ADD x INT",
+        "CREATE TABLE shop.brief (id INT)",
+        "DO SLEEP(0.2)",
+        "ALTER TABLE shop.altered DROP x",
+        "DROP TABLE shop.brief",
+        "DO SLEEP(0.2)",
+    ]
+    with writing(scene, counting, toggling + others, altering):
+        assert not scene.unequal()
+        scene.tamper("UPDATE shop.counter SET cold = 1")
+        found = scene.unequal()
+        assert {table: it["keys"] for table, it in found.items()} == {
+            "counter": ["id = 1 differs in cold"]
+        }
+        if log_format == "MIXED":  # statements never repair a wrong counter
+            scene.tamper("UPDATE shop.counter SET cold = 0, n = n + 1")
+            scene.tamper("UPDATE shop.keyless SET n = n + 1")
+            found = scene.unequal()
+            assert {table: it["verdict"] for table, it in found.items()} == dict.fromkeys(
+                ("counter", "keyless"), "different"
+            )
+
+
+@both
+def test_tables_and_columns_must_match_and_the_result_is_recorded(world: World, name: str):
+    scene = Comparison(world, name)
+    scene.write(*(f"CREATE TABLE shop.{table} (id INT PRIMARY KEY)" for table in ("a", "b")))
+    scene.write("CREATE VIEW shop.view AS SELECT RAND()")
+    assert scene.add(scene.replica).returncode == 0
+    scene.replica.execute(f"SET GLOBAL {'' if scene.is_mariadb else 'super_'}read_only = OFF")
+
+    def record() -> tuple[bool, bool]:
+        rows = json.loads(scene.node.command("instance", "list", "--json").stdout)
+        (row,) = (each for each in rows if each["address"] == address(scene.replica))
+        return bool(row["suspect"]), bool(row["verified_at"])
+
+    scene.tamper("RENAME TABLE shop.a TO shop.c", "ALTER TABLE shop.b MODIFY id BIGINT")
+    verdicts = {table: each["verdict"] for table, each in scene.unequal().items()}
+    assert verdicts == {"a": "missing", "b": "different", "c": "extra"}
+    assert record() == (True, False)
+
+    scene.tamper("RENAME TABLE shop.c TO shop.a", "ALTER TABLE shop.b MODIFY id INT(3)")
+    assert not scene.unequal("--tables", "*.*")
+    assert record() == (True, False)
+    assert not scene.unequal()
+    assert record() == (False, True)
+
+
+@both
+def test_what_cannot_be_compared_is_not_called_equal(world: World, name: str):
+    scene = Comparison(world, name)
+
+    def refusal(*words: str, **options) -> str:
+        done = scene.command(*words, **options)
+        assert done.returncode == 1, done
+        return done.stderr
+
+    assert "is the source" in refusal(server=scene.source)
+    assert "is the same server" in refusal("--against", address(scene.replica))
+    assert "no table matches shop.typo" in refusal("--tables", "bank.*,shop.typo")
+    monitor = "SLAVE MONITOR" if scene.is_mariadb else "REPLICATION CLIENT"
+    scene.write(
+        f"CREATE USER reader IDENTIFIED BY '{ADMIN_PASSWORD}'",
+        "GRANT SELECT ON bank.* TO reader",
+        f"GRANT {monitor} ON *.* TO reader",
+    )
+    assert "GRANT SELECT ON *.*" in refusal(user="reader")
+    scene.write("GRANT SELECT ON *.* TO reader")
+    assert scene.command(user="reader").returncode == 0
+
+    scene.replica.stop_replica()
+    scene.deposit()
+    done = scene.command("--json")
+    assert (done.returncode, "its replication is stopped" in done.stderr) == (1, True), done
+    assert {each["verdict"] for each in json.loads(done.stdout)["tables"]} == {"not-compared"}
+
+
+@both
+def test_two_replicas_are_compared_while_one_lags_and_without_a_source(world: World, name: str):
+    scene = Comparison(world, name)
+    other = scene.replica_of(scene.source)
+    scene.delay(other, 1)
+    with writing(scene, ["UPDATE bank.accounts SET balance = balance + 1"]):
+        assert not scene.unequal("--against", address(other))
+    for server in (scene.replica, other):
+        server.wait_for_gtids(scene.source.gtid_executed())
+    scene.source.kill9()
+    scene.tamper("DELETE FROM bank.accounts", at=other)
+    assert scene.unequal("--against", address(other))["bank.accounts"]["keys"] == [
+        "id = 1 is extra"
+    ]
+
+
+def test_history_rows_and_sequences_of_mariadb_are_compared(world: World):
+    scene = Comparison(world, MARIADB)
+    scene.write(
+        "CREATE TABLE shop.prices (id INT PRIMARY KEY, v INT) WITH SYSTEM VERSIONING",
+        "INSERT INTO shop.prices VALUES (1, 1)",
+        "UPDATE shop.prices SET v = 2",
+        "CREATE SEQUENCE shop.tickets",
+        "SELECT NEXTVAL(shop.tickets)",
+        "CREATE TABLE shop.ages (id INT PRIMARY KEY, now DATETIME(6) AS (SYSDATE(6)) VIRTUAL)",
+        "INSERT INTO shop.ages (id) VALUES (1)",
+    )
+    assert not scene.unequal()
+    scene.tamper("DELETE HISTORY FROM shop.prices", "SELECT SETVAL(shop.tickets, 5000)")
+    assert set(scene.unequal()) == {"prices", "tickets"}
+
+
+def test_a_long_read_gives_way_to_ddl_and_swapped_tables_are_read_again(world: World):
+    scene = Comparison(world, MYSQL_9)
+    slow = "SHA2(REPEAT(id, 1000000), 512)"
+    scene.write(
+        "CREATE TABLE shop.early (id INT)",
+        "CREATE TABLE shop.wrong (id INT)",
+        "CREATE TABLE shop.slow (id INT)",
+        f"INSERT INTO shop.slow SELECT i FROM {numbers(10000)}",
+        f"ALTER TABLE shop.slow ADD digest CHAR(128) AS ({slow}) VIRTUAL",
+    )
+    scene.tamper("INSERT INTO shop.wrong VALUES (1)")
+    reads = "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'SELECT COUNT%slow%'"
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(scene.unequal)
+        wait_for(lambda: scene.source.execute(reads), what="the table to be read")
+        scene.source.execute("SET SESSION lock_wait_timeout = 10")
+        scene.source.execute(
+            "RENAME TABLE shop.early TO shop.x, shop.wrong TO shop.early, shop.x TO shop.wrong"
+        )
+        scene.source.execute("ALTER TABLE shop.slow DROP digest")
+        assert set(running.result()) == {"early"}

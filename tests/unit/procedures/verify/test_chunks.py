@@ -1,0 +1,68 @@
+"""The chunks of a table hold each row once, and definitions are read alike in all versions."""
+
+import itertools
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from kingbus.procedures.verify.definitions import Column, Definition, Index
+from kingbus.procedures.verify.queries import Queries
+from kingbus.servers.dialect import Dialect
+from kingbus.statements.statement import Table
+
+
+def column(declared: str, collation: str | None = None, name: str = "a") -> Column:
+    return Column.of(
+        {
+            "COLUMN_NAME": name,
+            "DATA_TYPE": declared.partition("(")[0].split()[0],
+            "COLUMN_TYPE": declared,
+            "IS_NULLABLE": "YES",
+            "COLLATION_NAME": collation,
+            "EXTRA": "",
+        }
+    )
+
+
+@pytest.mark.parametrize(
+    ("older", "newer", "is_equal"),
+    [
+        (column("int(11)"), column("int"), True),
+        (column("year(4)"), column("year"), True),
+        (column("geometrycollection"), column("geomcollection"), True),
+        (column("time /* mariadb-5.3 */"), column("time"), True),
+        (column("char(1)", "utf8_bin"), column("char(1)", "utf8mb3_bin"), True),
+        (column("int(10) unsigned"), column("int"), False),
+        (column("char(1)", "utf8_bin"), column("char(1)", "utf8mb4_bin"), False),
+        (column("enum('int(1)')"), column("enum('int(2)')"), False),
+    ],
+)
+def test_columns_are_equal_if_they_hold_the_same_values(
+    older: Column, newer: Column, is_equal: bool
+):
+    assert (older == newer) == is_equal
+
+
+def test_two_ends_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
+    definition = Definition(
+        table=Table("shop", "t"),
+        engine="INNODB",
+        kind="BASE TABLE",
+        columns=(column("int", name="a"), column("int", name="b")),
+        indexes=(Index(name="i", columns=("a", "b"), sorted_by=("a", "b"), is_unique=True),),
+    )
+    queries = Queries(definition, definition, [Dialect.of_server("8.4.0")] * 2)
+    assert not queries.key, "a unique index allows many rows with NULL"
+    keys = list(itertools.product((None, "1", "2"), repeat=2))
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE t (a INT, b INT)")
+        database.executemany("INSERT INTO t VALUES (?, ?)", keys)
+        for (first, one), (second, other) in itertools.combinations(enumerate(keys, 1), 2):
+            chunks = (queries.between(*ends) for ends in ((None, one), (one, other), (other, None)))
+            found = [
+                [number for (number,) in database.execute(f"SELECT rowid FROM t WHERE {chunk}")]
+                for chunk in chunks
+            ]
+            numbers = list(range(1, len(keys) + 1))
+            assert found == [numbers[:first], numbers[first:second], numbers[second:]]

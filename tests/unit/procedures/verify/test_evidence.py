@@ -1,0 +1,54 @@
+"""Repeated reads of two servers decide whether a row is equal or different."""
+
+from kingbus.procedures.verify.evidence import SAMPLES_FOR_DIFFERENCE, Evidence
+
+KEY = "row"
+
+
+def rows(own: tuple[int, ...] | None, other: tuple[int, ...] | None) -> list[dict]:
+    return [{} if values is None else {KEY: values} for values in (own, other)]
+
+
+def judged(samples: list[list[dict]], *, logs_rows: bool = True, width: int = 1) -> Evidence[str]:
+    evidence = Evidence([KEY], width, logs_rows=logs_rows)
+    for sample in samples:
+        evidence.add_sample(sample, is_quiet=False)
+    return evidence
+
+
+def test_a_value_that_goes_back_and_forth_is_not_different():
+    evidence = judged([rows((1,), (0,))] * (SAMPLES_FOR_DIFFERENCE - 1) + [rows((0,), (1,))])
+    assert not evidence.different
+    assert not evidence.undecided
+
+
+def test_a_counter_does_not_hide_a_wrong_column():
+    samples = [rows((2 * n, 7), (2 * n + 1, 8)) for n in range(SAMPLES_FOR_DIFFERENCE)]
+    assert judged(samples, width=2).different == {KEY: [1]}
+
+
+def test_a_row_that_keeps_changing_at_only_one_server_is_different():
+    evidence = judged([rows(None, (n,)) for n in range(SAMPLES_FOR_DIFFERENCE)])
+    assert (list(evidence.different), evidence.absent_at) == ([KEY], {KEY: 0})
+
+
+def test_counters_that_never_meet_need_a_proof():
+    evidence = judged([rows((2 * n,), (2 * n + 1,)) for n in range(100)])
+    assert (list(evidence.undecided), evidence.different) == ([KEY], {})
+    evidence.add_proof(rows((500,), (500,)), KEY)
+    assert (evidence.undecided, evidence.different) == ({}, {})
+
+
+def test_with_logged_statements_only_a_match_at_a_common_position_counts():
+    passing = [rows((n,), (n,)) for n in range(100)]
+    assert not judged(passing).undecided
+    assert judged(passing, logs_rows=False).undecided
+    assert not judged([*passing, passing[-1]], logs_rows=False).undecided
+
+
+def test_a_quiet_source_needs_few_samples():
+    evidence = Evidence([KEY], 1, logs_rows=True)
+    for _ in range(3):
+        assert not evidence.different
+        evidence.add_sample(rows((1,), (2,)), is_quiet=True)
+    assert evidence.different == {KEY: [0]}
