@@ -440,6 +440,7 @@ class InstanceData(TypedDict):
     lost_at: int
     lacks: str
     suspect: NotRequired[str | None]
+    is_unexamined: NotRequired[bool]
     suspect_number: NotRequired[int]
     verified_at: NotRequired[str | None]
     lax_flushing: NotRequired[str]
@@ -505,11 +506,6 @@ class LogEndData(TypedDict):
 class Maintenance(TypedDict):
     channel: NotRequired[str]
     seconds: int
-
-class MarkSuspect(TypedDict):
-    channel: NotRequired[str]
-    identity: str
-    reason: str
 
 class MeasuresData(TypedDict):
     open_files: int | None
@@ -900,6 +896,7 @@ class ServerStatusData(TypedDict):
 class SightingData(TypedDict):
     suspect: str
     suspect_number: int
+    is_stored: bool
     wants_binlog: bool
     shutdown_since: str | None
 

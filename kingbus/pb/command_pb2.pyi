@@ -808,6 +808,8 @@ class ServerRecord(_message.Message):
     LAX_FLUSHING_FIELD_NUMBER: _builtins.int
     OMISSIONS_FIELD_NUMBER: _builtins.int
     BINLOG_FIELD_NUMBER: _builtins.int
+    UNEXAMINED_FIELD_NUMBER: _builtins.int
+    HAS_MORE_UNEXAMINED_FIELD_NUMBER: _builtins.int
     identity: _builtins.str
     address: _builtins.str
     """where it was last seen, unless another server was seen there since"""
@@ -825,6 +827,10 @@ class ServerRecord(_message.Message):
     """its replication filters, and the settings that skip errors"""
     binlog: _builtins.str
     """with lax_flushing: a file that it has written since that start"""
+    unexamined: _builtins.int
+    """a later start, before which it may have crashed; nobody could tell yet"""
+    has_more_unexamined: _builtins.bool
+    """the same holds for a start between those two"""
     def __init__(
         self,
         *,
@@ -837,10 +843,12 @@ class ServerRecord(_message.Message):
         lax_flushing: _builtins.str = ...,
         omissions: _builtins.str = ...,
         binlog: _builtins.str = ...,
+        unexamined: _builtins.int = ...,
+        has_more_unexamined: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "binlog", b"binlog", "identity", b"identity", "lax_flushing", b"lax_flushing", "omissions", b"omissions", "started", b"started", "suspect", b"suspect", "suspect_number", b"suspect_number", "verified_at", b"verified_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "binlog", b"binlog", "has_more_unexamined", b"has_more_unexamined", "identity", b"identity", "lax_flushing", b"lax_flushing", "omissions", b"omissions", "started", b"started", "suspect", b"suspect", "suspect_number", b"suspect_number", "unexamined", b"unexamined", "verified_at", b"verified_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -34,7 +34,7 @@ _FILES_MAX: Final = 200
 _HEADER_BYTES: Final = 19
 _ROTATE_BYTES: Final = _HEADER_BYTES + 8
 """The size of a ROTATE event without the next file's name and without a checksum."""
-_CHECKSUM_BYTES: Final = (4, 0)
+_CHECKSUM_BYTES: Final = 4
 _ENCRYPTION_BYTES: Final = 512
 """MySQL counts the header of an encrypted file in the file's size, but not in positions."""
 _SETTINGS_CHARS_MAX: Final = 200
@@ -126,33 +126,35 @@ def with_binlog(reader: Reader, sighting: Sighting, *, since: str | None) -> Sig
 
 
 def _shutdown(reader: Reader, files: Sequence[Mapping[str, Any]], since: str) -> Shutdown | None:
-    """Tell how the server's earlier runs ended; None if the account may not see events.
+    """Tell how the server's earlier runs ended; None if that cannot be examined.
 
     A running server ends a file with a ROTATE event, and an orderly shutdown ends it with a STOP
     event. A file that ends with neither was open during a crash.
     """
-    if _event_type(reader, str(files[-1]["Log_name"]), 4) is None:
-        return None
+    variables = reader.variables(("binlog_checksum", "server_uuid"))
+    checksum = 0 if variables.get("binlog_checksum") == "NONE" else _CHECKSUM_BYTES
+    if not checksum and "server_uuid" not in variables:
+        return None  # MariaDB would read each file from its start, and block commits meanwhile
     names = [str(each["Log_name"]) for each in files]
+    if _event_type(reader, names[-1], 4) is None:
+        return None
     # Each start begins a new file. If `since` is the newest, a rewind has begun the numbers anew.
-    files = files[names.index(since) if since in names[:-1] else 0 :]
-    found: Shutdown = "unproven"
-    for file, following in list(zip(files[-2::-1], files[:0:-1], strict=True))[:_FILES_MAX]:
-        name, size = str(file["Log_name"]), int(file["File_size"])
-        size -= _ENCRYPTION_BYTES if file.get("Encrypted") == "Yes" else 0
-        rotate = _ROTATE_BYTES + len(str(following["Log_name"]).encode())
-        ends = (
-            kind
-            for checksum in _CHECKSUM_BYTES
-            for kind, length in (("Stop", _HEADER_BYTES), ("Rotate", rotate))
-            if _event_type(reader, name, size - length - checksum) == kind
-        )
-        if (end := next(ends, None)) is None:
-            return "crash"
-        found = "orderly" if end == "Stop" else found
-        if found == "orderly" and not since:
-            break
-    return found
+    first = names.index(since) if since in names[:-1] else 0
+    has_stopped = False
+    for index in reversed(range(max(first, len(names) - 1 - _FILES_MAX), len(names) - 1)):
+        end = int(files[index]["File_size"]) - checksum
+        end -= _ENCRYPTION_BYTES if files[index].get("Encrypted") == "Yes" else 0
+        rotation = end - _ROTATE_BYTES - len(names[index + 1].encode())
+        if _event_type(reader, names[index], rotation) == "Rotate":
+            continue
+        if _event_type(reader, names[index], end - _HEADER_BYTES) != "Stop":
+            # Without `since`, an earlier crash may be years old.
+            return "last-orderly" if has_stopped and not since else "crash"
+        has_stopped = True
+    if not has_stopped:
+        return "unproven"
+    is_covered = since in names or names[0].endswith(".000001")
+    return "orderly" if is_covered and len(names) - first <= _FILES_MAX else "last-orderly"
 
 
 def _event_type(reader: Reader, file: str, position: int) -> str | None:

@@ -47,6 +47,13 @@ class Instance:
     lost_at: int = 0
     suspect: str = ""
     """Why its rows may differ from the source's, whatever its GTID set says."""
+    is_unexamined: bool = False
+    """It has restarted, and somebody has yet to examine whether that makes it suspect."""
+
+    @property
+    def doubt(self) -> str:
+        """Why it is suspect, or that its restart is yet to be examined; otherwise ""."""
+        return self.suspect or (suspects.UNEXAMINED if self.is_unexamined else "")
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> Self:
@@ -96,13 +103,14 @@ def _with_role(entry: Instance, choice: SourceChoice) -> Instance:
 def _with_evidence(entry: Instance, choice: SourceChoice) -> Instance:
     old = next((old for old in choice.retired if old.server_uuid == entry.identity), None)
     old = old or RetiredServer()
-    identity = suspects.record_of(choice, entry.identity, entry.address).identity
+    record = suspects.record_of(choice, entry.identity, entry.address)
     return replace(
         entry,
         tls=dict(entry.tls),
         awaits_rejoin=old.awaits_rejoin,
         lost_at=old.lost_at,
-        suspect=suspects.suspect_of(choice, identity),
+        suspect=suspects.suspect_of(choice, record.identity),
+        is_unexamined=bool(record.unexamined),
     )
 
 

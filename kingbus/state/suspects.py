@@ -19,7 +19,13 @@ WIPED: Final = "it was wiped, or was found to lack tables"
 LEFT_OUT: Final = "its recovery has left transactions out"
 """The only reason that does not stop a promotion by hand, which may be the recovery's purpose."""
 
-Shutdown: TypeAlias = Literal["orderly", "crash", "unproven"]
+UNEXAMINED: Final = (
+    "it has restarted without durable flushing, and nobody could see yet whether it crashed"
+)
+"""Not a mark, because a sighting with more privileges ends it. It still prevents a promotion."""
+
+Shutdown: TypeAlias = Literal["orderly", "last-orderly", "crash", "unproven"]
+"""How a server's runs ended. `last-orderly` says nothing about the runs before the last one."""
 
 
 class TooManySuspectsError(KingbusError):
@@ -69,6 +75,13 @@ def suspect_of(choice: SourceChoice, identity: str) -> str:
     return LEFT_OUT if _has_left_out(choice, identity) else ""
 
 
+def doubt_of(choice: SourceChoice, identity: str) -> str:
+    """Say why a server is suspect, or that its restart is yet to be examined; otherwise ""."""
+    return suspect_of(choice, identity) or (
+        UNEXAMINED if record_of(choice, identity).unexamined else ""
+    )
+
+
 def _has_left_out(choice: SourceChoice, identity: str) -> bool:
     """Tell whether a recovery of this server has left out transactions that the source applied."""
     found = [each.left_out for each in choice.restored if each.server_uuid == identity]
@@ -89,6 +102,9 @@ def clear(choice: SourceChoice, identity: str) -> None:
     for record in choice.servers:
         if record.identity == identity:
             record.suspect = record.omissions = ""
+            if record.unexamined:
+                record.started, record.unexamined, record.binlog = record.unexamined, 0, ""
+                record.has_more_unexamined = False
     for entry in choice.instances:
         if entry.identity == identity:
             entry.is_wiped = False
@@ -120,7 +136,7 @@ def needs_shutdown(record: ServerRecord, sighting: Sighting) -> bool:
 def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
     """Store a sighting, and mark the server if it shows that rows may be missing.
 
-    A restart whose shutdown matters is not stored until somebody has examined that shutdown.
+    A restart whose shutdown matters stays `unexamined` until somebody has examined that shutdown.
     """
     identity, known = sighting.identity, record_of(choice, sighting.identity)
     omissions = known.omissions if sighting.omissions is None else sighting.omissions
@@ -134,8 +150,12 @@ def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
     record.omissions = omissions
     if needs_shutdown(record, sighting):
         if sighting.shutdown is None:
+            is_first = not record.unexamined or record.unexamined == sighting.started
+            record.has_more_unexamined |= not is_first
+            record.unexamined = sighting.started
             return
-        if sighting.shutdown != "orderly":
+        is_only = record.unexamined in {0, sighting.started} and not record.has_more_unexamined
+        if sighting.shutdown != "orderly" and not (sighting.shutdown == "last-orderly" and is_only):
             settings = record.lax_flushing or sighting.lax_flushing
             unproven = "restarted without a sign of an orderly shutdown"
             event = "crashed" if sighting.shutdown == "crash" else unproven
@@ -143,6 +163,7 @@ def note_sighting(choice: SourceChoice, sighting: Sighting) -> None:
     if record.started != sighting.started or not record.binlog:
         record.binlog = sighting.binlog
     record.started, record.lax_flushing = sighting.started, sighting.lax_flushing
+    record.unexamined, record.has_more_unexamined = 0, False
 
 
 def note_left_out(before: SourceChoice, choice: SourceChoice) -> None:
@@ -168,9 +189,12 @@ class Verification:
 
 def note_verification(choice: SourceChoice, result: Verification, now: int) -> str:
     """Store the result of a comparison, and return a sentence that says what was recorded."""
-    if doubt := suspect_of(choice, result.against):
+    if doubt := doubt_of(choice, result.against):
         return f"nothing is recorded, because the other server is suspect: {doubt}"
-    was_suspect = bool(suspect_of(choice, result.identity))
+    candidates = {e.identity for e in choice.instances if e.may_promote and e.role != "seeding"}
+    if result.against not in {choice.server_uuid, *candidates}:
+        return "nothing is recorded, because the other server is neither the source nor a candidate"
+    was_suspect = bool(doubt_of(choice, result.identity))
     if result.difference:
         # Replicas are measured by the source, unless there is a reason to doubt the source.
         is_source = result.identity == choice.server_uuid and not was_suspect

@@ -119,7 +119,9 @@ def test_a_copy_inherits_the_mark_of_a_named_donor(world: World, name: str) -> N
 
     identity = rows()[address(donor)]["identity"]
     with client(node.admin_url, None) as api:
-        api.put_instances_suspect({"identity": identity, "reason": "its disk has failed"})
+        against = rows()[address(pair.source)]["identity"]
+        result = {"identity": identity, "against": against, "difference": "its disk has failed"}
+        api.put_instances_verification(result)
     _, suspect = seeded("--from", address(donor))
     assert "its disk has failed" in str(suspect)
 

@@ -43,7 +43,7 @@ def test_a_crash_is_found_behind_rotations_and_a_later_orderly_restart(world: Wo
     assert sighting("").shutdown == "crash"
     server.restart()
     last = sighting(second.binlog)
-    assert last.shutdown == "crash"
+    assert (last.shutdown, sighting("").shutdown) == ("crash", "last-orderly")
     server.restart()
     assert sighting(last.binlog).shutdown == "orderly"
     assert sighting(sighting(None).binlog).shutdown == "unproven"

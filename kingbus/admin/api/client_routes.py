@@ -605,12 +605,6 @@ class RouteMethods(BaseClient):
         """Record a server's start, its flushing, and the settings that leave out rows."""
         return self.ask("PUT", "/instances/sighting", with_channel(body, channel), seconds=seconds)
 
-    def put_instances_suspect(
-        self, body: api_types.MarkSuspect, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
-    ) -> str:
-        """Record that a server's rows may differ from the source's."""
-        return self.ask("PUT", "/instances/suspect", with_channel(body, channel), seconds=seconds)
-
     def put_instances_verification(
         self,
         body: api_types.RecordVerification,

@@ -268,6 +268,8 @@ class InstanceData(Data):
     """The same as `suspect`, or empty."""
     suspect: str | None = None
     """Why its rows may differ from the source's. Guards neither promote nor open such a server."""
+    is_unexamined: bool = False
+    """It has restarted without durable flushing, and nobody could see yet whether it crashed."""
     suspect_number: int = 0
     """It rises whenever the server is marked."""
     verified_at: str | None = None
@@ -291,6 +293,8 @@ class SightingData(Data):
 
     suspect: str
     suspect_number: int
+    is_stored: bool
+    """False while a member is too old to store sightings."""
     wants_binlog: bool
     shutdown_since: str | None
 

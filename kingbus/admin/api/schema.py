@@ -704,14 +704,7 @@ class ServerSighting(OfChannel):
     lax_flushing: _Settings = ""
     omissions: _Settings | None = None
     binlog: _Settings = ""
-    shutdown: Literal["orderly", "crash", "unproven"] | None = None
-
-
-class MarkSuspect(OfChannel):
-    """A server, and why its rows may differ from the source's."""
-
-    identity: _Identity
-    reason: Annotated[_Reason, Field(min_length=1)]
+    shutdown: Literal["orderly", "last-orderly", "crash", "unproven"] | None = None
 
 
 class RecordVerification(OfChannel):

@@ -112,17 +112,13 @@ class InstanceWatch:
         facts = self.facts(entry.address)
         if facts is None and decision is not None and decision.verdict == "unreachable":
             return replace(decision, address=entry.address)
-        entry = self._identified(entry)
-        if entry.identity in self._suspects.unexamined and not entry.suspect:
-            return self._suspects.unexamined_restart(entry, decision)
-        return judge(entry, facts, decision, ours=self._ours(), waived=waived)
+        return judge(self._identified(entry), facts, decision, ours=self._ours(), waived=waived)
 
     def _identified(self, entry: Instance) -> Instance:
         """Give a suspect entry that has no identity the one of the server last seen there."""
         choice = self._relay.state.choice or SourceChoice()
         record = record_of(choice, entry.identity, entry.address)
-        is_marked = entry.suspect or record.identity in self._suspects.unexamined
-        return replace(entry, identity=record.identity) if is_marked else entry
+        return replace(entry, identity=record.identity) if entry.doubt else entry
 
     def _ours(self) -> frozenset[str]:
         """Collect the addresses and identities of the relay and of its sources."""

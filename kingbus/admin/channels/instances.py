@@ -46,7 +46,7 @@ from kingbus.state.instances import (
     instances_of,
 )
 from kingbus.state.promotion import open_promotion
-from kingbus.state.suspects import REASON_CHARS_MAX, record_of, suspect_of
+from kingbus.state.suspects import REASON_CHARS_MAX, doubt_of, record_of
 from kingbus.texts import for_channel, plain
 
 INSTANCES: Final = "/instances"
@@ -110,10 +110,11 @@ class Instances:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
         if self._records.lowest_version() < CANDIDATES_VERSION:
             changes.pop("awaits_opening", None)  # an operator opens such a source meanwhile
-            if request.priority not in {None, PRIORITY_DEFAULT} or request.inherits:
-                what = "that a server is suspect" if request.inherits else "priorities"
+            if request.inherits:
+                changes["may_promote"] = False  # in place of the mark, which cannot be stored yet
+            if request.priority not in {None, PRIORITY_DEFAULT}:
                 raise ConflictError(
-                    f"a member is too old to store {what}: upgrade every member first",
+                    "a member is too old to store priorities: upgrade every member first",
                     hint="kingbus cluster upgrade-check",
                 )
 
@@ -131,7 +132,7 @@ class Instances:
                 instances.edit(choice, entry or Instance(address=request.address), changes)
             except IllegalEditError as error:
                 raise ConflictError(str(error), hint=error.hint) from error
-            if request.inherits and request.identity:
+            if request.inherits and request.identity and self._records.keeps_suspects:
                 reason = plain(request.inherits, REASON_CHARS_MAX)
                 suspects.mark(choice, request.identity, reason, request.address)
 
@@ -323,7 +324,7 @@ class Instances:
 
 def _refusing_mark(choice: SourceChoice, found: Judgement) -> str | None:
     """Say why a candidate is suspect, if a promotion by hand would refuse it for that."""
-    reason = suspect_of(choice, found.server_uuid.lower())
+    reason = doubt_of(choice, found.server_uuid.lower())
     return None if reason in {"", suspects.LEFT_OUT} else reason
 
 

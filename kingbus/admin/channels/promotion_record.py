@@ -30,7 +30,7 @@ from kingbus.state.promotion import (
     may_follow,
     open_promotion,
 )
-from kingbus.state.suspects import record_of, suspect_of
+from kingbus.state.suspects import doubt_of, record_of
 from kingbus.texts import shell_word
 
 MAINTENANCE: Final = "maintenance is on (`kingbus source maintenance off`)"
@@ -153,7 +153,7 @@ def _check_entry(choice: SourceChoice, request: schema.BeginPromotion) -> None:
     address = request.candidate
     identity = record_of(choice, "", address).identity
     entries = [each for each in instances_of(choice, None) if each.address == address]
-    unrecorded = Instance(address=address, identity=identity, suspect=suspect_of(choice, identity))
+    unrecorded = Instance(address=address, identity=identity, suspect=doubt_of(choice, identity))
     refused = {Flaw.INCOMPLETE, Flaw.SUSPECT} | ({Flaw.RESTORED} if request.by_guard else set())
     for entry in (*entries, unrecorded):
         for flaw, reason, hint in on_record(entry):

@@ -20,17 +20,16 @@ from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.sighting import read_signs, with_binlog
-from kingbus.source.choice.fitness import Judgement, leads_to
+from kingbus.source.choice.fitness import leads_to
 from kingbus.source.choice.inquiry import Login
 from kingbus.source.receiver import Receiver
 from kingbus.state import suspects
 from kingbus.state.filtered_replicas import filtered_as
 from kingbus.state.instances import SEEDING, SOURCE, Instance
-from kingbus.state.suspects import REASON_CHARS_MAX, Sighting, Verification, record_of, suspect_of
+from kingbus.state.suspects import REASON_CHARS_MAX, Sighting, Verification, doubt_of, record_of
 from kingbus.texts import plain, reseeded_command, seed_command, shell_word, verify_command
 
 OBSERVE_SECONDS_MAX: Final = 3.0
-UNEXAMINED: Final = "restarted"
 
 
 class Suspects:
@@ -43,8 +42,6 @@ class Suspects:
         self._inquiry = receiver.inquiry
         self._records = receiver.records
         self._stored = stored
-        self.unexamined: set[str] = set()
-        """The identities of servers whose last shutdown matters, and is hidden from the relay."""
 
     def _choice(self) -> SourceChoice:
         return self._records.choice(self._relay.state.source_config or SourceConfig())
@@ -72,10 +69,12 @@ class Suspects:
         record = record_of(choice, sighting.identity)
         since = record.binlog if suspects.needs_shutdown(record, sighting) else None
         is_noted = record.binlog and record.started == sighting.started
+        is_wanted = since is not None or bool(sighting.lax_flushing and not is_noted)
         return replies.SightingData(
-            suspect=suspect_of(choice, sighting.identity),
+            suspect=doubt_of(choice, sighting.identity),
             suspect_number=record.suspect_number,
-            wants_binlog=since is not None or bool(sighting.lax_flushing and not is_noted),
+            is_stored=self._records.keeps_suspects,
+            wants_binlog=self._records.keeps_suspects and is_wanted,
             shutdown_since=since,
         )
 
@@ -84,9 +83,7 @@ class Suspects:
         if any(each.address == sighting.address and each.role == SEEDING for each in entries):
             return  # the copy will replace its rows
         if self._records.keeps_suspects:
-            stored = await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
-            is_hidden = suspects.needs_shutdown(record_of(stored, sighting.identity), sighting)
-            (self.unexamined.add if is_hidden else self.unexamined.discard)(sighting.identity)
+            await self._records.amend(partial(suspects.note_sighting, sighting=sighting))
 
     @LeaderRoute(
         "PUT",
@@ -100,22 +97,7 @@ class Suspects:
     async def note_sighting(self, request: schema.ServerSighting) -> dict[str, Any]:
         sighting = Sighting(**request.model_dump(exclude={"channel"}))
         await self._note(sighting)
-        wanted = self._wanted(sighting)
-        wanted.wants_binlog &= self._records.keeps_suspects
-        return wanted.model_dump()
-
-    @LeaderRoute(
-        "PUT",
-        "/instances/suspect",
-        name="mark_suspect",
-        role=Role.OPERATE,
-        summary="Record that a server's rows may differ from the source's",
-    )
-    async def mark(self, request: schema.MarkSuspect) -> str:
-        self._check_kept()
-        reason = plain(request.reason, REASON_CHARS_MAX)
-        await self._records.amend(lambda choice: suspects.mark(choice, request.identity, reason))
-        return ""
+        return self._wanted(sighting).model_dump()
 
     @LeaderRoute(
         "PUT",
@@ -149,7 +131,7 @@ class Suspects:
         identity = request.server_uuid.lower()
         async with self._stored.lock:
             choice = self._choice()
-            if not (suspect_of(choice, identity) or filtered_as(choice, identity)):
+            if not (doubt_of(choice, identity) or filtered_as(choice, identity)):
                 raise NotFoundError(
                     f"{identity} is not on record as suspect, or as a replica with --tables",
                     hint="kingbus instance list",
@@ -160,19 +142,6 @@ class Suspects:
                 config = self._relay.state.source_config or SourceConfig()
                 await filtered_replicas.remove(self._records, config, identity)
         return ""
-
-    def unexamined_restart(self, entry: Instance, decision: Judgement | None) -> Judgement:
-        """Judge a server of `unexamined`, which may or may not have lost rows."""
-        return replace(
-            decision or Judgement(verdict="unchecked"),
-            address=entry.address,
-            verdict="unchecked",
-            code=UNEXAMINED,
-            reason=f"{entry.address} has restarted without durable flushing, and the relay's "
-            "account may not see whether it has crashed",
-            hint="a guard or a promotion examines that; or compare its rows: "
-            + verify_command(entry.address),
-        )
 
     def _check_kept(self) -> None:
         if not self._records.keeps_suspects:
@@ -186,10 +155,20 @@ def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
     """Report a suspect source or candidate. Other replicas may differ on purpose."""
     is_source = entry.role == SOURCE
     is_candidate = entry.may_promote and entry.role != SEEDING and not entry.is_wiped
-    if not (entry.suspect and (is_source or is_candidate)):
+    if not (entry.doubt and (is_source or is_candidate)):
         return None
     address, vouch = entry.address, reseeded_command(entry.identity)
-    sound = [e.address for e in entries if e.may_promote and e.role != SEEDING and not e.suspect]
+    sound = [e.address for e in entries if e.may_promote and e.role != SEEDING and not e.doubt]
+    if not entry.suspect:
+        return Problem(
+            code="instance-suspect",
+            subject=address,
+            text=f"{address} may be suspect: {entry.doubt}",
+            action=vouch,
+            advice=f"if you know that it was shut down in order: `{vouch}`. To let the relay see "
+            "that for itself, grant its account REPLICATION CLIENT; MariaDB also needs "
+            "binlog_checksum=CRC32. A guard's login needs REPLICATION SLAVE too",
+        )
     if not sound:
         action = vouch
         advice = (

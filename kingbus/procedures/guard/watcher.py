@@ -209,7 +209,7 @@ class Watcher:
         if entry.role == SEEDING or entry.identity not in {"", facts.uuid}:
             return ""
         sighting = sightings.sighting_of(facts, ours)
-        suspect = self._reporter.suspect(self.server, sighting, recorded=entry.suspect)
+        suspect = self._reporter.suspect(self.server, sighting, recorded=entry.doubt)
         if suspect and suspect != self.sight.suspect:
             self.steps.report(f"{entry.address} is suspect: {suspect}")
         return suspect

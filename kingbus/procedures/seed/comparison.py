@@ -5,8 +5,8 @@ from contextlib import closing
 
 from kingbus.procedures import contents
 from kingbus.procedures.member import Member
-from kingbus.procedures.rejoin.replication import catch_up
 from kingbus.procedures.semi_sync import source_of
+from kingbus.procedures.shared.catching_up import catch_up
 from kingbus.servers.look import look
 from kingbus.servers.server import Account, Server
 from kingbus.texts import plain

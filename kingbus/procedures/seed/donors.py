@@ -15,6 +15,7 @@ from kingbus.procedures.loop import Loop, TimeIsOverError
 from kingbus.procedures.member import Member
 from kingbus.procedures.seed.comparison import lacking_tables
 from kingbus.procedures.semi_sync import is_source, source_of
+from kingbus.procedures.shared import sightings
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
@@ -83,10 +84,11 @@ class Donors:
                 raise KingbusError(f"{entry.address} is another server now: {facts.uuid}")
             # `--from` may name a recorded server by another address, such as one of IPv4.
             is_the_source = entry.role == SOURCE or is_source(self._status, facts)
-            recorded = roles.entries(self._member, self._channel)
-            suspect = next((e.suspect for e in recorded if e.identity == facts.uuid), entry.suspect)
+            sighting = sightings.sighting_of(facts, frozenset())
+            suspect = sightings.report(self._member, self._channel, server, sighting)
+            suspect = suspect or entry.suspect
             if not is_the_source:
-                suspect = self._judge(entry, facts, is_named=is_named) or suspect
+                self._judge(replace(entry, suspect=suspect), facts, is_named=is_named)
             self._check_transactions(facts, report, is_the_source=is_the_source)
             if not is_the_source and (self._target.may_promote or not is_named):
                 self._check_tables(server, report)
@@ -141,11 +143,8 @@ class Donors:
                 f"{error}, so it could not serve a copy of that server", hint="kingbus status"
             ) from error
 
-    def _judge(self, entry: Instance, facts: Facts, *, is_named: bool) -> str:
-        """Refuse a replica that could not be promoted. Returns the reason if it is suspect.
-
-        The relay knows that reason also for a server that is not recorded.
-        """
+    def _judge(self, entry: Instance, facts: Facts, *, is_named: bool) -> None:
+        """Refuse a replica that could not be promoted."""
         (row,) = self._member.api.get_binlog_syncer_candidates(
             to=entry.address,
             accept_loss=True,
@@ -158,4 +157,3 @@ class Donors:
         found = judge(entry, facts, Judgement.of(row), ours=ours, waived=waived)
         if not found.is_promotable and found.verdict != "source":
             raise KingbusError(found.reason, hint="name another donor, or leave out --from")
-        return row.get("suspect") or ""

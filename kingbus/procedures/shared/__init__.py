@@ -6,6 +6,7 @@
 | `statements`, `rights` | the SQL of the steps, and the privileges that they need; pure |
 | `old_source`, `plugin`, `events` | fencing, installing semi-sync, moving scheduled events |
 | `channels`, `upstreams` | which of a server's channels bring the source's transactions |
+| `catching_up` | waiting for a replica's applier |
 | `read_only`, `exit_notice` | whose read-only a source has; how the emergency exit warns guards |
 | `relay_users` | the names of the users that commands create at the relay; pure |
 | `relay`, `next_source`, `record` | requests to the relay, and a promotion's record there |

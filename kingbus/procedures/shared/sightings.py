@@ -4,7 +4,9 @@ The relay decides whether the server is suspect; see `state/suspects.py`. It see
 because its own account has few privileges.
 """
 
-from dataclasses import asdict, replace
+import math
+import time
+from dataclasses import asdict
 from http import HTTPStatus
 from typing import Final, cast
 
@@ -20,6 +22,15 @@ from kingbus.state.suspects import Sighting
 
 ANSWER_SECONDS_MAX: Final = 5.0
 _NO_ROUTE: Final = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED})
+_UNSTORED: Final[SightingData] = {
+    "suspect": "",
+    "suspect_number": 0,
+    "is_stored": False,
+    "wants_binlog": False,
+    "shutdown_since": None,
+}
+_REPEAT_SECONDS: Final = 10.0
+"""The pause before a sighting that was not stored, or not fully examined, is reported again."""
 
 
 def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
@@ -53,16 +64,12 @@ def answer_to(member: Member, channel: str, server: Server, sighting: Sighting) 
     try:
         answer = send(sighting)
         if answer["wants_binlog"]:
-            since = answer["shutdown_since"]
-            sighting = with_binlog(server, sighting, since=since)
-            if since is not None and sighting.shutdown is None:
-                sighting = replace(sighting, shutdown="unproven")  # nobody has a better login
+            sighting = with_binlog(server, sighting, since=answer["shutdown_since"])
             answer = send(sighting)
     except AdminApiError as error:
         if error.status not in _NO_ROUTE and error.code != NO_SUCH_OPERATION:
             raise
-        # A member of version 0.4.0 does not know the route.
-        return {"suspect": "", "suspect_number": 0, "wants_binlog": False, "shutdown_since": None}
+        return _UNSTORED  # a member of version 0.4.0 does not know the route
     return answer
 
 
@@ -74,10 +81,14 @@ class Reporter:
         self._channel = channel
         self._last: Sighting | None = None
         self._suspect = ""
+        self._repeat_at = math.inf
 
     def suspect(self, server: Server, sighting: Sighting, *, recorded: str | None = None) -> str:
         """Report as `report` does, and also if the `recorded` reason is not the last answer."""
-        if sighting != self._last or recorded not in {None, self._suspect}:
-            self._suspect = report(self._member, self._channel, server, sighting)
-            self._last = sighting
+        is_due = time.monotonic() >= self._repeat_at
+        if is_due or sighting != self._last or recorded not in {None, self._suspect}:
+            answer = answer_to(self._member, self._channel, server, sighting)
+            is_settled = answer["is_stored"] and answer["shutdown_since"] is None
+            self._repeat_at = math.inf if is_settled else time.monotonic() + _REPEAT_SECONDS
+            self._last, self._suspect = sighting, answer["suspect"]
         return self._suspect

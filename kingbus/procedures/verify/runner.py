@@ -2,6 +2,7 @@
 
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
@@ -143,10 +144,15 @@ class Verification:
         channel, api = self._options.channel, self._member.api
         nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]
         relay = relay_state(api.get_binlog_syncer_status(channel=channel), nodes, to="")
-        own, _ = (
-            answer_to(self._member, channel, it, sighting_of(look(it), relay.own | relay.upstream))
-            for it in servers
-        )
+        ours = relay.own | relay.upstream
+        try:
+            own, _ = (
+                answer_to(self._member, channel, e, sighting_of(look(e), ours)) for e in servers
+            )
+        except AdminApiError as error:
+            if error.status != HTTPStatus.FORBIDDEN:
+                raise
+            return 0  # a role that may only read can compare, but records nothing
         return own["suspect_number"]
 
     def _compare(self, pair: Pair) -> None:

@@ -18,7 +18,7 @@ from kingbus.servers.privileges import INSTALL_PLUGIN, PROMOTE
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.state.identity import identity_of
 from kingbus.state.instances import PRIORITY_DEFAULT, SEEDING, SOURCE, Instance
-from kingbus.state.suspects import LEFT_OUT
+from kingbus.state.suspects import LEFT_OUT, UNEXAMINED
 from kingbus.texts import (
     add_command,
     plain,
@@ -237,7 +237,7 @@ def on_record(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
         yield Obstacle(Flaw.STRANGER, reason, adopt)
     if entry.is_wiped:
         yield Obstacle(Flaw.INCOMPLETE, f"{address} has been wiped since it was recorded", adopt)
-    if entry.suspect:
+    if entry.doubt:
         yield suspicion(entry)
     if entry.held or entry.awaits_rejoin:
         reason = entry.held or f"{address} is no replica yet"
@@ -254,6 +254,8 @@ def suspicion(entry: Instance) -> Obstacle:
     hint = f"compare its rows: {verify_command(address)}; or rebuild it: {seed_command(address)}"
     if entry.identity:
         hint += f"; or accept its rows as they are: {reseeded_command(entry.identity)}"
+    if entry.doubt == UNEXAMINED:
+        return Obstacle(Flaw.SUSPECT, f"{address} may be suspect: {UNEXAMINED}", hint)
     flaw = Flaw.RESTORED if entry.suspect == LEFT_OUT else Flaw.SUSPECT
     return Obstacle(flaw, f"{address} is suspect: {entry.suspect}", hint)
 

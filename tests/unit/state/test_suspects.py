@@ -22,7 +22,7 @@ MISTAKE = GtidSet.parse("3e11fa47-71ca-11e1-9e33-c80aa9429562:7")
 def choice():
     found = SourceChoice(address="a:1", server_uuid="a", is_guarded=True)
     for name in "bc":
-        edit(found, Instance(address=f"{name}:1"), {"identity": name, "role": "replica"})
+        edit(found, Instance(address=f"{name}:1"), {"identity": name, "may_promote": True})
     return found
 
 
@@ -58,7 +58,31 @@ def test_a_restart_waits_for_somebody_who_can_examine_the_shutdown(choice):
     note_sighting(choice, restarted)
     record = record_of(choice, "b")
     assert (record.suspect, record.binlog) == ("", "bin.1")
-    assert suspects.needs_shutdown(record, restarted)
+    assert suspects.doubt_of(choice, "b") == suspects.UNEXAMINED
+    note_sighting(choice, replace(restarted, shutdown="last-orderly"))
+    assert not suspects.doubt_of(choice, "b")
+
+
+def test_an_orderly_restart_does_not_excuse_an_earlier_unexamined_one(choice):
+    for started, shutdown in ((100, None), (200, None), (300, None), (300, "last-orderly")):
+        seen = replace(REPLICA, lax_flushing=LAX, started=started, shutdown=shutdown)
+        note_sighting(choice, seen)
+    assert LAX in suspect_of(choice, "b")
+
+
+def test_a_comparison_settles_an_unexamined_restart(choice):
+    restarted = replace(REPLICA, lax_flushing=LAX, started=200)
+    note_sighting(choice, replace(restarted, started=100))
+    note_sighting(choice, restarted)
+    verify(choice)
+    note_sighting(choice, restarted)
+    assert not suspects.doubt_of(choice, "b")
+
+
+def test_a_server_that_is_no_candidate_is_no_reference(choice):
+    edit(choice, instances_of(choice, None)[1], {"may_promote": False})
+    verify(choice, against="c", difference="shop.orders differs")
+    assert not suspect_of(choice, "b")
 
 
 def test_a_mark_outlives_its_cause_a_new_address_and_a_failover(choice):

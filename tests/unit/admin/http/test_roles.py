@@ -43,7 +43,7 @@ ROUTES = {
     "POST /binlog/syncer/promotion, PUT /binlog/syncer/promotion, PUT /binlog/syncer/rejoined, "
     "PUT /binlog/syncer/unsafe, "
     "POST /binlog/syncer/guard/report, PUT /binlog/syncer/guard, DELETE /binlog/syncer/incident, "
-    "PUT /instances/sighting, PUT /instances/suspect, PUT /instances/verification, "
+    "PUT /instances/sighting, PUT /instances/verification, "
     "PUT /instances, DELETE /instances, PUT /binlog/syncer/maintenance, "
     "POST /config/reload",
     "admin": "PUT /instances/approval, "
@@ -70,7 +70,7 @@ OF_ONE_CHANNEL = (
     "POST /binlog/syncer/promotion, PUT /binlog/syncer/promotion, PUT /binlog/syncer/rejoined, "
     "PUT /binlog/syncer/unsafe, "
     "POST /binlog/syncer/guard/report, PUT /binlog/syncer/guard, DELETE /binlog/syncer/incident, "
-    "PUT /instances/sighting, PUT /instances/suspect, PUT /instances/verification, "
+    "PUT /instances/sighting, PUT /instances/verification, "
     "PUT /instances, DELETE /instances, PUT /binlog/syncer/maintenance, "
     "PUT /binlog/syncer/start, PUT /binlog/syncer/stop, PUT /users"
 )
