@@ -27,7 +27,6 @@ from kingbus.procedures.member import Member
 from kingbus.procedures.rejoin import rewind, rights
 from kingbus.procedures.rejoin.comparison import Comparison
 from kingbus.procedures.rejoin.errors import InexactRewindError, OwnTransactionsError
-from kingbus.procedures.rejoin.replication import catch_up
 from kingbus.procedures.rejoin.runner import (
     STOP_SECONDS_MAX,
     Rejoin,
@@ -37,6 +36,7 @@ from kingbus.procedures.rejoin.runner import (
     rebuild_error,
 )
 from kingbus.procedures.shared import events, relay_users, statements
+from kingbus.procedures.shared.catching_up import catch_up
 from kingbus.procedures.shared.channels import Origin, peer_of
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.observations import Before, is_temporary

@@ -26,7 +26,6 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import Account, Server
 
 WAIT_SECONDS: Final = 60.0
-STALL_SECONDS: Final = 600.0
 _PURGED: Final = re.compile("purged|Could not find GTID state")
 """Recognizes a dump refused for purged GTIDs. Temporary refusals have the same error number."""
 
@@ -161,23 +160,3 @@ class Replication:
         """
         if state.dialect.is_mariadb and not self.keeps_position:
             server.ask(f"SET GLOBAL gtid_slave_pos = '{Position.of(state.executed)}'")
-
-
-def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[str], None]) -> None:
-    """Wait until a replica has these transactions, for as long as it makes progress.
-
-    Raises KingbusErrors.
-    """
-    loop, applied = Loop(member, STALL_SECONDS, report, quiet=5.0), GtidSet()
-
-    def turn() -> str | None:
-        nonlocal applied
-        now = look(server)
-        if error := next((link.apply_error for link in now.links if link.apply_error), None):
-            raise KingbusError(f"{server.address} does not replicate: {error}")
-        if now.executed != applied:
-            applied = now.executed
-            loop.grant(STALL_SECONDS)
-        return f"{server.address} has not caught up yet" if now.lacks(gtids) else None
-
-    loop.run(turn)

@@ -1,0 +1,33 @@
+"""Waits until a replica has applied a set of transactions."""
+
+from collections.abc import Callable
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.procedures.loop import Loop
+from kingbus.procedures.member import Member
+from kingbus.servers.look import look
+from kingbus.servers.server import Server
+
+STALL_SECONDS: Final = 600.0
+
+
+def catch_up(member: Member, server: Server, gtids: GtidSet, report: Callable[[str], None]) -> None:
+    """Wait until a replica has these transactions, for as long as it makes progress.
+
+    Raises KingbusErrors.
+    """
+    loop, applied = Loop(member, STALL_SECONDS, report, quiet=5.0), GtidSet()
+
+    def turn() -> str | None:
+        nonlocal applied
+        now = look(server)
+        if error := next((link.apply_error for link in now.links if link.apply_error), None):
+            raise KingbusError(f"{server.address} does not replicate: {error}")
+        if now.executed != applied:
+            applied = now.executed
+            loop.grant(STALL_SECONDS)
+        return f"{server.address} has not caught up yet" if now.lacks(gtids) else None
+
+    loop.run(turn)
