@@ -67,7 +67,7 @@ PURE_ROOMS = (*_VALUES.split(), "source.choice.fitness")
 APART = {
     "procedures.adoption": (),
     "procedures.promotion": ("procedures.guard",),
-    "procedures.rejoin": ("procedures.guard", "procedures.adoption"),
+    "procedures.rejoin": ("procedures.guard", "procedures.adoption", "procedures.readiness"),
     "procedures.seed": ("procedures.guard",),
 }
 """The other procedures that may import each of these."""

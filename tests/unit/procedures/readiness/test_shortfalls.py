@@ -1,0 +1,49 @@
+"""Which shortfalls make a step unready, and how they become lines of `my.cnf` and statements."""
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.readiness.inspection import Inspection, Origin
+from kingbus.procedures.readiness.remedies import remedies_for
+from kingbus.procedures.readiness.shortfalls import Shortfall, Step, StepVerdict, verdicts
+from kingbus.servers.dialect import Dialect
+from kingbus.servers.facts import Facts
+
+UNFIT = Shortfall(step=Step.FAILOVER, text="it has a filter")
+
+
+def unready(found: list[StepVerdict]) -> list[Step]:
+    return [each.step for each in found if not each.is_ready]
+
+
+def test_one_fit_candidate_is_enough_for_a_failover() -> None:
+    assert unready(verdicts((), (), {"a:1": [UNFIT], "b:1": []}, {})) == []
+    assert unready(verdicts((), (), {"a:1": [UNFIT]}, {})) == [Step.FAILOVER]
+
+
+def test_a_step_is_not_ready_before_the_steps_that_it_builds_on() -> None:
+    stopped = Shortfall(step=Step.RELAY, text="the receiver is stopped")
+    assert unready(verdicts([stopped], (), {}, {})) == list(Step)
+    shared = Shortfall(step=Step.SEMI_SYNC, text="another replica acknowledges")
+    assert unready(verdicts((), [shared], {}, {})) == [Step.SEMI_SYNC, Step.FAILOVER]
+
+
+def test_advice_stands_in_the_way_of_nothing() -> None:
+    advice = [Shortfall(step=step, text="it could be better", is_advice=True) for step in Step]
+    assert unready(verdicts(advice, advice, {"a:1": advice}, {})) == []
+
+
+def test_remedies_name_whatever_would_override_a_line_of_my_cnf() -> None:
+    dialect = Dialect.of_server("8.4.2")
+    facts = Facts(address="a:1", dialect=dialect, uuid="", server_id=1, executed=GtidSet())
+    found = Inspection(
+        facts=facts,
+        persisted=frozenset({"binlog_format"}),
+        origins={"sync_binlog": Origin.COMMAND_LINE},
+    )
+    options = {"binlog_format": "ROW", "sync_binlog": "1", "read_only": "ON"}
+    remedies = remedies_for(found, [Shortfall(step=Step.UNDO, text="", options=options)])
+    assert remedies.my_cnf == ["binlog_format = ROW", "sync_binlog = 1", "read_only = ON"]
+    assert remedies.statements == [
+        "RESET PERSIST IF EXISTS binlog_format",
+        "SET PERSIST sync_binlog = 1",
+    ]
+    assert (remedies.restart_for, remedies.on_command_line) == (["binlog_format"], ["sync_binlog"])
