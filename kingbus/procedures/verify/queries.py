@@ -116,11 +116,15 @@ class Queries:
             f" WHERE {chunk} GROUP BY 1"
         )
 
-    def row_hashes(self, chunk: str, buckets: Iterable[int], limit: int) -> str:
-        """Select the key and the hash of each row in these buckets."""
+    def in_buckets(self, chunk: str, buckets: Iterable[Key]) -> str:
+        """Narrow a chunk's condition down to some of its buckets."""
+        return f"{chunk} AND {self._bucket} IN ({', '.join(str(it[0]) for it in buckets)})"
+
+    def row_hashes(self, chunk: str, limit: int) -> str:
+        """Select the key and the hash of each row."""
         return (
-            f"SELECT {_key_values(self.key)}, {self._hash} FROM {self._by_order} WHERE {chunk}"  # noqa: S608
-            f" AND {self._bucket} IN ({', '.join(map(str, buckets))}) LIMIT {limit}"
+            f"SELECT {_key_values(self.key)}, {self._hash} FROM {self._by_order}"  # noqa: S608
+            f" WHERE {chunk} LIMIT {limit}"
         )
 
     def column_hashes(self, keys: Iterable[Key]) -> str:

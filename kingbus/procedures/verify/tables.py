@@ -166,14 +166,13 @@ class TableComparison:
 
     def _compare_buckets(self, queries: Queries, chunk: str) -> bool:
         """Narrow a chunk down to the rows that look different, and judge those rows."""
-        query = queries.bucket_totals(chunk)
         if not queries.key:
-            return self._compare_without_key(query)
-        buckets = _unequal(self._settled(query), 1)
+            return self._compare_without_key(queries, chunk)
+        buckets = _unequal(self._settled(queries.bucket_totals(chunk)), 1)
         largest = max((totals[0] for totals in buckets.values()), default=1)
         for batch in _batches(list(buckets), max(1, _LISTED_ROWS_MAX // largest // 4)):
-            numbers = (int(str(number)) for (number,) in batch)
-            listed = self._settled(queries.row_hashes(chunk, numbers, _LISTED_ROWS_MAX))
+            rows = queries.in_buckets(chunk, batch)
+            listed = self._settled(queries.row_hashes(rows, _LISTED_ROWS_MAX))
             keys = sorted(_unequal(listed, len(queries.key)), key=_natural_order)
             for some in _batches(keys, max(1, min(200, _VALUES_AT_ONCE // len(queries.columns)))):
                 if not self._compare_rows(queries, some):
@@ -211,35 +210,36 @@ class TableComparison:
             self._verdict.keys.append(f"{queries.describe(key)} {how or f'differs in {names}'}")
         return not evidence.different
 
-    def _compare_without_key(self, query: str) -> bool:
+    def _compare_without_key(self, queries: Queries, chunk: str) -> bool:
         """Judge the buckets of a chunk whose rows have no identity but their values.
 
         An update moves such a row to another bucket. If the source logs rows, the update of a wrong
         row stops the replica. If the source logs statements, a wrong row could escape that way, so
         then the buckets count only if rows have been added, and none has been changed.
         """
-        counts: dict[Key, tuple[int, int]] = {}
+        latest: _Rows = {}
         has_lost_rows = False
 
         def read() -> list[_Rows]:
-            nonlocal counts, has_lost_rows
+            nonlocal has_lost_rows
+            query = queries.bucket_totals(queries.in_buckets(chunk, evidence.undecided))
             rows = [_by_key(result, 1) for result in self._pair.run(self._at_both(query))]
-            before, counts = counts, {key: (it[0], it[1]) for key, it in rows[1].items()}
-            has_lost_rows |= any(
-                counts.get(key) != old and counts.get(key, (0,))[0] <= old[0]
-                for key, old in before.items()
-            )
+            for bucket in evidence.undecided:
+                new = rows[1].get(bucket, (0, 0))
+                old, latest[bucket] = latest.get(bucket, new), new
+                has_lost_rows |= new != old and new[0] <= old[0]
             return [{key: (totals,) for key, totals in each.items()} for each in rows]
 
         deadline = time.monotonic() + _UNDECIDED_SECONDS_MAX
         while time.monotonic() < deadline:
-            counts, has_lost_rows = {}, False
+            latest, has_lost_rows = {}, False
             buckets: list[Any] = [(number,) for number in range(BUCKETS)]
             evidence = Evidence(buckets, 1, logs_rows=self._pair.logs_rows)
             self._gather(evidence, read, lambda: None, glimpses=False)
             if evidence.different or self._pair.logs_rows or not has_lost_rows:
                 return not evidence.different
-            is_small = sum(count for count, _ in counts.values()) <= _LOCKED_ROWS_MAX
+            is_small = sum(count for count, _ in latest.values()) <= _LOCKED_ROWS_MAX
+            query = queries.bucket_totals(chunk)
             if is_small and (results := self._read_locked(query, waits=False)):
                 return not _unequal(results, 1)
         raise _UndecidedError("it has no unique key, and statements keep changing its rows")
