@@ -209,7 +209,9 @@ def note_verification(choice: SourceChoice, result: Verification, now: int) -> s
         return "nothing is recorded, because the server was marked meanwhile; repeat the command"
     clear(choice, result.identity)
     record.verified_at = now
-    return "the server is recorded as verified" + (", and is no longer suspect" * was_suspect)
+    return "the server is recorded as verified" + (
+        ", and is no longer suspect" if was_suspect else ""
+    )
 
 
 def _stored(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:

@@ -337,7 +337,9 @@ def _row(
 ) -> replies.InstanceData:
     reason, hint = found.reason, found.hint
     if entry.role == SOURCE:
-        reason = "it is the source" + (f", and is suspect: {entry.suspect}" * bool(entry.suspect))
+        reason = "it is the source"
+        if entry.suspect:
+            reason += f", and is suspect: {entry.suspect}"
         if not is_approved:
             reason += ", but no administrator has approved its address for guards"
             hint = approve_command(entry.address)

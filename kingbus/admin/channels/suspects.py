@@ -191,7 +191,7 @@ def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
     return Problem(
         code="source-suspect" if is_source else "instance-suspect",
         subject=address,
-        text=f"{'the source ' * is_source}{address} is suspect: {entry.suspect}",
+        text=f"{'the source ' if is_source else ''}{address} is suspect: {entry.suspect}",
         action=action,
         advice=advice,
     )
