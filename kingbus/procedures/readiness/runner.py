@@ -1,7 +1,8 @@
-"""Inspects the recorded servers of a channel, and judges the site. Changes nothing."""
+"""Inspects the recorded servers of a channel, and judges the site. Changes no server."""
 
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,7 +19,9 @@ from kingbus.procedures.readiness.shortfalls import (
     obstacles,
     verdicts,
 )
+from kingbus.procedures.shared import sightings
 from kingbus.procedures.shared.relay import relay_state
+from kingbus.servers.look import look
 from kingbus.servers.server import Account
 from kingbus.servers.server_info import GTID, POSITION
 from kingbus.state.instances import SOURCE
@@ -61,6 +64,16 @@ def unready(channel: str, reason: str, action: str = "") -> Readiness:
     return Readiness(channel=channel, steps=verdicts(shortfalls, (), {}, {}), shortfalls=shortfalls)
 
 
+def _examine_restart(member: Member, channel: str, account: Account, address: str) -> None:
+    """Tell the relay whether a server has crashed, which the relay's own account may not see.
+
+    Otherwise the restart that this check advises would leave the server in doubt. If the report
+    fails, that doubt stays, and is listed as an obstacle.
+    """
+    with suppress(KingbusError), closing(account.at(address, login_seconds=5.0)) as server:
+        sightings.report(member, channel, server, sightings.sighting_of(look(server), frozenset()))
+
+
 def check_channel(member: Member, channel: str, account: Account, *, outage: str = "") -> Readiness:
     """Judge the site of one channel. Blocks, and raises AdminApiError.
 
@@ -71,6 +84,10 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
     listeners = api.get_binlog_server_nodes(channel=channel)
     rows = api.get_instances(channel=channel, compare=True, seconds=COMPARE_SECONDS_MAX)
     relay = relay_state(status, listeners["nodes"], to="")
+    if restarted := [row["address"] for row in rows if row.get("is_unexamined")]:
+        for address in restarted:
+            _examine_restart(member, channel, account, address)
+        rows = api.get_instances(channel=channel, compare=True, seconds=COMPARE_SECONDS_MAX)
     is_by_position = bool(listeners.get("by_position"))
 
     def check_server(row: InstanceData) -> ServerReadiness:
