@@ -53,6 +53,7 @@ VALUES = [
     ("DATETIME(6)", "'2020-01-01 00:00:00.000001'", "'2020-01-01'"),
     ("TIMESTAMP(3) NULL", "FROM_UNIXTIME(1e9)", "FROM_UNIXTIME(1e9 + 3600)"),
     ("JSON", """'{"a": [1.0, 1e20, 1.5e-9, "é\\\\n"], "b": 1}'""", """'{"a": [1.0], "b": 1}'"""),
+    ("JSON", """'[1.0, "v1.0, beta"]'""", """'[1.0, "v1, beta"]'"""),
     ("GEOMETRY", "POINT(1, 2)", "POINT(1, 2.0000000000000004)"),
     ("GEOMETRYCOLLECTION", "GEOMETRYCOLLECTION(POINT(1, 2))", "NULL"),
 ]
@@ -340,3 +341,16 @@ def test_a_long_read_gives_way_to_ddl_and_swapped_tables_are_read_again(world: W
         )
         scene.source.execute("ALTER TABLE shop.slow DROP digest")
         assert set(running.result()) == {"early"}
+
+
+def test_a_json_document_that_the_server_cannot_print_is_not_called_equal(world: World):
+    scene = Comparison(world, MYSQL_9)
+    scene.write(
+        "CREATE TABLE shop.large (id INT PRIMARY KEY, v JSON)",
+        "INSERT INTO shop.large VALUES (1, JSON_ARRAY(REPEAT('x', 2000000), 1))",
+    )
+    scene.tamper("UPDATE shop.large SET v = JSON_ARRAY(REPEAT('y', 2000000), 1)")
+    for server in (scene.source, scene.replica):
+        server.execute("SET GLOBAL max_allowed_packet = 1048576")
+
+    assert scene.unequal()["large"]["verdict"] == "not-compared"

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby, takewhile, zip_longest
 from typing import Any, Final
 
@@ -82,6 +82,18 @@ class Definition:
     has_implicit_period: bool = False
     """Whether the table is system-versioned, and hides its columns `row_start` and `row_end`."""
     is_versioned_by_transaction: bool = False
+
+    def common_indexes(self, other: "Definition") -> list[Index]:
+        """List the indexes that both tables have, each with the order that both can read.
+
+        The order can differ although the same statement has created both: MySQL 5.7 ignores DESC.
+        """
+        return [
+            replace(own, sorted_by=min(own.sorted_by, twin.sorted_by, key=len))
+            for own in self.indexes
+            for twin in other.indexes
+            if replace(own, sorted_by=twin.sorted_by) == twin
+        ]
 
     def difference_from(self, other: "Definition") -> str:
         """Describe how this table's columns differ from the other table's; "" if they do not."""

@@ -31,6 +31,8 @@ class _Cell:
 
     seen: tuple[set[Hashable], set[Hashable]] = field(default_factory=lambda: (set(), set()))
     last: tuple[Hashable, Hashable] | None = None
+    mismatches: int = 0
+    """The weight of the samples that showed two different values at a common position."""
 
     def remember(self, values: tuple[Hashable, Hashable]) -> None:
         for seen, value in zip(self.seen, values, strict=True):
@@ -41,6 +43,16 @@ class _Cell:
     @property
     def has_matched(self) -> bool:
         return not self.seen[0].isdisjoint(self.seen[1])
+
+    @property
+    def looks_wrong(self) -> bool:
+        """Tell whether the servers have never shown the same value, and lag cannot be the cause.
+
+        Lag is ruled out if one server's value stays the same, or if the values often differ at a
+        common position. The totals of a wrong row and its busy neighbours do the latter.
+        """
+        is_constant = min(map(len, self.seen)) == 1
+        return not self.has_matched and (is_constant or self.mismatches >= SAMPLES_FOR_DIFFERENCE)
 
 
 class Evidence(Generic[_K]):
@@ -70,14 +82,13 @@ class Evidence(Generic[_K]):
         for key, cells in list(self.undecided.items()):
             for at, cell in list(cells.items()):
                 values = _values(rows, key, at)
-                if values[0] == values[1] and (is_quiet or values == cell.last):
-                    del cells[at]
+                if is_quiet or values == cell.last:
+                    if values[0] == values[1]:
+                        del cells[at]
+                    else:
+                        cell.mismatches += weight(is_quiet=is_quiet)
                 cell.last = values
-            wrong = [
-                at
-                for at, cell in cells.items()
-                if not cell.has_matched and min(map(len, cell.seen)) == 1
-            ]
+            wrong = [at for at, cell in cells.items() if cell.looks_wrong]
             if not cells or (wrong and self._weight >= SAMPLES_FOR_DIFFERENCE):
                 self._decide(rows, key, wrong)
 

@@ -68,7 +68,7 @@ class Queries:
             count = next(at for at, name in enumerate(names) if name not in usable)
             return [named[name] for name in names[:count]]
 
-        common = [index for index in own.indexes if index in other.indexes]
+        common = own.common_indexes(other)
         common.sort(key=lambda index: (index.name != "PRIMARY", not identifies(index)))
         unique, ordered = (
             next(filter(identifies, common), None),
@@ -106,8 +106,15 @@ class Queries:
         return " AND ".join(_beyond(self.order, key, sign) for key, sign in ends if key) or "TRUE"
 
     def totals(self, chunk: str) -> str:
-        """Select the number of rows and the sum of their hashes, which counts duplicates too."""
-        return f"SELECT {self._totals} FROM {self._by_order} WHERE {chunk}"  # noqa: S608
+        """Select the number of rows and the sum of their hashes, which counts duplicates too.
+
+        The third value says whether a JSON document cannot be read: MySQL turns a document whose
+        text exceeds `max_allowed_packet` into an empty string, which no valid document is.
+        """
+        documents = (it.name for it in self.columns if it.kind in {"json", _OLD_JSON})
+        empty = " OR ".join(f"LENGTH({sql_name(name)}) = 0" for name in documents)
+        unreadable = f"MAX({empty})" if empty else "0"
+        return f"SELECT {self._totals}, {unreadable} FROM {self._by_order} WHERE {chunk}"  # noqa: S608
 
     def bucket_totals(self, chunk: str) -> str:
         """Select the totals of each bucket. A row's key decides its bucket, or else all values."""
@@ -162,15 +169,27 @@ def _encoded(column: Column) -> str:
         # A point holds the bits of its coordinates, whereas a number may be printed rounded.
         return f"POINT({name}, 0)"
     if kind == _OLD_JSON:
-        for end in ",]}":
-            name = f"REPLACE({name}, '.0{end}', '{end}')"
-        name = f"TRIM(TRAILING '.0' FROM {name})"
+        return _encoded_old_json(name)
     # Unlike CAST and CONCAT, SHA2 takes a value that is larger than `max_allowed_packet`.
     digest = f"CAST(SHA2({name}, 256) AS BINARY)"
     if kind not in _STRINGS:
         return digest
     length = f"LENGTH({name})"
     return f"{length}, IF({length} > {_INLINE_BYTES_MAX}, {digest}, CAST({name} AS BINARY))"
+
+
+def _encoded_old_json(name: str) -> str:
+    """Write the arguments for a JSON column without the `.0` at the end of its numbers.
+
+    REPLACE changes the document's strings too, so the strings that it changes are counted. It
+    returns NULL for a text above `max_allowed_packet`, which is then hashed as it is.
+    """
+    text, counts = name, []
+    for end in ",]}":
+        text = f"REPLACE({text}, '.0{end}', '{end}')"
+        counts.append(f"IFNULL(JSON_LENGTH(JSON_SEARCH({name}, 'all', '%.0{end}%')), 0)")
+    digest = f"IFNULL(SHA2(TRIM(TRAILING '.0' FROM {text}), 256), SHA2({name}, 256))"
+    return ", ".join([*counts, f"CAST({digest} AS BINARY)"])
 
 
 def _key_values(columns: Sequence[Column]) -> str:

@@ -29,6 +29,8 @@ KEYS_SHOWN_MAX: Final = 5
 _ATTEMPTS_MAX: Final = 8
 """How often in a row a chunk may fail, as it does while the table is altered."""
 _UNDECIDED_SECONDS_MAX: Final = 30.0
+_FRUITLESS_SAMPLES_MAX: Final = 3 * SAMPLES_FOR_DIFFERENCE
+"""Leaves room for the samples that show nothing, because the rows have just been written."""
 _FIRST_CHUNK_ROWS: Final = 1000
 _CHUNK_ROWS_MAX: Final = 200_000
 _CHUNK_SECONDS: Final = 0.15
@@ -150,6 +152,8 @@ class TableComparison:
             chunk = queries.between(self._after, last)
             read = partial(self._pair.run, self._at_both(queries.totals(chunk)))
             totals, is_quiet = self._pair.first_sample(read)
+            if any(is_unreadable for ((_, _, is_unreadable),) in totals):
+                raise _UndecidedError("a JSON document exceeds max_allowed_packet; raise that")
             seconds = max(self._pair.run_seconds, goal / 4)
             needs_second = not (is_quiet or self._pair.logs_rows)  # see `Evidence`
             is_equal = totals[0] == totals[1] and (
@@ -268,7 +272,7 @@ class TableComparison:
             if len(evidence.undecided) < left:
                 fruitless, left, advanced_at = 0, len(evidence.undecided), time.monotonic()
             elif (
-                fruitless > SAMPLES_FOR_DIFFERENCE
+                fruitless > _FRUITLESS_SAMPLES_MAX
                 and time.monotonic() > advanced_at + _UNDECIDED_SECONDS_MAX
             ):
                 raise _UndecidedError("some rows change faster than the replica catches up")

@@ -66,3 +66,21 @@ def test_two_ends_put_each_row_into_one_chunk_even_with_nulls_in_the_key():
             ]
             numbers = list(range(1, len(keys) + 1))
             assert found == [numbers[:first], numbers[first:second], numbers[second:]]
+
+
+def test_a_key_is_used_although_only_one_version_sorts_it_in_descending_order():
+    def definition(*sorted_by: str) -> Definition:
+        index = Index(name="PRIMARY", columns=("a", "b"), sorted_by=sorted_by, is_unique=True)
+        columns = tuple(Column(name=name, kind="int", full_type="int") for name in "ab")
+        return Definition(
+            table=Table("shop", "t"),
+            engine="INNODB",
+            kind="BASE TABLE",
+            columns=columns,
+            indexes=(index,),
+        )
+
+    dialects = [Dialect.of_server("8.0.33"), Dialect.of_server("5.7.20")]
+    queries = Queries(definition("a"), definition("a", "b"), dialects)
+    assert [each.name for each in queries.key] == ["a", "b"]
+    assert [each.name for each in queries.order] == ["a"]

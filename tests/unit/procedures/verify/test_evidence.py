@@ -52,3 +52,9 @@ def test_a_quiet_source_needs_few_samples():
         assert not evidence.different
         evidence.add_sample(rows((1,), (2,)), is_quiet=True)
     assert evidence.different == {KEY: [0]}
+
+
+def test_values_that_change_now_and_then_and_never_match_are_different():
+    samples = [rows((n // 3 * 2,), (n // 3 * 2 + 1,)) for n in range(2 * SAMPLES_FOR_DIFFERENCE)]
+    assert not judged(samples[:SAMPLES_FOR_DIFFERENCE]).different
+    assert judged(samples).different == {KEY: [0]}
