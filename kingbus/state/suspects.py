@@ -16,6 +16,8 @@ from kingbus.state.filtered_replicas import filtered_as
 RECORDS_MAX: Final = 256
 REASON_CHARS_MAX: Final = 300
 WIPED: Final = "it was wiped, or was found to lack tables"
+COMPARED: Final = "a comparison found"
+"""How the reason begins if the rows are known to differ."""
 LEFT_OUT: Final = "its recovery has left transactions out"
 """The only reason that does not stop a promotion by hand, which may be the recovery's purpose."""
 
@@ -198,7 +200,10 @@ def note_verification(choice: SourceChoice, result: Verification, now: int) -> s
     if result.difference:
         # Replicas are measured by the source, unless there is a reason to doubt the source.
         is_source = result.identity == choice.server_uuid and not was_suspect
-        mark(choice, result.against if is_source else result.identity, result.difference)
+        differing = result.against if is_source else result.identity
+        mark(choice, differing, result.difference)
+        record = record_of(choice, differing)  # a proof replaces an earlier suspicion
+        record.suspect, record.verified_at = result.difference, 0
         return f"the {'other ' if is_source else ''}server is recorded as suspect"
     if not result.is_complete:
         return "nothing is recorded, because not all tables were compared"

@@ -338,8 +338,8 @@ def _row(
     reason, hint = found.reason, found.hint
     if entry.role == SOURCE:
         reason = "it is the source"
-        if entry.suspect:
-            reason += f", and is suspect: {entry.suspect}"
+        if entry.doubt:
+            reason += f", and {'is' if entry.suspect else 'may be'} suspect: {entry.doubt}"
         if not is_approved:
             reason += ", but no administrator has approved its address for guards"
             hint = approve_command(entry.address)

@@ -20,14 +20,21 @@ from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.servers.sighting import read_signs, with_binlog
-from kingbus.source.choice.fitness import leads_to
+from kingbus.source.choice.fitness import leads_to, rebuild_command
 from kingbus.source.choice.inquiry import Login
 from kingbus.source.receiver import Receiver
 from kingbus.state import suspects
 from kingbus.state.filtered_replicas import filtered_as
 from kingbus.state.instances import SEEDING, SOURCE, Instance
-from kingbus.state.suspects import REASON_CHARS_MAX, Sighting, Verification, doubt_of, record_of
-from kingbus.texts import plain, reseeded_command, seed_command, shell_word, verify_command
+from kingbus.state.suspects import (
+    COMPARED,
+    REASON_CHARS_MAX,
+    Sighting,
+    Verification,
+    doubt_of,
+    record_of,
+)
+from kingbus.texts import plain, reseeded_command, shell_word, verify_command
 
 OBSERVE_SECONDS_MAX: Final = 3.0
 
@@ -158,40 +165,35 @@ def problem_of(entry: Instance, entries: Sequence[Instance]) -> Problem | None:
     if not (entry.doubt and (is_source or is_candidate)):
         return None
     address, vouch = entry.address, reseeded_command(entry.identity)
+    text = f"{'the source ' if is_source else ''}{address} is suspect: {entry.suspect}"
     sound = [e.address for e in entries if e.may_promote and e.role != SEEDING and not e.doubt]
+    is_proven = entry.suspect.startswith(COMPARED)
     if not entry.suspect:
-        return Problem(
-            code="instance-suspect",
-            subject=address,
-            text=f"{address} may be suspect: {entry.doubt}",
-            action=vouch,
-            advice=f"if you know that it was shut down in order: `{vouch}`. To let the relay see "
-            "that for itself, grant its account REPLICATION CLIENT; MariaDB also needs "
-            "binlog_checksum=CRC32. A guard's login needs REPLICATION SLAVE too",
+        text = f"{'the source ' if is_source else ''}{address} may be suspect: {entry.doubt}"
+        action = "kingbus doctor --as USER"
+        advice = (
+            f"have that examined with a login that has REPLICATION CLIENT and REPLICATION SLAVE: "
+            f"`{action}`. The relay examines it by itself if its own account has both. MariaDB "
+            "also needs binlog_checksum=CRC32. If you know that the shutdown was orderly: "
+            f"`{vouch}`"
         )
-    if not sound:
+    elif not sound:
+        text += "; no server is known to have all rows, so choose one of them, and only one"
         action = vouch
-        advice = (
-            "every server that may be the source is suspect, so none is known to have all rows. "
-            f"Choose one whose rows you accept. To choose this one: `{vouch}`"
-        )
+        advice = f"to choose this server, and accept its rows as they are: `{vouch}`"
     elif is_source:
-        action = f"{verify_command(address)} --against {shell_word(sound[0])}"
+        promote = f"kingbus source failover --to {shell_word(sound[0])} --promote USER"
+        verify = f"{verify_command(address)} --against {shell_word(sound[0])}"
+        action = promote if is_proven else verify
         advice = (
-            f"compare it with a replica: `{action}`. If they differ, promote the replica: `kingbus "
-            f"source failover --to {shell_word(sound[0])} --promote USER`. To accept the source's "
-            f"rows as they are: `{vouch}`"
+            f"compare it with a replica: `{verify}`. If they differ, promote the replica: "
+            f"`{promote}`. To accept the source's rows as they are: `{vouch}`"
         )
     else:
-        action = verify_command(address)
+        action = rebuild_command(entry) if is_proven else verify_command(address)
         advice = (
-            f"compare its rows with the source's: `{action}`. If they differ, rebuild it: "
-            f"`{seed_command(address)}`. To accept its rows as they are: `{vouch}`"
+            f"compare its rows with the source's: `{verify_command(address)}`. If they differ, "
+            f"rebuild it: `{rebuild_command(entry)}`. To accept its rows as they are: `{vouch}`"
         )
-    return Problem(
-        code="source-suspect" if is_source else "instance-suspect",
-        subject=address,
-        text=f"{'the source ' if is_source else ''}{address} is suspect: {entry.suspect}",
-        action=action,
-        advice=advice,
-    )
+    code = "source-suspect" if is_source else "instance-suspect"
+    return Problem(code=code, subject=address, text=text, action=action, advice=advice)

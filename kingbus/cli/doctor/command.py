@@ -75,7 +75,7 @@ def doctor(
     --password-file or KINGBUS_REPLICA_PASSWORD.
 
     With --as, it also prints the lines of my.cnf and the grants that each server lacks, and exits
-    with 1 if something stands in the way of a step. It changes nothing.
+    with 1 if something stands in the way of a step. It changes no server.
     """
     from kingbus.admin.api.client import AdminApiError, UntrustedError
 

@@ -236,6 +236,8 @@ def reseeded(
     token_file: TokenFile = None,
 ) -> None:
     """Declare that a suspect server has all rows, without comparing them."""
+    if ":" in server:
+        raise UsageError(f"{server} is an address; `kingbus instance list --json` has its identity")
     with client(admin, token_file) as api:
         api.put_binlog_syncer_reseeded({"server_uuid": server}, channel=channel)
     say(f"{server} may become the source again, unless it goes on replicating with a filter")

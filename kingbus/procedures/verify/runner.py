@@ -29,6 +29,7 @@ from kingbus.servers.facts import Facts
 from kingbus.servers.look import look
 from kingbus.servers.privileges import SEE_REPLICATION, Need, Needs
 from kingbus.servers.server import Account, Server
+from kingbus.state.suspects import COMPARED
 from kingbus.statements.statement import Table
 from kingbus.texts import plain
 
@@ -37,9 +38,9 @@ NEEDS: Final[Needs] = (Need(purpose="read all tables", both=("SELECT",)), *SEE_R
 _LISTINGS_MAX: Final = 5
 """How often the tables are listed, to find those that were created or renamed during the run."""
 _FINDINGS: Final = {
-    DIFFERENT: "a comparison found that {} differs",
-    MISSING: "a comparison found that {} is missing",
-    EXTRA: "a comparison found the extra table {}",
+    DIFFERENT: COMPARED + " that {} differs",
+    MISSING: COMPARED + " that {} is missing",
+    EXTRA: COMPARED + " the extra table {}",
 }
 
 

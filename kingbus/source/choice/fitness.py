@@ -248,10 +248,16 @@ def on_record(entry: Instance, identity: str = "") -> Iterator[Obstacle]:
         yield Obstacle(Flaw.NOT_PERMITTED, reason, f"to allow it: {add_command(address)}")
 
 
+def rebuild_command(entry: Instance) -> str:
+    """Return the command that replaces a server's data. MariaDB needs a program that copies."""
+    is_mariadb = entry.identity.startswith("mariadb")
+    return seed_command(entry.address) + (" --with COMMAND" if is_mariadb else "")
+
+
 def suspicion(entry: Instance) -> Obstacle:
     """Describe why a suspect server is not promoted, with the ways to clear its mark."""
     address = entry.address
-    hint = f"compare its rows: {verify_command(address)}; or rebuild it: {seed_command(address)}"
+    hint = f"compare its rows: {verify_command(address)}; or rebuild it: {rebuild_command(entry)}"
     if entry.identity:
         hint += f"; or accept its rows as they are: {reseeded_command(entry.identity)}"
     if entry.doubt == UNEXAMINED:

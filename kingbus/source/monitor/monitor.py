@@ -40,6 +40,7 @@ from kingbus.source.monitor.address import AddressMonitor
 from kingbus.state.choice import FAILOVER
 from kingbus.state.instances import in_maintenance
 from kingbus.state.promotion import open_promotion
+from kingbus.state.suspects import doubt_of
 from kingbus.texts import shell_word
 
 _log = log.get_logger("receiver")
@@ -208,7 +209,9 @@ class Monitor:
                 "If another server has been promoted: `kingbus source failover --to HOST:PORT`. "
                 f"Otherwise make this one the primary again, {back}"
             )
-            if choice.is_guarded and not is_replica:  # a guard switches semi-sync on first
+            if doubt_of(choice, choice.server_uuid) and not is_replica:
+                action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
+            elif choice.is_guarded and not is_replica:  # a guard switches semi-sync on first
                 wait = "wait for a guard to make it writable"
                 if in_maintenance(choice, time.time()):
                     wait = f"run `kingbus source maintenance off` and {wait}"

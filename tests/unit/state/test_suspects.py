@@ -79,6 +79,14 @@ def test_a_comparison_settles_an_unexamined_restart(choice):
     assert not suspects.doubt_of(choice, "b")
 
 
+def test_a_difference_replaces_an_earlier_suspicion_and_verification(choice):
+    verify(choice)
+    suspects.mark(choice, "b", "it has crashed")
+    verify(choice, difference="shop.orders differs")
+    record = record_of(choice, "b")
+    assert (record.suspect, record.verified_at) == ("shop.orders differs", 0)
+
+
 def test_a_server_that_is_no_candidate_is_no_reference(choice):
     edit(choice, instances_of(choice, None)[1], {"may_promote": False})
     verify(choice, against="c", difference="shop.orders differs")
