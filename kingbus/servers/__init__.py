@@ -9,6 +9,7 @@
 | `server` | that client with the operator's login |
 | `look`, `locks` | reads the facts of a server |
 | `facts`, `json_form` | those facts, and their form in the admin API |
+| `sighting` | the signs that a server's rows may not match its GTIDs |
 | `replica_status` | a row of a server's replica status |
 | `dialect` | the replication statements of each flavor and version |
 | `foreign_keys` | the foreign keys between a server's tables |

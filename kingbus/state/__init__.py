@@ -10,6 +10,7 @@
 | `choice`, `promotion` | who the source is, whom it has replaced, and who is to replace it |
 | `approvals` | the addresses at which guards may log in |
 | `filtered_replicas` | servers that have only some tables, and cannot become the source |
+| `suspects` | why a server's rows may differ from the source's |
 | `gaps` | where accepted gaps lie among the files |
 | `identity`, `instances` | the name and the recorded role of each database server |
 | `rising_names` | the names of the files for connectors |

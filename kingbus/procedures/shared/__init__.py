@@ -7,6 +7,7 @@
 | `old_source`, `plugin`, `events` | fencing, installing semi-sync, moving scheduled events |
 | `channels`, `upstreams` | which of a server's channels bring the source's transactions |
 | `catching_up` | waiting for a replica's applier |
+| `sightings` | telling the relay of a server's restarts and filters |
 | `read_only`, `exit_notice` | whose read-only a source has; how the emergency exit warns guards |
 | `relay_users` | the names of the users that commands create at the relay; pure |
 | `relay`, `next_source`, `record` | requests to the relay, and a promotion's record there |

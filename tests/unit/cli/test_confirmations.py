@@ -67,6 +67,7 @@ NEED_MORE = {
     "source accept-gap": "accepted the gap",
     "source forget": "is not a candidate any more",
     "source reseeded": "may become the source again",
+    "instance verify": "report.recorded",
     "source failover": "pulling from",
     "source rejoin": "options, say)",
     "source fence": "takes no writes",
