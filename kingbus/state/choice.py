@@ -6,7 +6,7 @@ the source's configuration only says where candidates are found.
 """
 
 import re
-from typing import Final
+from typing import Any, Final
 from uuid import UUID
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
@@ -176,6 +176,12 @@ def with_restored(choice: SourceChoice, server_uuid: str, left_out: GtidSet) -> 
     del found.restored[:]
     found.restored.extend([*own, *others][:RESTORED_MAX])
     return found
+
+
+def drop_entries(entries: Any, name: str, value: str) -> None:
+    """Remove from one of a choice's lists the entries whose field `name` has this value."""
+    for each in [each for each in entries if getattr(each, name) == value]:
+        entries.remove(each)
 
 
 def decoded(gtids: bytes) -> GtidSet:

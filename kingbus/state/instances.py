@@ -12,6 +12,7 @@ from typing import Any, Final, Self
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import InstanceEntry, RetiredServer, SourceChoice, SourceConfig
 from kingbus.state import suspects
+from kingbus.state.choice import drop_entries
 from kingbus.state.promotion import open_promotion
 
 SOURCE: Final = "source"
@@ -192,7 +193,7 @@ def mark_wipes(choice: SourceChoice) -> None:
 
 def remove(choice: SourceChoice, address: str) -> None:
     """Forget an entry. A server that is suspect or was replaced stays known as that."""
-    _drop(choice.instances, "address", address)
+    drop_entries(choice.instances, "address", address)
     for old in choice.retired:
         if old.address == address:
             old.awaits_rejoin = False
@@ -229,8 +230,3 @@ def _store(choice: SourceChoice, entry: Instance) -> None:
     if entry.priority == PRIORITY_DEFAULT:
         wanted.ClearField("priority")  # so that members of version 0.4.0 can store the entry
     (stored or choice.instances.add()).CopyFrom(wanted)
-
-
-def _drop(messages: Any, name: str, value: str) -> None:
-    for each in [each for each in messages if getattr(each, name) == value]:
-        messages.remove(each)

@@ -10,7 +10,7 @@ from typing import Final, Literal, TypeAlias
 
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import ServerRecord, SourceChoice
-from kingbus.state.choice import decoded
+from kingbus.state.choice import decoded, drop_entries
 from kingbus.state.filtered_replicas import filtered_as
 
 RECORDS_MAX: Final = 256
@@ -110,20 +110,16 @@ def clear(choice: SourceChoice, identity: str) -> None:
     for entry in choice.instances:
         if entry.identity == identity:
             entry.is_wiped = False
-    has_left_out = identity != choice.server_uuid and _has_left_out(choice, identity)
-    for notes in (choice.filtered, choice.restored) if has_left_out else (choice.filtered,):
-        for index in reversed(range(len(notes))):
-            if notes[index].server_uuid == identity:
-                del notes[index]
+    drop_entries(choice.filtered, "server_uuid", identity)
+    if identity != choice.server_uuid and _has_left_out(choice, identity):
+        drop_entries(choice.restored, "server_uuid", identity)
 
 
 def forget(choice: SourceChoice, identity: str) -> None:
     """Drop all that is known about a server's rows, because a copy has replaced them."""
     number = record_of(choice, identity).suspect_number
     clear(choice, identity)
-    for index in reversed(range(len(choice.restored))):
-        if choice.restored[index].server_uuid == identity:
-            del choice.restored[index]
+    drop_entries(choice.restored, "server_uuid", identity)
     for record in choice.servers:
         if record.identity == identity:  # the number keeps an older comparison from counting
             record.CopyFrom(ServerRecord(identity=identity, suspect_number=number + 1))

@@ -200,7 +200,8 @@ class InstanceWatch:
             while True:
                 await trio.sleep(_TICK_SECONDS)
                 self._facts = {at: each for at, each in self._facts.items() if self.facts(at)}
-                nursery.start_soon(self.observe, self._source_to_observe())
+                if due := self._source_to_observe():
+                    nursery.start_soon(self.observe, due)
                 entries = self._watched()
                 if not entries or (status := self._receiver.status()).status == "stopped":
                     if not self._comparing.locked():

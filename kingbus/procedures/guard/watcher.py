@@ -201,7 +201,9 @@ class Watcher:
         backlog = self._backlog.seconds(facts, time.monotonic())
         ours = self._known.own | self._known.upstream
         suspect = self._report_sighting(entry, facts, ours)
-        self.sight = Sight(until, facts, "", decision, ours, backlog, suspect)
+        self.sight = Sight(
+            until, facts, decision=decision, ours=ours, backlog=backlog, suspect=suspect
+        )
         return facts
 
     def _report_sighting(self, entry: Instance, facts: Facts, ours: frozenset[str]) -> str:

@@ -71,7 +71,7 @@ def _examine_restart(member: Member, channel: str, account: Account, address: st
     fails, that doubt stays, and is listed as an obstacle.
     """
     with suppress(KingbusError), closing(account.at(address, login_seconds=5.0)) as server:
-        sightings.report(member, channel, server, sightings.sighting_of(look(server), frozenset()))
+        sightings.report_start(member, channel, server, look(server))
 
 
 def check_channel(member: Member, channel: str, account: Account, *, outage: str = "") -> Readiness:

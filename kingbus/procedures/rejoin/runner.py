@@ -292,8 +292,7 @@ class Rejoin:
 
     def _report_sighting(self, state: Facts) -> None:
         """Have the relay judge the server's last restart, and warn if the server is suspect."""
-        sighting = sightings.sighting_of(state, frozenset())
-        suspect = sightings.report(self._member, self._options.channel, self._server, sighting)
+        suspect = sightings.report_start(self._member, self._options.channel, self._server, state)
         if suspect and not self._options.is_seeded:
             entry = Instance(address=self._address, identity=state.uuid, suspect=suspect)
             _, reason, hint = suspicion(entry)

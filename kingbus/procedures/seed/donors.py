@@ -84,8 +84,7 @@ class Donors:
                 raise KingbusError(f"{entry.address} is another server now: {facts.uuid}")
             # `--from` may name a recorded server by another address, such as one of IPv4.
             is_the_source = entry.role == SOURCE or is_source(self._status, facts)
-            sighting = sightings.sighting_of(facts, frozenset())
-            suspect = sightings.report(self._member, self._channel, server, sighting)
+            suspect = sightings.report_start(self._member, self._channel, server, facts)
             suspect = suspect or entry.suspect
             if not is_the_source:
                 self._judge(replace(entry, suspect=suspect), facts, is_named=is_named)

@@ -90,8 +90,7 @@ class Relay:
 
     def suspect(self, server: Server, facts: Facts) -> str:
         """Report a sighting of a source, and return why it is suspect; "" if it is not."""
-        sighting = sightings.sighting_of(facts, frozenset())
-        return sightings.report(self._member, self._channel, server, sighting)
+        return sightings.report_start(self._member, self._channel, server, facts)
 
     def keep_tls(self, tls: Mapping[str, str]) -> None:
         """Store the TLS settings with which the candidate will rejoin some day."""

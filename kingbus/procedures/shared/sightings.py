@@ -46,9 +46,12 @@ def sighting_of(facts: Facts, ours: frozenset[str]) -> Sighting:
     ).sighting()
 
 
-def report(member: Member, channel: str, server: Server, sighting: Sighting) -> str:
-    """Report a sighting, and return why the server is suspect; "" if it is not."""
-    return answer_to(member, channel, server, sighting)["suspect"]
+def report_start(member: Member, channel: str, server: Server, facts: Facts) -> str:
+    """Report a server's start and flushing, but not its filters.
+
+    Returns why the server is suspect; "" if it is not.
+    """
+    return answer_to(member, channel, server, sighting_of(facts, frozenset()))["suspect"]
 
 
 def answer_to(member: Member, channel: str, server: Server, sighting: Sighting) -> SightingData:
@@ -84,7 +87,10 @@ class Reporter:
         self._repeat_at = math.inf
 
     def suspect(self, server: Server, sighting: Sighting, *, recorded: str | None = None) -> str:
-        """Report as `report` does, and also if the `recorded` reason is not the last answer."""
+        """Return why the server is suspect; "" if it is not.
+
+        The relay is asked if the sighting is new, or if `recorded` differs from its last answer.
+        """
         is_due = time.monotonic() >= self._repeat_at
         if is_due or sighting != self._last or recorded not in {None, self._suspect}:
             answer = answer_to(self._member, self._channel, server, sighting)
