@@ -95,7 +95,9 @@ class Channel:
 def peer_of(link: ReplicaStatus, *, is_mariadb: bool) -> str:
     """Return the identity of the server that a channel has last connected to; "" if unknown."""
     if is_mariadb:
-        return identity_of("", link.source_id) if link.source_id else ""
+        # A CHANGE MASTER to another address clears the name of the file, but keeps the old id.
+        is_current = link.receives == "Yes" or bool(link.read_until[0])
+        return identity_of("", link.source_id) if link.source_id and is_current else ""
     return link.source_uuid
 
 
