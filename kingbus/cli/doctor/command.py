@@ -87,6 +87,11 @@ def doctor(
     is_alone, report = False, None
     try:
         report = fetch_report(admin, token_file)
+        if account is not None:
+            from kingbus.cli.doctor.readiness import examine_restarts
+
+            if examine_restarts(report, admin, token_file, account):
+                report = fetch_report(admin, token_file)
     except AdminApiError as error:
         if error.status or isinstance(error, UntrustedError):
             raise  # it answers, so the token or --ca is wrong

@@ -9,7 +9,14 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.cli.common.any_member import LateMember
 from kingbus.cli.common.output import say
 from kingbus.health.report import Report
-from kingbus.procedures.readiness.runner import Readiness, ServerReadiness, check_channel, unready
+from kingbus.health.status_rows import sources_of
+from kingbus.procedures.readiness.runner import (
+    Readiness,
+    ServerReadiness,
+    check_channel,
+    examine_restart,
+    unready,
+)
 from kingbus.procedures.readiness.shortfalls import Shortfall, Step
 from kingbus.servers.server import Account
 from kingbus.state.instances import SOURCE
@@ -21,6 +28,24 @@ _TITLES: Final = {
     Step.FAILOVER: "3. automatic failover",
     Step.UNDO: "undo",
 }
+
+
+def examine_restarts(report: Report, admin: str, token_file: Path | None, account: Account) -> bool:
+    """Examine the restarts that the report leaves in doubt, and return whether there were any.
+
+    The report is then out of date, and would advise the very command that is running.
+    """
+    restarted = [
+        (channel, row["address"])
+        for channel, source in sources_of(report).items()
+        for row in source.get("instances") or ()
+        if row.get("is_unexamined")
+    ]
+    with ExitStack() as stack:
+        member = LateMember(stack, admin, token_file)
+        for channel, address in restarted:
+            examine_restart(member, channel, account, address)
+    return bool(restarted)
 
 
 def ask_readiness(

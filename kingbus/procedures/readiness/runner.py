@@ -64,7 +64,7 @@ def unready(channel: str, reason: str, action: str = "") -> Readiness:
     return Readiness(channel=channel, steps=verdicts(shortfalls, (), {}, {}), shortfalls=shortfalls)
 
 
-def _examine_restart(member: Member, channel: str, account: Account, address: str) -> None:
+def examine_restart(member: Member, channel: str, account: Account, address: str) -> None:
     """Tell the relay whether a server has crashed, which the relay's own account may not see.
 
     Otherwise the restart that this check advises would leave the server in doubt. If the report
@@ -86,7 +86,7 @@ def check_channel(member: Member, channel: str, account: Account, *, outage: str
     relay = relay_state(status, listeners["nodes"], to="")
     if restarted := [row["address"] for row in rows if row.get("is_unexamined")]:
         for address in restarted:
-            _examine_restart(member, channel, account, address)
+            examine_restart(member, channel, account, address)
         rows = api.get_instances(channel=channel, compare=True, seconds=COMPARE_SECONDS_MAX)
     is_by_position = bool(listeners.get("by_position"))
 
