@@ -12,6 +12,7 @@ import pymysql
 import pytest
 
 from tests.support import seeds
+from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, REPOSITORY
 from tests.support.rejoins import REJOINER, Pair, address, ask, held, write
 from tests.support.servers import MySQLServer
@@ -104,6 +105,7 @@ def test_former_sources_return_in_turn(world: World, name: str) -> None:
     with ExitStack() as stack, pair.unacknowledged():
         pair.stuck_writers(stack)
         pair.source.kill9()
+    pair.source.set_extra(["sync_binlog=0"])
     old = pair.replace().start()
     before = held(old)
     refused = pair.rejoin(old)
@@ -114,7 +116,10 @@ def test_former_sources_return_in_turn(world: World, name: str) -> None:
     assert not old.value("SELECT @@read_only")
     printed = pair.rejoins(old, "--rewind")
     assert "took them back" in printed
-    assert "If its machine has crashed" in printed  # the servers of tests do not sync
+    assert "is suspect: it has crashed while it had sync_binlog=0" in printed
+    reseeded = printed.partition("kingbus source reseeded ")[2].split()[0]
+    done = run_kingbus("source", "reseeded", reseeded, environment=pair.environment())
+    assert done.returncode == 0, done
     assert "was replaced" in pair.run("semi-sync", "off", f"{old.host}:{old.port}").stderr
 
     old = pair.source

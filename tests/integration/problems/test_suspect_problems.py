@@ -106,6 +106,7 @@ def test_a_guard_opens_a_crashed_lax_source_only_if_an_operator_chooses_it(
         wait_for_a_write(source)
 
         crash(source)
+        wait_for(lambda: row_of(operator, source)["suspect"], what="the guard to examine the crash")
         seen = operator.sees("source-suspect")
         assert not estate.write(source)
         operator.follows(seen)
