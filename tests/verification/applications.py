@@ -71,13 +71,18 @@ def hot_rows(chance: random.Random) -> Script:
 
 
 def scattered_writes(chance: random.Random, tables: Tables) -> Script:
-    """Insert, update and delete rows with an even `n` all over the drawn tables."""
+    """Insert, update and delete rows with an even `n` all over the drawn tables.
+
+    Without a unique key, a replica scans the table for each change. The application then writes
+    more slowly, because the replica would otherwise fall behind for ever.
+    """
+    scan_pause = 0.05 if tables.orders.key.allows_duplicates else 0.005
     for number in itertools.count(_NEW_ROWS, 2):
         orders, sample = tables.orders, chance.choice(tables.samples)
         rows = ", ".join(str(chance.randrange(2, orders.rows, 2)) for _ in range(3))
-        yield 0.005, f"UPDATE orders SET hits = hits + 1 WHERE n IN ({rows})"
+        yield scan_pause, f"UPDATE orders SET hits = hits + 1 WHERE n IN ({rows})"
         yield 0.005, orders.insert(f"SELECT {number} AS n")
-        yield 0.005, f"DELETE FROM orders WHERE n = {chance.randrange(2, orders.rows, 2)}"
+        yield scan_pause, f"DELETE FROM orders WHERE n = {chance.randrange(2, orders.rows, 2)}"
         # Without a primary key, a replica cannot find a row by values of every type.
         if sample.key.allows_duplicates:
             yield 0.005, sample.insert(f"SELECT {number} AS n")
