@@ -52,6 +52,7 @@ def test_a_mysql_server_is_checked_before_it_is_stored(
 ) -> None:
     """The user's right, the settings with what to do, and RDS's own retention."""
     server = world.server(modern, "source", server_id=11)
+    server.execute("SET GLOBAL sync_binlog = 0")
     code, found = check(capsys, server)
     assert code == 0, found
     assert found["privileges"]["verdict"] == found["gtid_mode"]["verdict"] == "ok"
@@ -104,6 +105,7 @@ def test_a_mariadb_server_is_checked_before_it_is_stored(
     world: World, mariadb: Installation, capsys: Captured
 ) -> None:
     server = world.server(mariadb, "source", server_id=11)
+    server.execute("SET GLOBAL sync_binlog = 0")
     code, found = check(capsys, server)
     assert code == 0, found
     assert found["privileges"]["verdict"] == found["gtid_strict_mode"]["verdict"] == "ok"

@@ -70,9 +70,11 @@ ELSEWHERE = {
     "install": "test_installation.py and test_deployment.py, without Docker and Kubernetes",
     "seed": "test_seed.py",
     "quickstart": "test_quickstart.py",
+    "readiness": "test_readiness.py",
     "table-filters": "test_filter_drills.py",
     "tools": "test_tools.py",
     "undo": "test_undo_drills.py",
+    "verify": "test_verify.py",
 }
 EXAMPLE = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 """The server_uuid that the pages show."""

@@ -10,6 +10,7 @@ import pytest
 from tests.support import servers
 from tests.support.cluster import KingbusCluster, run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80
+from tests.support.manual import text_of, typed_parts
 from tests.support.rejoins import address, ask
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
@@ -28,9 +29,10 @@ def command(cluster: KingbusCluster, *words: str) -> "subprocess.CompletedProces
 
 
 def readiness(cluster: KingbusCluster) -> dict[str, Any]:
-    (found,) = json.loads(command(cluster, "doctor", "--as", OPERATOR, "--json").stdout)[
-        "readiness"
-    ]
+    """Run the command that the checklist shows, and return its report as JSON."""
+    ((_, line),) = typed_parts(text_of("readiness"))
+    words = line.removeprefix("KINGBUS_TARGET_PASSWORD=... kingbus ").split()
+    (found,) = json.loads(command(cluster, *words, "--json").stdout)["readiness"]
     return dict(found)
 
 

@@ -2,13 +2,17 @@
 
 import contextlib
 import json
+import re
+import shlex
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80
+from tests.support.manual import statements, text_of, typed_parts
 from tests.support.scenes.verification import Comparison, address
 from tests.support.servers import ADMIN_PASSWORD
 from tests.support.waiting import wait_for
@@ -232,6 +236,37 @@ def test_rows_that_keep_changing_get_a_verdict(world: World, name: str, log_form
             assert {table: it["verdict"] for table, it in found.items()} == dict.fromkeys(
                 ("counter", "keyless"), "different"
             )
+
+
+@both
+def test_the_steps_of_the_manual_find_equal_and_different_rows(world: World, name: str):
+    ((_, grants),) = typed_parts(text_of("verify"))
+    export, command, again = re.findall(r"^ *\$ (.*)", text_of("verify"), re.MULTILINE)
+    assert again == command
+    scene = Comparison(world, name)
+    if scene.is_mariadb:
+        grants = grants.replace("REPLICATION CLIENT", "SLAVE MONITOR")
+    scene.write(
+        *statements(grants),
+        "CREATE TABLE shop.orders (id INT PRIMARY KEY, item TEXT)",
+        "INSERT INTO shop.orders VALUES (4711, 'a'), (4712, 'b')",
+    )
+    assert scene.add(scene.replica).returncode == 0
+    variable, password = export.removeprefix("export ").split("=")
+    environment = {"KINGBUS_ADMIN": scene.node.admin_url, variable: password}
+    _, *words = shlex.split(command.replace("db2:3306", address(scene.replica)))
+
+    done = run_kingbus(*words, environment=environment)
+    assert done.returncode == 0, done
+    assert "the server is recorded as verified" in done.stdout
+
+    scene.replica.execute(f"SET GLOBAL {'' if scene.is_mariadb else 'super_'}read_only = OFF")
+    scene.tamper("DELETE FROM shop.orders WHERE id = 4712", "UPDATE shop.orders SET item = 'c'")
+    done = run_kingbus(*words, environment=environment)
+    assert done.returncode == 1, done
+    assert "the row with id = 4711 differs in item" in done.stdout
+    assert "the row with id = 4712 is missing" in done.stdout
+    assert "the server is recorded as suspect" in done.stdout
 
 
 @both

@@ -40,6 +40,8 @@ SECTIONS = {
     "guard": ("promotion.md", "Automatic failover"),
     "source-failover": ("promotion.md", "Source failover"),
     "gaps": ("promotion.md", "Gaps and stray transactions"),
+    "readiness": ("checklist.md", "The readiness check"),
+    "verify": ("verify.md", "Run a comparison"),
     "binlog-files": ("undo-and-restore.md", "Searching, exporting and purging binlog files"),
     "undo": ("undo-and-restore.md", "Undoing a mistake"),
     "recovery": ("undo-and-restore.md", "Point-in-time recovery"),
