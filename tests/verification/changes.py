@@ -108,5 +108,6 @@ CHANGES = (
     Change("a row in an empty table", lambda _: "INSERT INTO unused VALUES (0)"),
     Change("a missing table", lambda _: "DROP TABLE documents"),
     Change("an extra table", lambda _: "CREATE TABLE forgotten (id INT PRIMARY KEY)"),
-    Change("the sign of a zero", _set("zero = -0e0")),
+    # MariaDB stores a negative zero only where a FLOAT underflows.
+    Change("the sign of a zero", _set("zero = -1e-60")),
 )

@@ -84,7 +84,7 @@ _ORDINARY_COLUMNS = {
     "weight": ("FLOAT", "1 + n MOD 1000 / 1024e0"),
     # With a sign and a long exponent, MySQL 8 drops digits when it turns the value into a string.
     "ratio": ("DOUBLE", "-(1 + n MOD 1000 / 1001e0) * POW(2, -400)"),
-    "zero": ("DOUBLE", "0"),
+    "zero": ("FLOAT", "0"),
     "note": ("VARCHAR(40)", "CONCAT('Note ', n)"),
     "code": ("CHAR(8) CHARACTER SET latin1", "'ab#'"),
     "suffix": ("VARCHAR(8) CHARACTER SET latin1", "'c'"),

@@ -9,7 +9,9 @@ from tests.verification.sites import Site, connect, run
 
 Rows = Counter[tuple[Any, ...]]
 
-_EXACT = {"float": "{} * 1e0", "double": "{} * 1e0", "enum": "{} + 0", "set": "{} + 0"}
+_REAL = "IF({0} = 0, ATAN2({0}, -1), {0} * 1e0)"
+"""MariaDB prints a negative zero without its sign, but the angle shows the sign."""
+_EXACT = {"float": _REAL, "double": _REAL, "enum": "{} + 0", "set": "{} + 0"}
 """Expressions for the types whose text does not show the whole stored value."""
 
 
