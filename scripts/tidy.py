@@ -26,7 +26,6 @@ LAYERS = (  # lowest first
     "raft mysql binlog membership",
     "net security statements",
     "rows",
-    "columns",
     "state storage filtering",
     "config health",
     "transport",

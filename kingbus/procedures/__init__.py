@@ -18,7 +18,7 @@ A procedure returns a report; its command parses the options and prints.
 | `attachment` | the statements that attach a replica |
 | `restore/` | brings a restored server to a chosen end |
 | `undo/` | takes transactions back on the running source |
-| `finding`, `selection`, `summary` | the transactions that these two are asked to take away |
+| `mistakes/` | what these two know about a mistake and about the later changes of its tables |
 | `shared/` | the steps that several procedures take |
 | `loop` | waiting with a time limit |
 | `member`, `progress` | the member that a procedure asks, and how it reports progress |

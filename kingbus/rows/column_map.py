@@ -1,4 +1,4 @@
-"""How to decode the rows of a table that was altered since. `kingbus.columns` works it out."""
+"""How to decode the rows of a table that was altered since."""
 
 import re
 from collections.abc import Callable

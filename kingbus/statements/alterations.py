@@ -58,7 +58,7 @@ class Alteration:
     """
 
     doubt: str = ""
-    """Why rows may not have come through unchanged. New types are judged by `kingbus.columns`."""
+    """Why rows may not have come through unchanged. New types are not judged here."""
     columns: list[ColumnChange] = field(default_factory=list)
     defaults: set[str] = field(default_factory=set)
     """The columns whose default ALTER COLUMN sets or drops, in lower case."""

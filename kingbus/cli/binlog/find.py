@@ -147,7 +147,7 @@ def _search_node(
 ) -> dict[str, Any]:
     """The last line of the reply. Raises UsageError for invalid options."""
     from kingbus.admin.api.client import AdminApiError
-    from kingbus.procedures.finding import search
+    from kingbus.procedures.mistakes.finding import search
 
     try:
         return search(api, channel, given, take, limit=limit)

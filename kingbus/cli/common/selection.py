@@ -9,7 +9,7 @@ import typer
 
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
-from kingbus.procedures.summary import Summary
+from kingbus.procedures.mistakes.summary import Summary
 from kingbus.texts import and_more, counted, one_line
 
 if TYPE_CHECKING:

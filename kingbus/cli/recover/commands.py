@@ -130,6 +130,7 @@ def plan(
     omitted = Omitted(without, without_from, without_to, without_table, without_connection)
     end = chosen_end(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
+    from kingbus.procedures.mistakes.history import History
     from kingbus.procedures.restore import checks
     from kingbus.procedures.restore.migrations import read_migrations
     from kingbus.procedures.restore.planning import (
@@ -145,7 +146,6 @@ def plan(
     from kingbus.procedures.restore.selection import of_added
     from kingbus.procedures.restore.verification import wanted_by
     from kingbus.procedures.restore.warnings import of_backup, of_end, of_holes
-    from kingbus.procedures.undo.history import History
     from kingbus.recovery.left_out import for_request, packed
     from kingbus.recovery.plan import lacking, text_of
 

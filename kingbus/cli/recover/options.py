@@ -16,7 +16,7 @@ from kingbus.cli.common.selection import conditions, named_transactions, summary
 from kingbus.cli.common.server_url import SERVER_URL, server_url
 from kingbus.cli.common.target_tls import login_policy
 from kingbus.errors import KingbusError
-from kingbus.procedures.summary import Summary
+from kingbus.procedures.mistakes.summary import Summary
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -140,7 +140,7 @@ class Omitted:
         if not self._conditions:
             return self.named
         from kingbus.binlog.gtid import GtidSet
-        from kingbus.procedures.selection import Selection, select
+        from kingbus.procedures.mistakes.selection import Selection, select
         from kingbus.search.question import transactions
 
         # What arrives after the end is not applied, so the source may well be gone.

@@ -31,7 +31,7 @@ from kingbus.procedures.undo.reports import UndoReport, rows_text
 from kingbus.texts import shell_words
 
 if TYPE_CHECKING:
-    from kingbus.procedures.undo.history import History
+    from kingbus.procedures.mistakes.history import History
     from kingbus.procedures.undo.runner import Undo
 
 _UNKNOWN: Final = "It is unknown whether the undo was committed: repeat the command."
@@ -122,14 +122,14 @@ def undo(
         )
     named = named_transactions(gtids, "GTID") if gtids else None
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.selection import Selection
+    from kingbus.procedures.mistakes.history import History
+    from kingbus.procedures.mistakes.selection import Selection
     from kingbus.procedures.undo.hazards import (
         ACCEPT_CASCADES,
         ASSUME_UNALTERED,
         RUN_TRIGGERS,
         VALUES_ONLY,
     )
-    from kingbus.procedures.undo.history import History
     from kingbus.procedures.undo.plans import UndoOptions
     from kingbus.procedures.undo.runner import Undo
     from kingbus.procedures.undo.session import Session
@@ -188,7 +188,7 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
     import tempfile
 
     from kingbus.binlog.errors import MalformedEventError
-    from kingbus.procedures.undo.errors import RefusedError
+    from kingbus.procedures.mistakes.errors import RefusedError
     from kingbus.rows.errors import InexactError
     from kingbus.servers.errors import ServerError
 

@@ -77,7 +77,7 @@ def _searched(text: str) -> str:
 
 
 def _show(api: "AdminClient", channel: str, gtids: str) -> None:
-    from kingbus.procedures.finding import search
+    from kingbus.procedures.mistakes.finding import search
 
     lines: list[dict[str, Any]] = []
     last = search(api, channel, {"gtid": gtids}, lines.append, limit=TRANSACTIONS_MAX + 1)

@@ -7,6 +7,7 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import Member
+from kingbus.procedures.mistakes.history import History, time_of
 from kingbus.procedures.rejoin import own_log
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.rejoin.sets import Split, split_mariadb, split_mysql
@@ -14,7 +15,6 @@ from kingbus.procedures.semi_sync import source_of
 from kingbus.procedures.shared.next_source import Request
 from kingbus.procedures.shared.sets import beyond, short
 from kingbus.procedures.shared.upstreams import executed_at
-from kingbus.procedures.undo.history import History, time_of
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import Facts
 from kingbus.servers.server import Account, Server

@@ -17,10 +17,10 @@ from kingbus.binlog.mariadb import MariaDBGtid
 from kingbus.binlog.mariadb_gtid import key_of
 from kingbus.durable_files import sync_directory
 from kingbus.errors import KingbusError
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.rejoin.confirmation import GTID_TYPES, Runs
 from kingbus.procedures.rejoin.sets import Split
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.servers.server import Server
 
 _OF_FILE: Final = frozenset(

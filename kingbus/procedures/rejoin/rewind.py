@@ -15,13 +15,13 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import Position
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.selection import Selection
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.rejoin.sets import Split, binlog_state, is_untouched
-from kingbus.procedures.selection import Selection
 from kingbus.procedures.shared import statements
 from kingbus.procedures.shared.old_source import OldSource
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.log.mistakes import Mistake
 from kingbus.procedures.undo.plans import UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.runner import Undo

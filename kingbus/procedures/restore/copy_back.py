@@ -6,10 +6,10 @@ from typing import Final
 
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns, pattern_for
+from kingbus.procedures.mistakes.shapes import in_sql
 from kingbus.procedures.restore.evidence import some
 from kingbus.procedures.restore.selection import has, option
 from kingbus.procedures.restore.target import Target
-from kingbus.procedures.undo.shapes import in_sql
 from kingbus.statements.statement import Table
 from kingbus.texts import shell_word, sql_name
 

@@ -5,9 +5,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from kingbus.columns.former_types import as_logged
+from kingbus.procedures.mistakes.columns.former_types import as_logged
+from kingbus.procedures.mistakes.log.event_cutter import EventCutter
 from kingbus.procedures.restore.event_sorter import EventSorter
-from kingbus.procedures.undo.log.event_cutter import EventCutter
 from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError

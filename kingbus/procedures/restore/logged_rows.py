@@ -12,11 +12,11 @@ from typing import Final
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.procedures.mistakes.log.changes import Image, filled
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.procedures.restore.event_sorter import EventSorter
-from kingbus.procedures.undo.log.changes import Image, filled
-from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.event_cutter import EventCutter
-from kingbus.procedures.undo.shapes import Shape
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.statements.parser import Effect

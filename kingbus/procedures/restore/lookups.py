@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from kingbus.procedures.mistakes.shapes import Shape, in_sql, quoted
 from kingbus.procedures.restore.likeness import fingerprint, is_like
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.touched_rows import TouchedRow, key_places, places_of
-from kingbus.procedures.undo.shapes import Shape, in_sql, quoted
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.exact_rows import ABSENT, Image
 from kingbus.rows.sessions import NULL

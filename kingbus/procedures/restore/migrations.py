@@ -9,14 +9,19 @@ from functools import cache
 
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
-from kingbus.columns.former_types import as_specified, is_wider_integer, keeps_members, loss
+from kingbus.procedures.mistakes.columns.former_types import (
+    as_specified,
+    is_wider_integer,
+    keeps_members,
+    loss,
+)
+from kingbus.procedures.mistakes.history import History, is_after
+from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
+from kingbus.procedures.mistakes.selection import Selection
+from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.restore.kept_nulls import KeptNulls
 from kingbus.procedures.restore.planning import given_up_in
 from kingbus.procedures.restore.target import Target
-from kingbus.procedures.selection import Selection
-from kingbus.procedures.summary import Summary
-from kingbus.procedures.undo.history import History, is_after
-from kingbus.procedures.undo.log.later_ddl import LoggedDdl
 from kingbus.recovery.plan import lacking
 from kingbus.rows.definitions import Definition
 from kingbus.statements.alterations import alteration_of

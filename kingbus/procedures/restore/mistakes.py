@@ -8,19 +8,19 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.table_map import BODY_AT
+from kingbus.procedures.mistakes.history import Found, History
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
+from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.migrations import read_timeline
+from kingbus.procedures.mistakes.selection import Selection
+from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.restore.evidence import some
 from kingbus.procedures.restore.lookups import Lookup
 from kingbus.procedures.restore.samples import TRANSACTIONS_MAX
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.touched_rows import TouchedRows
-from kingbus.procedures.selection import Selection
-from kingbus.procedures.summary import Summary
-from kingbus.procedures.undo.history import Found, History
-from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.later_ddl import LoggedDdl
-from kingbus.procedures.undo.log.timeline import Timeline
-from kingbus.procedures.undo.migrations import read_timeline
-from kingbus.procedures.undo.shapes import Shape
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ExactTable

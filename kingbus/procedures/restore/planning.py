@@ -9,6 +9,7 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
+from kingbus.procedures.mistakes.history import History
 from kingbus.procedures.restore import (
     checks,
 )
@@ -17,7 +18,6 @@ from kingbus.procedures.restore.scope import Scope, checked_scope
 from kingbus.procedures.restore.start import check_holes, holes_in
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetStatus
-from kingbus.procedures.undo.history import History
 from kingbus.recovery.left_out import for_request, packed, pieces
 from kingbus.recovery.left_out import named as names_of
 from kingbus.recovery.plan import lacking, text_of

@@ -3,9 +3,9 @@
 from dataclasses import replace
 from typing import Final
 
+from kingbus.procedures.mistakes.log.changes import Image
+from kingbus.procedures.mistakes.shapes import Shape, in_sql
 from kingbus.procedures.restore.logged_rows import LoggedRow
-from kingbus.procedures.undo.log.changes import Image
-from kingbus.procedures.undo.shapes import Shape, in_sql
 from kingbus.rows.comparisons import ExactColumn
 
 ROUNDED: Final = frozenset(("float", "double", "json", "vector"))

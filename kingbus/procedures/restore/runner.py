@@ -11,6 +11,7 @@ from kingbus.backoff import Backoff
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.procedures.mistakes.history import History
 from kingbus.procedures.progress import Progress
 from kingbus.procedures.restore import (
     checks,
@@ -37,7 +38,6 @@ from kingbus.procedures.restore.steps import Stage, Step
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetError, TargetLostError, TargetStatus
 from kingbus.procedures.restore.verification import Verification
-from kingbus.procedures.undo.history import History
 from kingbus.recovery.left_out import for_request, from_request, is_many, packed
 from kingbus.recovery.plan import lacking, text_of
 from kingbus.search.question import transactions

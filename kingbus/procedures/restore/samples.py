@@ -11,11 +11,11 @@ from typing import Final
 
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet, each_gtid
+from kingbus.procedures.mistakes.history import Found, History
+from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.procedures.restore.logged_rows import LoggedRow, LoggedRows
 from kingbus.procedures.restore.row_conditions import comparable, condition, is_certain
 from kingbus.procedures.restore.target import Target
-from kingbus.procedures.undo.history import Found, History
-from kingbus.procedures.undo.shapes import Shape
 from kingbus.recovery.plan import lacking, one_transaction
 from kingbus.search.question import FOUND_MAX, transactions
 from kingbus.statements.statement import Table

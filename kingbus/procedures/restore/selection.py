@@ -10,9 +10,9 @@ from kingbus.api_types import FilteredServerData, OnlyData, RecoveryPlanData, Un
 from kingbus.binlog.gtid import GtidSet
 from kingbus.filtering.refusals import reason_for, refusal_in
 from kingbus.inputs.table_patterns import PATTERNS_MAX, TablePatterns, pattern_for
+from kingbus.procedures.mistakes.shapes import in_sql
 from kingbus.procedures.restore.evidence import NAMED_MAX, some
 from kingbus.procedures.restore.target_status import TargetError
-from kingbus.procedures.undo.shapes import in_sql
 from kingbus.recovery.plan import LEFT_OUT_MAX, lacking, one_transaction
 from kingbus.servers.foreign_keys import HIDDEN, ForeignKey
 from kingbus.servers.replica_status import ReplicaStatus

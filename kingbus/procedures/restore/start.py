@@ -7,12 +7,12 @@ from typing import Final
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL
+from kingbus.procedures.mistakes.history import History
 from kingbus.procedures.restore.checks import knows_its_set, setting_gtids
 from kingbus.procedures.restore.evidence import SET_CHARACTERS_MAX
 from kingbus.procedures.restore.samples import Sample, shown_unapplied
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetError, TargetStatus
-from kingbus.procedures.undo.history import History
 from kingbus.recovery.plan import flavor_of, lacking, one_transaction, text_of
 from kingbus.servers.dialect import quoted
 from kingbus.texts import plain

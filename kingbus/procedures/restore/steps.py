@@ -15,9 +15,9 @@ from kingbus.api_types import PlannedFileData
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.inputs.addresses import Address
+from kingbus.procedures.mistakes.shapes import in_sql
 from kingbus.procedures.restore.selection import check_replication
 from kingbus.procedures.restore.target_status import TargetError
-from kingbus.procedures.undo.shapes import in_sql
 from kingbus.recovery.plan import flavor_of, lacking, text_of
 from kingbus.servers.dialect import Dialect, quoted
 from kingbus.servers.replica_status import ReplicaStatus

@@ -10,12 +10,12 @@ from typing import Any, Final, TypeVar
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL, Position
 from kingbus.inputs.addresses import Address
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.shapes import Catalogue, Shape, in_sql
 from kingbus.procedures.restore import rights
 from kingbus.procedures.restore.dump_contents import SYSTEM_SCHEMAS
 from kingbus.procedures.restore.own_log import leave_tables_alone, only_empty, was_applied
 from kingbus.procedures.restore.target_status import TargetError, TargetLostError, TargetStatus
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.shapes import Catalogue, Shape, in_sql
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import LAX_MODE, SESSION
 from kingbus.security.secrets import Secret

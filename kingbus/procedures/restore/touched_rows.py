@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator
 from itertools import zip_longest
 from typing import Final, NamedTuple
 
+from kingbus.procedures.mistakes.log.changes import filled
+from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.procedures.restore.event_sorter import EventSorter
 from kingbus.procedures.restore.likeness import shortened
 from kingbus.procedures.restore.row_conditions import ROUNDED
-from kingbus.procedures.undo.log.changes import filled
-from kingbus.procedures.undo.log.event_cutter import EventCutter
-from kingbus.procedures.undo.shapes import Shape
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ABSENT, ExactTable, Image, Rows
 from kingbus.servers.foreign_keys import ForeignKey

@@ -7,6 +7,7 @@ from dataclasses import replace
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
+from kingbus.procedures.mistakes.history import History
 from kingbus.procedures.restore import (
     checks,
     evidence,
@@ -23,7 +24,6 @@ from kingbus.procedures.restore.scope import Scope
 from kingbus.procedures.restore.start import check_sample
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetError, TargetStatus
-from kingbus.procedures.undo.history import History
 from kingbus.recovery.dependence import STATEMENT
 from kingbus.recovery.plan import lacking
 from kingbus.search.question import transactions

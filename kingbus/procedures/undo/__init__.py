@@ -2,17 +2,14 @@
 
 | module | contains |
 |---|---|
-| `history`, `session` | ask the relay and the server |
-| `log/` | what the log says was done to the rows |
-| `shapes` | the server's tables |
-| `migrations` | the DDL that has changed them since |
+| `session` | the connection to the server |
 | `conversions`, `rebuilds`, `witnesses` | whether it has changed stored values |
 | `former_texts`, `rotations` | what today's rows show of former types, and of reused names |
 | `triggers` | the order that their triggers call for, and what these write |
 | `shadow_tables`, `unknown_copies` | the copies that online schema changes make of them |
 | `rights` | the privileges that it needs |
 | `plans`, `preparation` | its options, and what it reads before it compares rows |
-| `checks`, `hazards`, `errors` | what forbids an undo |
+| `checks`, `hazards` | what forbids an undo |
 | `preview` | what a dry run foresees by reading |
 | `stages`, `stage_tables`, `table_work` | the SQL for one table, and its execution |
 | `runner`, `reports`, `skipped_rows` | joins all in one transaction; the result |

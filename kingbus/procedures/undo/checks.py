@@ -5,12 +5,12 @@ from itertools import chain
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.procedures.undo import hazards, rights
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.history import (
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.history import (
     Found,
     is_among,
 )
+from kingbus.procedures.undo import hazards, rights
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.reports import UndoReport, rows_text
 from kingbus.procedures.undo.session import Session

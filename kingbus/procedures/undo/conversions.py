@@ -6,15 +6,15 @@ from io import BytesIO
 from itertools import chain
 
 from kingbus.errors import KingbusError
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.history import Found, History
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.spools import Run, together
+from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.procedures.undo import rebuilds
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.history import Found, History
-from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.later_log import LaterLog
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.log.spools import Run, together
 from kingbus.procedures.undo.session import Session
-from kingbus.procedures.undo.shapes import Shape
 from kingbus.procedures.undo.witnesses import Witnesses
 from kingbus.rows.column_map import Assumption
 from kingbus.rows.errors import InexactError

@@ -10,11 +10,11 @@ from contextlib import suppress
 from itertools import chain, zip_longest
 from typing import Final
 
-from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.later_log import LaterLog
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.log.spools import Run, together
-from kingbus.procedures.undo.shapes import Shape, in_sql, quoted
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.spools import Run, together
+from kingbus.procedures.mistakes.shapes import Shape, in_sql, quoted
 from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError
 from kingbus.statements.course import lineages

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.procedures.undo.shapes import Shape, in_sql
+from kingbus.procedures.mistakes.shapes import Shape, in_sql
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import ALL_TABLES, DELETE, UPDATE, Statement, Table
 

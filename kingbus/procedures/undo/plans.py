@@ -3,9 +3,9 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from kingbus.procedures.selection import Selection
+from kingbus.procedures.mistakes.selection import Selection
+from kingbus.procedures.mistakes.shapes import Catalogue, Shape
 from kingbus.procedures.undo import hazards
-from kingbus.procedures.undo.shapes import Catalogue, Shape
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.statements.statement import Table
 

@@ -7,36 +7,36 @@ from typing import IO
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
-from kingbus.procedures.progress import Update, phase
-from kingbus.procedures.undo import hazards, rights, triggers
-from kingbus.procedures.undo.checks import Checks
-from kingbus.procedures.undo.conversions import Conversions
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.former_texts import FormerTexts
-from kingbus.procedures.undo.history import (
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.history import (
     Found,
     History,
     time_of,
 )
-from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.former_keys import (
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.former_keys import (
     are_added_since,
     drops_no_cascade,
     had_no_cascade,
     may_have_referred,
     replaced_tables,
 )
-from kingbus.procedures.undo.log.later_log import LaterLog
-from kingbus.procedures.undo.log.logged_tables import LoggedTable
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.log.needed_columns import leave_out_doubts
-from kingbus.procedures.undo.migrations import read_timeline
+from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.needed_columns import leave_out_doubts
+from kingbus.procedures.mistakes.migrations import read_timeline
+from kingbus.procedures.mistakes.shapes import Catalogue, Shape
+from kingbus.procedures.progress import Update, phase
+from kingbus.procedures.undo import hazards, rights, triggers
+from kingbus.procedures.undo.checks import Checks
+from kingbus.procedures.undo.conversions import Conversions
+from kingbus.procedures.undo.former_texts import FormerTexts
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.rotations import check_rotation
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.shadow_tables import ShadowTables
-from kingbus.procedures.undo.shapes import Catalogue, Shape
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.procedures.undo.unknown_copies import find_originals
 from kingbus.rows.definitions import Definition

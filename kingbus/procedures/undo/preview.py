@@ -10,11 +10,11 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.shapes import in_sql, quoted
 from kingbus.procedures.undo.hazards import moved_keys
 from kingbus.procedures.undo.reports import rows_text
 from kingbus.procedures.undo.session import Session
-from kingbus.procedures.undo.shapes import in_sql, quoted
 from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, pairs
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.servers.errors import ServerRefusedError

@@ -6,7 +6,7 @@ Only a copy can change stored values. Appending to an ENUM needs none, but reord
 from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
 from kingbus.mysql.versions import version_of
-from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.procedures.undo.session import Session
 from kingbus.statements.statement import Table
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from kingbus.procedures.summary import Summary
+from kingbus.procedures.mistakes.summary import Summary
 from kingbus.texts import counted
 
 

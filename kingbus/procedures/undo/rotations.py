@@ -6,9 +6,9 @@ Their DDL is the same. After a copy, an undo in the renamed table would miss the
 
 from typing import Final
 
-from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.shapes import Catalogue, Shape, in_sql, quoted
 from kingbus.procedures.undo.session import Session
-from kingbus.procedures.undo.shapes import Catalogue, Shape, in_sql, quoted
 from kingbus.statements.course import Course
 from kingbus.statements.statement import Table
 

@@ -8,20 +8,20 @@ from itertools import chain
 from typing import IO, Final
 
 from kingbus.errors import KingbusError
+from kingbus.procedures.mistakes.errors import NoRowsError, RefusedError
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.log.later_log import UNDO_MARK
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.parent_keys import ParentKeys
+from kingbus.procedures.mistakes.shapes import Catalogue, Trigger, in_sql
 from kingbus.procedures.progress import Update, phase
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.checks import Checks
-from kingbus.procedures.undo.errors import NoRowsError, RefusedError
-from kingbus.procedures.undo.history import History
-from kingbus.procedures.undo.log.later_log import UNDO_MARK
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.log.parent_keys import ParentKeys
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.preparation import Preparation
 from kingbus.procedures.undo.preview import Preview
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, Session
-from kingbus.procedures.undo.shapes import Catalogue, Trigger, in_sql
 from kingbus.procedures.undo.skipped_rows import write_skipped
 from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, count_orphans
 from kingbus.procedures.undo.table_work import TableWork

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.shapes import Ask, Catalogue, in_sql
 from kingbus.procedures.undo import triggers
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.shapes import Ask, Catalogue, in_sql
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table

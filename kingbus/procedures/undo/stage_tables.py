@@ -8,8 +8,8 @@ CREATE TABLE ... SELECT would copy defaults too, which may name other columns.
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kingbus.procedures.undo.log.logged_tables import LoggedTable
-from kingbus.procedures.undo.shapes import in_sql, quoted
+from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
+from kingbus.procedures.mistakes.shapes import in_sql, quoted
 from kingbus.rows.definitions import Definition
 
 _OFF_PAGE: Final = {"varchar": "text", "varbinary": "blob"}

@@ -17,9 +17,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import Final
 
-from kingbus.procedures.undo.log.changes import Change, Fate, compared
-from kingbus.procedures.undo.log.logged_tables import LoggedTable
-from kingbus.procedures.undo.shapes import in_sql, quoted
+from kingbus.procedures.mistakes.log.changes import Change, Fate, compared
+from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
+from kingbus.procedures.mistakes.shapes import in_sql, quoted
 from kingbus.procedures.undo.stage_tables import StageTables
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE

@@ -4,13 +4,13 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
+from kingbus.procedures.mistakes.shapes import quoted
 from kingbus.procedures.undo import triggers
-from kingbus.procedures.undo.errors import RefusedError
 from kingbus.procedures.undo.hazards import moved_keys
-from kingbus.procedures.undo.log.logged_tables import LoggedTable
 from kingbus.procedures.undo.reports import TableReport
 from kingbus.procedures.undo.session import DUPLICATE, Session
-from kingbus.procedures.undo.shapes import quoted
 from kingbus.procedures.undo.stages import TIMES, Mark, Staging
 from kingbus.rows.sessions import LAX_MODE, STRICT_MODE
 from kingbus.servers.errors import ServerError

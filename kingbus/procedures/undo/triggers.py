@@ -17,8 +17,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from kingbus.procedures.undo.log.mistakes import Use
-from kingbus.procedures.undo.shapes import Shape, Trigger
+from kingbus.procedures.mistakes.log.mistakes import Use
+from kingbus.procedures.mistakes.shapes import Shape, Trigger
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table

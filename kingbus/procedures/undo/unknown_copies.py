@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.shapes import Ask, Catalogue, Shape, in_sql, quoted
 from kingbus.procedures.undo.plans import Plan
-from kingbus.procedures.undo.shapes import Ask, Catalogue, Shape, in_sql, quoted
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import INSERT, Table

@@ -9,9 +9,9 @@ from collections import Counter
 from itertools import zip_longest
 from typing import Final
 
-from kingbus.columns.assumptions import claim_of, is_plausible, whole_number
-from kingbus.columns.former_types import INTEGER_BITS, LISTS, STRINGS
-from kingbus.procedures.undo.shapes import Shape, in_sql, quoted
+from kingbus.procedures.mistakes.columns.assumptions import claim_of, is_plausible, whole_number
+from kingbus.procedures.mistakes.columns.former_types import INTEGER_BITS, LISTS, STRINGS
+from kingbus.procedures.mistakes.shapes import Shape, in_sql, quoted
 from kingbus.rows.column_map import Assumption
 from kingbus.rows.definitions import Ask
 from kingbus.rows.exact_rows import Rows

@@ -15,9 +15,9 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
 from kingbus.filtering.statements import Action, judge
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.procedures.undo.log.later_ddl import LaterDdl
-from kingbus.procedures.undo.log.later_log import LaterLog
-from kingbus.procedures.undo.log.mistakes import Mistake, Use
+from kingbus.procedures.mistakes.log.later_ddl import LaterDdl
+from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.mistakes import Mistake, Use
 from kingbus.recovery.dependence import Tracer
 from kingbus.search.criteria import Criteria
 from kingbus.search.descriptions import Description, Tables

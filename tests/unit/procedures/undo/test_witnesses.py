@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from kingbus.procedures.undo.shapes import Shape
+from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.procedures.undo.witnesses import Witnesses
 from kingbus.rows.column_map import Assumption
 from kingbus.rows.definitions import Definition

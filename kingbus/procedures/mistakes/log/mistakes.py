@@ -8,10 +8,10 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.binlog.table_map import BODY_AT
-from kingbus.procedures.undo.errors import NoRowsError, RefusedError
-from kingbus.procedures.undo.log.event_cutter import EventCutter
-from kingbus.procedures.undo.log.spools import Run, Spool
-from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.mistakes.errors import NoRowsError, RefusedError
+from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.procedures.mistakes.log.spools import Run, Spool
+from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.course import Course
 from kingbus.statements.parser import Effect

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from kingbus.procedures.undo.shapes import quoted
+from kingbus.procedures.mistakes.shapes import quoted
 from kingbus.rows.definitions import Ask, Definition
 
 Key = tuple[str, ...]

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.columns.former_types import as_specified
-from kingbus.columns.matching import map_columns
+from kingbus.procedures.mistakes.columns.former_types import as_specified
+from kingbus.procedures.mistakes.columns.matching import map_columns
 from kingbus.rows.agreement import BLOBS, LOGGED_AS
 from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.definitions import Definition

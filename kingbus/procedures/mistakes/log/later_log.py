@@ -9,12 +9,12 @@ from typing import Final
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.log.detours import Detours
-from kingbus.procedures.undo.log.event_cutter import EventCutter
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.log.spools import Run
-from kingbus.procedures.undo.shapes import Catalogue
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.log.detours import Detours
+from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.spools import Run
+from kingbus.procedures.mistakes.shapes import Catalogue
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import (

@@ -1,9 +1,9 @@
 """Limits decoding to what the undo of an UPDATE needs: the keys and the changed columns."""
 
-from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.log.spools import together
-from kingbus.procedures.undo.shapes import Shape
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.spools import together
+from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.rows.errors import AlteredError
 from kingbus.statements.course import lineages
 from kingbus.statements.statement import UPDATE

@@ -1,6 +1,6 @@
 """Places transactions among the logged DDL, so that their tables can be followed to the present."""
 
-from kingbus.procedures.undo.log.later_ddl import LoggedDdl
+from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
 from kingbus.statements.course import Course
 from kingbus.statements.history import TableHistory
 from kingbus.statements.statement import Table

@@ -14,8 +14,8 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.errors import KingbusError
-from kingbus.procedures.finding import search
-from kingbus.procedures.summary import Summary
+from kingbus.procedures.mistakes.finding import search
+from kingbus.procedures.mistakes.summary import Summary
 from kingbus.search.commit_times import MICROSECONDS
 from kingbus.search.limits import Code
 from kingbus.search.question import SELECTED_MAX, text_for_search, time_text, transactions

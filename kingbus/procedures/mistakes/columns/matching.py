@@ -9,7 +9,7 @@ from dataclasses import replace
 from itertools import pairwise, product
 from typing import Final
 
-from kingbus.columns.former_types import (
+from kingbus.procedures.mistakes.columns.former_types import (
     INTEGERS,
     LISTS,
     STRINGS,
@@ -20,8 +20,8 @@ from kingbus.columns.former_types import (
     loss,
     with_logged_width,
 )
-from kingbus.columns.places import Order, arrangements
-from kingbus.columns.widening import widener
+from kingbus.procedures.mistakes.columns.places import Order, arrangements
+from kingbus.procedures.mistakes.columns.widening import widener
 from kingbus.rows.agreement import LOGGED_AS, check_agreement, difference_of, has_same_members
 from kingbus.rows.column_map import Assumption, ColumnMap
 from kingbus.rows.definitions import Definition

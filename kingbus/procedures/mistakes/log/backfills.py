@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.procedures.undo.log.changes import Image
-from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.changes import Image
+from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.statements.alterations import alteration_of
 from kingbus.statements.course import Course
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kingbus.columns.former_types import INTEGER_BITS, LISTS
+from kingbus.procedures.mistakes.columns.former_types import INTEGER_BITS, LISTS
 from kingbus.rows.column_map import Assumption
 from kingbus.rows.sessions import NULL
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from kingbus.procedures.undo.log.changes import (
+from kingbus.procedures.mistakes.log.changes import (
     Change,
     Fate,
     KeyedRows,
@@ -15,7 +15,7 @@ from kingbus.procedures.undo.log.changes import (
     UndoStep,
     keyless_changes,
 )
-from kingbus.procedures.undo.log.new_rows import NewRows
+from kingbus.procedures.mistakes.log.new_rows import NewRows
 from kingbus.procedures.undo.reports import TableReport, UndoReport
 
 KEYS = st.sampled_from(["", "1", "2", "3", "4"])

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from kingbus.binlog.header import EventHeader
-from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.statements.course import Course, lineages
 
 

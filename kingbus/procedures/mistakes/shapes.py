@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
 
-from kingbus.procedures.undo.errors import RefusedError
+from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.rows.definitions import Definition, definitions
 from kingbus.servers.foreign_keys import KEYS, RULES, ForeignKey, keys_of
 from kingbus.servers.privileges import Grants

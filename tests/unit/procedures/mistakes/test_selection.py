@@ -9,9 +9,9 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.main import invoke
 from kingbus.errors import KingbusError
-from kingbus.procedures import selection
-from kingbus.procedures.selection import Selection, select
-from kingbus.procedures.summary import Summary
+from kingbus.procedures.mistakes import selection
+from kingbus.procedures.mistakes.selection import Selection, select
+from kingbus.procedures.mistakes.summary import Summary
 from tests.support.admin.api_client import SOURCE
 from tests.support.admin.running_api import RunningApi
 from tests.support.changes import START, begin, change, query

@@ -5,10 +5,10 @@ from collections.abc import Collection, Sequence
 from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.undo.history import Found, History, is_after
-from kingbus.procedures.undo.log.former_keys import replaced_tables
-from kingbus.procedures.undo.log.later_ddl import LoggedDdl
-from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.mistakes.history import Found, History, is_after
+from kingbus.procedures.mistakes.log.former_keys import replaced_tables
+from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
+from kingbus.procedures.mistakes.log.timeline import Timeline
 
 
 def read_timeline(

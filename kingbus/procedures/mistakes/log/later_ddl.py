@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from kingbus.binlog.header import EVENT_TYPE_AT, HEADER_BYTES, EventHeader
-from kingbus.procedures.undo.log.event_cutter import EventCutter
+from kingbus.procedures.mistakes.log.event_cutter import EventCutter
 from kingbus.statements.query_events import Query
 from kingbus.statements.statement import DDL, QUERIES, Statement, statement_of
 

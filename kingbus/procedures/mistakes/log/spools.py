@@ -6,7 +6,7 @@ from typing import IO, Final, NamedTuple
 
 from kingbus.binlog.events import table_id
 from kingbus.binlog.table_map import BODY_AT, table_names
-from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.statements.statement import Table
 
 _HEAD: Final = Struct("III")

@@ -8,9 +8,9 @@ import pytest
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import HEADER_BYTES, EventHeader
-from kingbus.procedures.undo.log.later_log import LaterLog
-from kingbus.procedures.undo.log.mistakes import Mistake, Use
-from kingbus.procedures.undo.shapes import Catalogue
+from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.mistakes import Mistake, Use
+from kingbus.procedures.mistakes.shapes import Catalogue
 from kingbus.servers.privileges import Grants
 from kingbus.statements.statement import Table
 from tests.support.changes import query

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from kingbus.columns.matching import map_columns
-from kingbus.procedures.undo.log.added_times import added_times
-from kingbus.procedures.undo.log.timeline import Timeline
+from kingbus.procedures.mistakes.columns.matching import map_columns
+from kingbus.procedures.mistakes.log.added_times import added_times
+from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.rows.column_map import ColumnMap
 from kingbus.rows.definitions import Definition
 from kingbus.rows.exact_rows import ExactTable

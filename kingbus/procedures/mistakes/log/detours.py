@@ -6,7 +6,7 @@ so whatever was dropped or replaced after its use counts as having led anywhere.
 
 from collections.abc import Iterable, Iterator
 
-from kingbus.procedures.undo.shapes import Catalogue
+from kingbus.procedures.mistakes.shapes import Catalogue
 from kingbus.statements.parser import Effect
 from kingbus.statements.reach import reach_of
 from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table

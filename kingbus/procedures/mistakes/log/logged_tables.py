@@ -7,10 +7,10 @@ from itertools import chain, zip_longest
 from operator import itemgetter
 from typing import Final
 
-from kingbus.columns.widening import logged_literal
-from kingbus.procedures.undo.errors import RefusedError
-from kingbus.procedures.undo.log.backfills import Backfills, last_added
-from kingbus.procedures.undo.log.changes import (
+from kingbus.procedures.mistakes.columns.widening import logged_literal
+from kingbus.procedures.mistakes.errors import RefusedError
+from kingbus.procedures.mistakes.log.backfills import Backfills, last_added
+from kingbus.procedures.mistakes.log.changes import (
     Change,
     Fate,
     Image,
@@ -22,16 +22,16 @@ from kingbus.procedures.undo.log.changes import (
     filled,
     keyless_changes,
 )
-from kingbus.procedures.undo.log.copied_values import computed_from
-from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.key_moves import key_moves
-from kingbus.procedures.undo.log.key_weights import KeyWeights
-from kingbus.procedures.undo.log.later_log import LaterLog
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.log.new_rows import NewRows
-from kingbus.procedures.undo.log.parent_keys import ParentKeys
-from kingbus.procedures.undo.log.spools import Run, together
-from kingbus.procedures.undo.shapes import Shape
+from kingbus.procedures.mistakes.log.copied_values import computed_from
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.key_moves import key_moves
+from kingbus.procedures.mistakes.log.key_weights import KeyWeights
+from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.new_rows import NewRows
+from kingbus.procedures.mistakes.log.parent_keys import ParentKeys
+from kingbus.procedures.mistakes.log.spools import Run, together
+from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError

@@ -7,12 +7,12 @@ from enum import Enum, auto
 from itertools import compress, zip_longest
 from typing import NamedTuple
 
-from kingbus.procedures.undo.log.changes import Image, filled
-from kingbus.procedures.undo.log.decoders import Decoders
-from kingbus.procedures.undo.log.key_weights import Key
-from kingbus.procedures.undo.log.later_log import LaterLog
-from kingbus.procedures.undo.log.mistakes import Mistake
-from kingbus.procedures.undo.log.spools import Run
+from kingbus.procedures.mistakes.log.changes import Image, filled
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.key_weights import Key
+from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.spools import Run
 from kingbus.rows.errors import AlteredError, InexactError
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey

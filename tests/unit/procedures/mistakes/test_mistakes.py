@@ -8,7 +8,7 @@ from kingbus.binlog.checksum import with_crc
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EventHeader
-from kingbus.procedures.undo.log.mistakes import Mistake
+from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.statements.statement import Table
 
 

@@ -4,8 +4,8 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from kingbus.procedures.undo.log.timeline import Timeline
-from kingbus.procedures.undo.shapes import Catalogue, Shape
+from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.shapes import Catalogue, Shape
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.course import lineages
 from kingbus.statements.statement import Statement, Table

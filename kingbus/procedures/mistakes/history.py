@@ -15,12 +15,12 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.health.released_texts import codes_of_search
 from kingbus.inputs.table_patterns import pattern_for
-from kingbus.procedures.finding import LINE_SECONDS_MAX
+from kingbus.procedures.mistakes.finding import LINE_SECONDS_MAX
+from kingbus.procedures.mistakes.log.later_ddl import LaterDdl, LoggedDdl
+from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.selection import CATCH_UP, Selection, select
+from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.progress import Update
-from kingbus.procedures.selection import CATCH_UP, Selection, select
-from kingbus.procedures.summary import Summary
-from kingbus.procedures.undo.log.later_ddl import LaterDdl, LoggedDdl
-from kingbus.procedures.undo.log.later_log import LaterLog
 from kingbus.search.limits import Code
 from kingbus.search.question import FOUND_MAX, text_for_search, transactions
 from kingbus.statements.statement import DDL, Table

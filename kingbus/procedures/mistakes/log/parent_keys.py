@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from kingbus.procedures.undo.log.changes import Step, Turn, temporary_database
-from kingbus.procedures.undo.log.key_moves import KeyMove, Mover, key_of
-from kingbus.procedures.undo.log.key_weights import Key, KeyWeights
+from kingbus.procedures.mistakes.log.changes import Step, Turn, temporary_database
+from kingbus.procedures.mistakes.log.key_moves import KeyMove, Mover, key_of
+from kingbus.procedures.mistakes.log.key_weights import Key, KeyWeights
 from kingbus.rows.errors import InexactError
 from kingbus.servers.foreign_keys import ForeignKey
 
