@@ -655,6 +655,7 @@ class OnlyData(TypedDict):
     later_names: dict[str, str]
     names_doubt: str
     new_schemas: list[str]
+    checksum_tables: dict[str, str]
 
 class OtherNameData(TypedDict):
     table: str

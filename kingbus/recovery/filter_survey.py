@@ -67,6 +67,9 @@ class Survey:
     """Why `names_at_end` and `later_names` may be incomplete."""
     new_schemas: set[str] = field(default_factory=set)
     """The schemas that are created on the way, in lower case."""
+    checksum_tables: dict[str, str] = field(default_factory=dict)
+    """The tables older than the survey to which pt-table-checksum writes, each with the first
+    such transaction. These are left out, which is only right if the table has no trigger."""
 
 
 async def survey_filter(
@@ -103,6 +106,7 @@ class _Reader:
         self._filter = StatementFilter(patterns)
         self._gtids = gtids
         self._is_new: dict[str, bool] = {}  # by the first statement with that name
+        self._created: set[Table] = set()
         self._new_programs: set[str] = set()
         self._history = TableHistory(ignores_case=patterns.ignore_case)
         self._renamed: list[tuple[Table, int]] = []  # old names, at points of the history
@@ -175,6 +179,10 @@ class _Reader:
             self.found.new_schemas.add(statement.subject.db.lower())
         # A conditional statement is logged whether the table exists or not.
         is_fresh = does == ("DROP" if is_conditional else "CREATE", "TABLE")
+        if does == ("CREATE", "TABLE") and (
+            not is_conditional or statement.tables[0].schema.lower() in self.found.new_schemas
+        ):
+            self._created.add(statement.tables[0])
         targets = {new for _, new in statement.renames}
         for name in statement.names:
             self._is_new.setdefault(self._pattern(name.db, name.table), is_fresh or name in targets)
@@ -195,6 +203,9 @@ class _Reader:
             self.found.unseen.intersection_update(patterns.unmatched(own))
             if len(self.found.other_names) <= PATTERNS_MAX:
                 self.found.other_names.setdefault(other, (gtid, self._is_new.get(other, False)))
+        is_old = verdict.assumes_no_trigger and statement.tables[0] not in self._created
+        if is_old and len(self.found.checksum_tables) < DEFINITIONS_MAX:
+            self.found.checksum_tables.setdefault(str(statement.tables[0]), gtid)
         if verdict.action is Action.REFUSE:
             self.found.refused.setdefault(gtid, verdict)
             for parent in (self._pattern(name.db, name.table) for name in verdict.parents):

@@ -3,21 +3,36 @@
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from enum import StrEnum
 
 from kingbus.rows.definitions import Definition
 from kingbus.statements.course import Step
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Assumption:
-    """A column is decoded with today's sign, character set or members, for lack of the former."""
+class Unknown(StrEnum):
+    """A part of a column's definition that only the optional metadata of a table map shows."""
 
+    MEMBERS = "members"
+    SIGN = "sign"
+    CHARACTER_SET = "character set"
+    PADDING = "type, CHAR or BINARY,"
+    """Both are logged without their padding, but a conversion keeps the zeros of a BINARY."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnknownDefinition:
+    """A redefined column that is decoded by today's definition, because the log lacks the former.
+
+    Only values that are the same under both definitions may be used.
+    """
+
+    what: Unknown
+    place: int
+    """The column's number in today's definition."""
     then: Definition
     step: Step
-    """The first statement that may have changed them."""
+    """The first statement that may have changed the stored values."""
     refusal: str
-    is_likely: bool
-    """Whether the statement evidently had another purpose, such as to widen the column."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -39,6 +54,4 @@ class ColumnMap:
     """For the other added columns, why their values cannot be told."""
     lost_values: list[tuple[int, re.Pattern[str], str]] = field(default_factory=list)
     """A logged column, the literals that a statement would have changed, and the refusal."""
-    assumptions: list[Assumption] = field(default_factory=list)
-    assumed: tuple[str, ...] = ()
-    """Warnings that apply whatever the values."""
+    unknown_definitions: list[UnknownDefinition] = field(default_factory=list)

@@ -20,7 +20,7 @@ from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError, InexactError
 from kingbus.rows.json_literals import json_literal
-from kingbus.rows.layout import PARTIAL_JSON
+from kingbus.rows.layout import PARTIAL_JSON, size_of
 from kingbus.rows.literals import VALUE_BYTES_MAX, format_of
 from kingbus.rows.rows_events import RowsEvent, decode_rows_event
 from kingbus.rows.sessions import NULL
@@ -42,6 +42,19 @@ class Rows:
     after: list[Image]
 
 
+def stored_values(table: MappedTable, event: BytesLike) -> list[list[dict[int, bytes | None]]]:
+    """Cut a row event into the stored bytes of each value, which needs no definition.
+
+    Returns the rows of each image that the event has: two lists for an update, and otherwise one.
+    A row maps the numbers of its logged columns to their bytes. Raises MalformedEventError.
+    """
+    sizes = [size_of(each.type, each.metadata) for each in table.columns]
+    rows = decode_rows_event(memoryview(event), len(sizes), bytes_max=VALUE_BYTES_MAX)
+    documents = sum(each.type == FIELD_TYPE.JSON for each in table.columns)
+    count, sides, _ = _cut(rows, sizes, documents, [])
+    return [[{at: side[at][row] for at in side} for row in range(count)] for side in sides]
+
+
 class ExactTable:
     """Decodes the rows of a table map into images of the columns that are `defined` now."""
 
@@ -57,11 +70,14 @@ class ExactTable:
         self._sources = {place: at for at, place in enumerate(places) if place in present}
         self.added = set(present).difference(self._sources)
         """The columns that the table has got since, which are ABSENT in all images."""
-        self.assumed = mapping.assumed if mapping else ()
-        self.assumptions = mapping.assumptions if mapping else []
+        self.unknown_definitions = mapping.unknown_definitions if mapping else []
         self.dropped = [at for at, place in enumerate(places) if place is None]
         self.has_lost_updates = False
         """Whether an update that was decoded has changed a dropped column."""
+        self.logged_names = [
+            "" if place is None else defined[place].name.lower() for place in places
+        ]
+        """Today's name of each logged column, in lower case; empty for a dropped column."""
         self._mapping = mapping
         self._name = f"{table.schema}.{table.name}"
         self._defined = mapping.then if mapping else defined
@@ -109,10 +125,8 @@ class ExactTable:
 
     def _decode(self, rows: RowsEvent, ends: list[int]) -> Rows:
         """Decode an event's rows, and append the end offset of each to `ends`."""
-        try:
-            count, sides, partial = self._cut(rows, ends)
-        except IndexError:
-            raise MalformedEventError(TRUNCATED) from None
+        sizes = [each[:2] for each in self._formats]
+        count, sides, partial = _cut(rows, sizes, len(self._json), ends)
         sources = [self._sources.get(place, -1) for place in range(len(self.columns))]
         self.has_lost_updates |= any(sides[0].get(at) != sides[-1].get(at) for at in self.dropped)
         patched = self._take_patched(sides[0], sides[-1], partial)
@@ -131,56 +145,6 @@ class ExactTable:
             before=images[0] if has_before else [],
             after=images[-1] if has_after else [],
         )
-
-    def _cut(
-        self, rows: RowsEvent, ends: list[int]
-    ) -> tuple[int, list[dict[int, _Values]], dict[int, int]]:
-        """The number of rows, each image's values by column, and by row its partial JSON bits."""
-        sides: list[dict[int, _Values]] = [
-            {at: [] for at, is_there in enumerate(present) if is_there} for present in rows.present
-        ]
-        plans = [
-            (
-                rows.is_partial and side is sides[-1],
-                (len(side) + 7) // 8,
-                [(1 << n, *self._formats[at][:2], side[at].append) for n, at in enumerate(side)],
-            )
-            for side in sides
-        ]
-        data, at, number = rows.data, 0, int.from_bytes
-        count = 0 if any(sides) else 1  # a minimal image of defaults has no columns and no bytes
-        partial: dict[int, int] = {}
-        while at < len(data):
-            for has_options, null_bytes, steps in plans:
-                if has_options:
-                    partial[count], at = self._partial_bits(data, at)
-                nulls = (
-                    data[at] if null_bytes == 1 else number(data[at : at + null_bytes], "little")
-                )
-                at += null_bytes
-                for bit, size, prefix, keep in steps:
-                    if nulls & bit:
-                        keep(None)
-                    elif prefix:
-                        length = (
-                            data[at] if prefix == 1 else number(data[at : at + prefix], "little")
-                        )
-                        keep(data[at + prefix : (at := at + prefix + length)])
-                    else:
-                        keep(data[at : (at := at + size)])
-            count += 1
-            ends.append(at)
-        if at > len(data):
-            raise MalformedEventError(TRUNCATED)
-        return count, sides, partial
-
-    def _partial_bits(self, data: bytes, at: int) -> tuple[int, int]:
-        """A bit for each JSON column that holds changes instead of a value, and the next offset."""
-        options = int.from_bytes(data[at : at + 1])
-        if options & ~PARTIAL_JSON:
-            raise MalformedEventError(f"a row has the unknown options {options}")
-        end = at + 1 + ((len(self._json) + 7) // 8 if options else 0)
-        return int.from_bytes(data[at + 1 : end], "little"), end
 
     def _take_patched(
         self, before: dict[int, _Values], after: dict[int, _Values], partial: dict[int, int]
@@ -215,3 +179,58 @@ class ExactTable:
 
     def _inexact(self, at: int, what: str) -> InexactError:
         return InexactError(f"column {self._defined[at].name} of {self._name} has {what}")
+
+
+def _cut(
+    rows: RowsEvent, sizes: Sequence[tuple[int, int]], documents: int, ends: list[int]
+) -> tuple[int, list[dict[int, _Values]], dict[int, int]]:
+    """The number of rows, each image's values by column, and by row its partial JSON bits."""
+    sides: list[dict[int, _Values]] = [
+        {at: [] for at, is_there in enumerate(present) if is_there} for present in rows.present
+    ]
+    plans = [
+        (
+            rows.is_partial and side is sides[-1],
+            (len(side) + 7) // 8,
+            [(1 << n, *sizes[at], side[at].append) for n, at in enumerate(side)],
+        )
+        for side in sides
+    ]
+    data, at, number = rows.data, 0, int.from_bytes
+    count = 0 if any(sides) else 1  # a minimal image of defaults has no columns and no bytes
+    partial: dict[int, int] = {}
+    try:
+        while at < len(data):
+            for has_options, null_bytes, steps in plans:
+                if has_options:
+                    partial[count], at = _partial_bits(data, at, documents)
+                nulls = (
+                    data[at] if null_bytes == 1 else number(data[at : at + null_bytes], "little")
+                )
+                at += null_bytes
+                for bit, size, prefix, keep in steps:
+                    if nulls & bit:
+                        keep(None)
+                    elif prefix:
+                        length = (
+                            data[at] if prefix == 1 else number(data[at : at + prefix], "little")
+                        )
+                        keep(data[at + prefix : (at := at + prefix + length)])
+                    else:
+                        keep(data[at : (at := at + size)])
+            count += 1
+            ends.append(at)
+    except IndexError:
+        raise MalformedEventError(TRUNCATED) from None
+    if at > len(data):
+        raise MalformedEventError(TRUNCATED)
+    return count, sides, partial
+
+
+def _partial_bits(data: bytes, at: int, documents: int) -> tuple[int, int]:
+    """A bit for each JSON column that holds changes instead of a value, and the next offset."""
+    options = int.from_bytes(data[at : at + 1])
+    if options & ~PARTIAL_JSON:
+        raise MalformedEventError(f"a row has the unknown options {options}")
+    end = at + 1 + ((documents + 7) // 8 if options else 0)
+    return int.from_bytes(data[at + 1 : end], "little"), end

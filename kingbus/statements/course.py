@@ -118,20 +118,30 @@ def specs_after(steps: Sequence[Step], *, is_whole: bool) -> list[ColumnSpec]:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Copy:
+    """The copy of an online schema change, which has taken its table's place."""
+
+    shadow: Table
+    created: int
+    """The point of its CREATE TABLE."""
+    swap: Step
+    is_by_tool: bool
+    """Whether the log shows that a known tool made it, which copies values unchanged."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Course:
     """What became of a table. `table` is its name at the end, or None if it was dropped."""
 
     table: Table | None
     names: tuple[Table, ...] = ()
-    shadows: tuple[Table, ...] = ()
+    copies: tuple[Copy, ...] = ()
     """The copies of online schema changes that took its place. Their steps count as its own."""
     namesakes: tuple[tuple[Step, Table], ...] = ()
-    """The tables that were created under a name that it had left, with their names at the end."""
+    """The tables that have taken a name that it had left, with their names at the end."""
     steps: tuple[Step, ...] = ()
     doubts: tuple[str, ...] = ()
     """Why its rows may not have come through unchanged, in words that follow its name."""
-    assumed: tuple[str, ...] = ()
-    """What had to be assumed, as warnings for the user."""
     needs_earlier: bool = False
     """Whether statements from before the history's start might settle something."""
     former: tuple[ColumnSpec, ...] | None = None
@@ -140,13 +150,13 @@ class Course:
     """The columns at the start that any statement defines, by their names in lower case."""
 
     @property
-    def changes_columns(self) -> bool:
-        return any(step.alteration.columns or step.alteration.converts for step in self.steps)
+    def shadows(self) -> tuple[Table, ...]:
+        """The names of its copies."""
+        return tuple(dict.fromkeys(copy.shadow for copy in self.copies))
 
     @property
-    def keeps_places(self) -> bool:
-        """Whether all columns certainly have the numbers that they had at the start."""
-        return not any(each.displaced_by for each in lineages(self.steps))
+    def changes_columns(self) -> bool:
+        return any(step.alteration.columns or step.alteration.converts for step in self.steps)
 
     def column(self, name: str) -> str | None:
         """A column's name at the end; None if it was dropped."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus.statements.column_specs import ColumnSpec
-from kingbus.statements.course import Course, Step, lineages, specs_after
+from kingbus.statements.course import Copy, Course, Step, lineages, specs_after
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import Statement, Table, read_statement
 
@@ -251,14 +251,19 @@ class TableHistory:
         life = self._asked(table, since) or self._unlogged(self._key(table), since)
         specs, is_whole = self._specs(life, since)
         steps = [each for each in self._unreadable if since <= each.point < until]
-        names, shadows, doubts = [life.name_at(since)], list[Table | None](), list[str]()
+        names, copies, doubts = [life.name_at(since)], list[Copy](), list[str]()
         start, lacks_copy = since, False
         while life.successor and start <= life.successor[0].point < until:
             swap, copy = life.successor
             own = life.between(start, swap.point)
             steps += [each for each in own if life.name_at(each.point + 1)]
             names += [life.name_at(each.point) for each in own]
-            shadows.append(copy.name_at(swap.point))
+            if shadow := copy.name_at(swap.point):
+                created = (copy.created or swap).point
+                is_by_tool = self._is_by_tool(life, shadow)
+                copies.append(
+                    Copy(shadow=shadow, created=created, swap=swap, is_by_tool=is_by_tool)
+                )
             if not is_whole and copy.created and not lineages(steps):
                 # pt-online-schema-change logs the table's whole definition for its copy.
                 copied, is_whole = self._specs(copy, copy.created.point + 1)
@@ -276,30 +281,38 @@ class TableHistory:
         doubts += [each.doubt(reason) for each in steps if each.point in self._ambiguous]
         if not doubts and not life.name_at(until):
             doubts.append(own[-1].doubt("it replaces the table"))
-        assumed, namesakes = [], []
+        namesakes = []
         for step, rival in life.rivals:
             if not start <= step.point < until or life.name_at(until) == life.name_at(start):
                 continue
             if step is not rival.created and self._may_be_copy(rival, life, step.point):
                 doubts.append(step.doubt("a table that may be a copy of it took its name"))
-            name = rival.name_at(step.point + 1) if step is rival.created else None
+            name = rival.name_at(step.point + 1)
             if name and (name := self.name_at(name, step.point + 1, until)):
                 namesakes.append((step, name))
             lacks_copy |= rival.created is None
-            assumed.append(f"{table} is now {life.name_at(until)}; {step} gave its name to another")
         hides = any(it.old and (it.specs or it.displaced_by) for it in lineages(steps))
         hides |= any(each.alteration.converts for each in steps)
         return Course(
             table=life.name_at(until),
             names=tuple(dict.fromkeys(filter(None, names))),
-            shadows=tuple(dict.fromkeys(filter(None, shadows))),
+            copies=tuple(copies),
             namesakes=tuple(namesakes),
             steps=tuple(steps),
             doubts=tuple(doubts),
-            assumed=tuple(assumed),
             needs_earlier=lacks_copy or (hides and not is_whole),
             former=tuple(specs) if is_whole else None,
             known={each.name.lower(): each for each in specs},
+        )
+
+    def _is_by_tool(self, life: _Life, shadow: Table) -> bool:
+        """Tell whether a copy has gh-ost's name, Spirit's checkpoints, or triggers that fill it."""
+        checkpoints = Table(shadow.schema, f"{shadow.name.removesuffix('_new')}_chkpnt")
+        triggers = (it.statement for it in life.steps if it.statement.object == "TRIGGER")
+        return (
+            shadow.name.endswith("_gho")
+            or checkpoints in self._holders
+            or any(shadow.name.lower() in each.text.lower() for each in triggers)
         )
 
     def _unlogged(self, table: Table, since: int) -> _Life:

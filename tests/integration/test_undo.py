@@ -92,6 +92,8 @@ class Shop:
         if path := report["skipped_file"]:
             report["skipped"] = list(map(json.loads, Path(path).read_text().splitlines()))
             Path(path).unlink()
+        if path := report["backfill_file"]:
+            Path(path).unlink()
         return dict(report)
 
     def round_trip(self, *transactions: str) -> None:
@@ -449,6 +451,14 @@ def copies_by_other_tools(shop: Shop) -> None:
     shop.run("RENAME TABLE o TO former, next TO o; DROP TABLE former")
     shop.undo(chunk, other, "--apply", refused="copy shop.o to shop.next")
 
+    shop.run("CREATE DATABASE aside; CREATE TABLE aside.o LIKE o; GRANT ALL ON aside.* TO dba")
+    chunk, other = (
+        shop.mistake("INSERT aside.o SELECT * FROM o"),
+        shop.mistake("INSERT t (id) VALUES (9)"),
+    )
+    shop.undo(chunk, other, "--apply", refused="copy shop.o to aside.o")
+    shop.run("DROP DATABASE aside")
+
     shop.run("CREATE TABLE lhmn_o LIKE o")
     write = "replace into `lhmn_o` (`id`, `n`) /* migration */ values (`NEW`.`id`, `NEW`.`n`)"
     remove = "delete ignore from `lhmn_o` /* migration */ where `lhmn_o`.`id` = OLD.`id`"
@@ -668,7 +678,8 @@ def migrations_within_a_job(shop: Shop) -> None:
                 gtids.append(shop.mistake(line[1:].format(t=name)))
             else:
                 shop.run(";".join(line.format(t=t, key=key) for t in (name, f"twin_{name}")))
-        assert shop.undo(*gtids, "--apply")["applied"]
+        shop.undo(*gtids, "--apply", refused="filled column m")  # the copy was made by hand
+        assert shop.undo(*gtids, "--apply", "--accept-dependent")["applied"]
         query = "SELECT * FROM {}2 ORDER BY id"
         assert shop.run(query.format(name)) == shop.run(query.format(f"twin_{name}"))
 
@@ -688,7 +699,7 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
         ("ADD FOREIGN KEY (p) REFERENCES t (id)", "row that is gone"),
         ("MODIFY at TIMESTAMP NOT NULL", "no longer allows"),
         ("MODIFY p TINYINT", "column p was narrowed"),
-        ("ADD q INT; UPDATE o SET q = p; ALTER TABLE o DROP p", "filled from p"),
+        ("ADD q INT; UPDATE o SET q = p; ALTER TABLE o DROP p", "perhaps from p"),
     ):
         gtid = shop.mistake(
             "DROP TABLE IF EXISTS o; CREATE TABLE o (id INT KEY, u INT, p INT, at TIMESTAMP NULL);"
@@ -709,26 +720,34 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
 
 
 def columns_older_than_the_log(shop: Shop) -> None:
+    """Without row metadata, only values that every former definition shares are put back."""
     longer, reordered = "MODIFY e ENUM('a', 'b', 'c')", "MODIFY e ENUM('b', 'a')"
+    wider = "MODIFY i BIGINT, MODIFY v VARCHAR(20) CHARSET utf8mb4"
     shop.run("GRANT PROCESS ON *.* TO dba")
-    cases = (
-        ("FALSE", f"{longer}; UPDATE {{0}} SET n = 2", ""),
-        ("FALSE", reordered, "former members of column e"),
-        ("TRUE", f"{longer}, CONVERT TO CHARACTER SET utf8mb4, MODIFY i BIGINT", ""),
-        ("TRUE", reordered, "column e was converted"),
-        ("FALSE", "DROP n, MODIFY v VARCHAR(20)", ""),
-    )
-    for number, (witnesses, migration, reason) in enumerate(cases):
+    cases = [
+        ("-2e9, 'é'", f"{longer}; UPDATE {{0}} SET n = 2", ""),
+        ("1, 'x'", reordered, "former members of column e"),
+        ("2e9, 'x'", wider, ""),
+        ("1, 'x'", "DROP n, MODIFY v VARCHAR(20)", "where column n stood"),
+    ]
+    if shop.is_mariadb or not shop.run("SELECT @@version >= '8'")[0][0]:
+        cases += [
+            ("-2, 'x'", wider, "former sign of column i"),
+            ("1, 'é'", wider, "former character set of column v"),
+            ("1, 'x'", "MODIFY b VARCHAR(9) CHARSET latin1", "CHAR or BINARY, of column b"),
+        ]
+    for number, (values, migration, reason) in enumerate(cases):
         name = f"old{number}"
         gtid = shop.mistake(
-            f"SET sql_log_bin = 0; CREATE TABLE {name} (id INT KEY, e ENUM('a', 'b'), i INT,"
-            f" v VARCHAR(9), n INT) CHARSET utf8mb3; CREATE TABLE newer{number} (id INT KEY);"
-            f"INSERT {name} SELECT id, 'b', -2e9, 'é', 0 FROM t; SET sql_log_bin = 1;"
-            f"UPDATE {name} SET n = 1 WHERE {witnesses}; DELETE FROM {name} WHERE id = 2"
+            f"SET sql_log_bin = 0; CREATE TABLE {name} (id INT KEY, e ENUM('a', 'b'), b BINARY(4),"
+            f" i INT, v VARCHAR(9), n INT) CHARSET utf8mb3; CREATE TABLE newer{number} (id INT);"
+            f"INSERT {name} SELECT id, 'b', 'b', {values}, 0 FROM t; SET sql_log_bin = 1;"
+            f"DELETE FROM {name} WHERE id = 2"
         )
         shop.run(f"ALTER TABLE {name} {migration.format(name)}")
         shop.undo(gtid, "--apply", refused=reason)
-        assert shop.run(f"SELECT COUNT(*) FROM {name} GROUP BY e, i, v") == [(2 if reason else 3,)]
+        groups = shop.run(f"SELECT COUNT(*) FROM {name} GROUP BY e, b, i, v")
+        assert groups == [(2 if reason else 3,)]
     shop.run("REVOKE PROCESS ON *.* FROM dba")
 
 

@@ -23,9 +23,9 @@ def ending_of(done: "subprocess.CompletedProcess[str]") -> tuple[str, str]:
     lines = (done.stderr + done.stdout).splitlines()
     warnings = " ".join(line for line in lines if line.startswith("Warning:"))
     is_exact = "holds exactly" in done.stdout
-    if done.returncode == 0 and is_exact and not warnings:
+    if done.returncode == 0 and is_exact and not warnings and lines[-1] == "The result is exact.":
         return CLEAN, done.stdout
-    if done.returncode == 0 and not is_exact and lines and lines[-1].startswith("Warning:"):
+    if done.returncode == 0 and not is_exact and warnings and "is not exact" in lines[-1]:
         return WARNED, warnings
     refusal = done.stderr.rstrip().rpartition("\n")[2]
     if done.returncode == 1 and not is_exact and hint_in(refusal):

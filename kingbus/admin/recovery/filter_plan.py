@@ -38,6 +38,8 @@ class OnlyData(Data):
     keys make transactions unfilterable, each with whether it is created on the way. `names_at_end`
     leads from former names to those at the end, and `later_names` from those to today's;
     `names_doubt` says why they may be incomplete. `new_schemas` are created on the way.
+    `checksum_tables` get results of pt-table-checksum, each first by that GTID. These transactions
+    are left out, although the log cannot show whether the tables have triggers.
     """
 
     ignores_case: bool
@@ -50,6 +52,7 @@ class OnlyData(Data):
     later_names: dict[str, str]
     names_doubt: str
     new_schemas: list[str]
+    checksum_tables: dict[str, str]
 
 
 class FilteredServerData(Data):
@@ -72,6 +75,7 @@ async def only_data(
             for gtid, verdict in found.refused.items()
         ],
         definitions=found.definitions,
+        checksum_tables=found.checksum_tables,
         parents=found.parents,
         other_names=[
             OtherNameData(table=table, gtid=gtid, is_created=is_created)

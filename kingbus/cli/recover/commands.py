@@ -1,7 +1,7 @@
 """`kingbus recover ...`: brings a restored server to a chosen end."""
 
-from collections.abc import Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,6 +16,7 @@ from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, Channel, Json, 
 from kingbus.cli.common.output import complain, say, show_fields, show_json
 from kingbus.cli.recover import recoveries
 from kingbus.cli.recover.options import (
+    BACKFILL_FILE,
     After,
     Before,
     Omitted,
@@ -30,9 +31,11 @@ from kingbus.cli.recover.options import (
     WithoutTo,
     chosen_end,
     chosen_tables,
+    last_line,
     opened_target,
 )
 from kingbus.cli.recover.undo import undo
+from kingbus.errors import KingbusError
 from kingbus.inputs.values import quoted
 from kingbus.texts import seed_command
 
@@ -132,7 +135,7 @@ def plan(
     from kingbus.binlog.gtid import GtidSet
     from kingbus.procedures.mistakes.history import History
     from kingbus.procedures.restore import checks
-    from kingbus.procedures.restore.migrations import read_migrations
+    from kingbus.procedures.restore.migrations import Migrations, read_migrations
     from kingbus.procedures.restore.planning import (
         PLAN_SECONDS_MAX,
         backup_fields,
@@ -206,12 +209,15 @@ def plan(
         )
         if scope is not None and scope.added:
             found = plan_with({**body, "only": [*tables, *scope.added]})
-        doubts: Sequence[tuple[str, str]] = ()
-        if restored is not None and found["complete"]:
+        migrations = Migrations()
+        if found["complete"]:
             history = History(api, channel)
-            doubts = read_migrations(history, restored, found, left_out, wanted_by(scope)).doubts
+            migrations = read_migrations(history, restored, found, left_out, wanted_by(scope))
     warnings = [*filter(None, [behind]), *of_backup(named, found), *of_holes(holes)]
-    warnings += (f"{doubt}. `recover run` needs --accept-dependent" for _, doubt in doubts)
+    doubts = [doubt for _, doubt in (*migrations.doubts, *migrations.nulls)]
+    doubts += (each.text for each in migrations.of_data if each.is_dependent)
+    warnings += (f"{doubt}. `recover run` needs --accept-dependent" for doubt in doubts)
+    warnings += (each.warning for each in migrations.of_data if not each.is_dependent)
     warnings += scope.warnings if scope else []
     warnings += of_end({**found, "certain": True})
     if scope is not None and scope.added:
@@ -249,11 +255,12 @@ def run(
     channel: Channel = "",
     admin: Admin = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
+    as_json: Json = False,
 ) -> None:
     """Bring a restored server to an end, compare it, and detach it.
 
     Repeat the command after any interruption. With a dump as --backup, the server's rows are
-    counted and compared with it. The last lines say whether the data is exactly that of the end.
+    counted and compared with it. The last line says whether the data is exactly that of the end.
     """
     if last_received and not until:
         raise UsageError("--last-received goes with --until")
@@ -275,6 +282,7 @@ def run(
         last_received=last_received,
     )
     with (
+        _refusal_as_json() if as_json else nullcontext(),
         client(admin, token_file) as api,
         opened_target(target, target_password_file) as server,
         showing() as shown,
@@ -304,14 +312,33 @@ def run(
             ". Once it has caught up, repeat the command with this as the backup: "
             f"--backup-gtids '{done['end']}'"
         )
-    _show_result(
-        str(server.address),
-        done,
-        recovery,
-        [*filter(None, [behind]), *recovery.verification.warnings],
-        options.only,
-        copying=copying,
+    warnings = [*filter(None, [behind]), *recovery.verification.warnings]
+    if not as_json:
+        _show_result(str(server.address), done, recovery, warnings, options.only, copying=copying)
+        return
+    show_json(
+        {
+            "exact": not warnings,
+            "warnings": warnings,
+            "refused": None,
+            "target": str(server.address),
+            "end": done["end"],
+            "time": done["time"],
+            "left_out": str(recovery.planner.left_out),
+            "backfill_file": recovery.verification.backfill_file,
+            "copy_back": copying,
+        }
     )
+
+
+@contextmanager
+def _refusal_as_json() -> Iterator[None]:
+    """Print the object of --json also if the recovery fails."""
+    try:
+        yield
+    except KingbusError as error:
+        show_json({"exact": False, "warnings": [], "refused": error.explain()})
+        raise
 
 
 def _copying(
@@ -357,21 +384,10 @@ def _show_result(
     copying: Sequence[str] = (),
 ) -> None:
     """Print the result, with the warnings at the end, where they are most likely to be read."""
-    from kingbus.binlog.gtid import each_gtid
-    from kingbus.recovery.left_out import is_many, named
+    from kingbus.recovery.left_out import named
     from kingbus.texts import plain
 
     names = named(recovery.planner.left_out)
-    if not recovery.planner.is_left_out:
-        shown = (
-            next(each_gtid(recovery.planner.left_out))
-            if is_many(recovery.planner.left_out)
-            else names
-        )
-        warnings.append(
-            f"the server had {names} before, and nothing shows whether it was left out or applied. "
-            f"See what it changed: kingbus binlog find --gtid '{shown}'"
-        )
     part = f" for {plain(','.join(only), 500)} only" if only else ""
     say(f"{address} {'has reached' if warnings else 'holds exactly'} {done['end']}{part}")
     if names and not warnings:
@@ -394,6 +410,9 @@ def _show_result(
         say(*copying)
     for warning in warnings:
         say(f"Warning: {warning}")
+    if recovery.verification.backfill_file:
+        say(BACKFILL_FILE.format(recovery.verification.backfill_file))
+    say(last_line(warnings))
 
 
 def _show_compared(recovery: "Recovery") -> None:

@@ -1,6 +1,6 @@
 """The options for the end, the tables and the server of a recovery."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -17,6 +17,7 @@ from kingbus.cli.common.server_url import SERVER_URL, server_url
 from kingbus.cli.common.target_tls import login_policy
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.summary import Summary
+from kingbus.texts import counted
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -172,3 +173,15 @@ def one_gtid(text: str, option: str) -> "GtidSet":
         return one_transaction(text)
     except MalformedGtidSetError as error:
         raise UsageError(f"{option}: {error}") from error
+
+
+BACKFILL_FILE = "The keys of the rows that may need those later changes again are in {}"
+
+
+def last_line(warnings: Sequence[str], *, skipped: int = 0, verb: str = "is") -> str:
+    """Say whether the result of an undo or a recovery is exact, and otherwise what to check."""
+    reasons = [counted(len(warnings), "warning")] if warnings else []
+    reasons += [counted(skipped, "skipped row")] if skipped else []
+    if not reasons:
+        return f"The result {verb} exact."
+    return f"The result {verb} not exact: check the {' and the '.join(reasons)} above."

@@ -1,6 +1,7 @@
 """The command `kingbus recover undo`."""
 
 import sys
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import asdict
 from pathlib import Path
@@ -26,6 +27,7 @@ from kingbus.cli.common.selection import (
 from kingbus.cli.common.server_url import SERVER_URL, server_url
 from kingbus.cli.common.target_tls import login_policy
 from kingbus.cli.common.trust import given_options
+from kingbus.cli.recover.options import BACKFILL_FILE, last_line
 from kingbus.errors import KingbusError
 from kingbus.procedures.undo.reports import UndoReport, rows_text
 from kingbus.texts import shell_words
@@ -89,6 +91,13 @@ def undo(
             help="Go on although a table was rebuilt since, and the log does not show how.",
         ),
     ] = False,
+    accept_dependent: Annotated[
+        bool,
+        typer.Option(
+            "--accept-dependent",
+            help="Go on although a later data migration has missed the rows, and save their keys.",
+        ),
+    ] = False,
     values_only: Annotated[
         bool,
         typer.Option(
@@ -122,6 +131,7 @@ def undo(
         )
     named = named_transactions(gtids, "GTID") if gtids else None
     from kingbus.inputs.addresses import Address
+    from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT
     from kingbus.procedures.mistakes.history import History
     from kingbus.procedures.mistakes.selection import Selection
     from kingbus.procedures.undo.hazards import (
@@ -140,6 +150,7 @@ def undo(
         ACCEPT_CASCADES: accept_cascades,
         ASSUME_UNALTERED: assume_unaltered,
         VALUES_ONLY: values_only,
+        ACCEPT_DEPENDENT: accept_dependent,
     }
     options = UndoOptions(
         selection=Selection(gtids=named, conditions=given),
@@ -150,14 +161,23 @@ def undo(
     )
     secret = Secret(option_values.password(target_password_file, "KINGBUS_TARGET_PASSWORD") or "")
     report, policy = UndoReport(target=address), login_policy()
+    shown: set[str] = set()
+
+    def warn() -> None:
+        """Print the warnings that are new, and on stderr if stdout is for JSON."""
+        for warning in report.warnings:
+            if warning not in shown:
+                shown.add(warning)
+                (complain if as_json else say)(f"Warning: {warning}")
+        sys.stdout.flush()
+
     with client(admin, token_file) as api:
         history = History(api, channel)
         history.received()  # fails for a wrong node or channel, before the source sees a login
         session = Session(Address.parse(address), user=user, password=secret, policy=policy)
         with closing(session):
-            needs_backup = _perform(
-                Undo(session, options, report), history, report, as_json=as_json
-            )
+            work = Undo(session, options, report, warn)
+            needs_backup = _perform(work, history, report, as_json=as_json)
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
         if session.is_mariadb:  # loading a MariaDB dump sets no GTID position
@@ -171,7 +191,7 @@ def undo(
             if path:
                 words += [option, str(path)]
         report.instead = f"kingbus recover run {shell_words(words)}"
-    show_json(asdict(report)) if as_json else _show(report)
+    show_json(asdict(report)) if as_json else _show(report, warn)
     if report.refused:
         sys.stdout.flush()
         complain(f"kingbus: {report.refused}")
@@ -201,7 +221,7 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
                 if not as_json:
                     say(*summary_lines(report.selection))
             if not as_json:
-                say(*(f"Note: {note}" for note in report.triggers + report.cascades))
+                say(*(f"Note: {note}" for note in report.triggers + report.cascades + report.notes))
                 sys.stdout.flush()
             with progress_bar(counts_bytes=False) as bar:
                 work.run(bar)
@@ -219,15 +239,17 @@ def _perform(work: "Undo", history: "History", report: UndoReport, *, as_json: b
     return False
 
 
-def _show(report: UndoReport) -> None:
+def _show(report: UndoReport, warn: Callable[[], None]) -> None:
     _show_rows(report)
     say(*report.later_work())
-    say(*(f"Warning: {warning}" for warning in report.warnings))
+    warn()
     say(*(f"Not checked without --apply: {each}" for each in report.unchecked))
     if report.refused:
         return
     if report.skipped_file:
         say(f"The former values of the skipped rows are in {report.skipped_file}")
+    if report.backfill_file:
+        say(BACKFILL_FILE.format(report.backfill_file))
     rows = f"{rows_text(report.planned)} on {report.target}"
     skipped = f", skipping {rows_text(report.differing)}" if report.differing else ""
     if report.applied:
@@ -238,6 +260,8 @@ def _show(report: UndoReport) -> None:
         say(f"Would undo {rows}{skipped}. Nothing was changed: add --apply to do it.")
     else:
         say(f"Nothing to do{skipped or ': all rows are as before the mistake'}.")
+    is_dry = bool(report.planned) and not report.applied
+    say(last_line(report.warnings, skipped=report.differing, verb="would be" if is_dry else "is"))
 
 
 def _show_rows(report: UndoReport) -> None:

@@ -3,12 +3,10 @@
 import base64
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
-from datetime import datetime
-from functools import lru_cache
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
 from itertools import groupby, takewhile
-from string import digits
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
@@ -16,8 +14,10 @@ from kingbus.errors import KingbusError
 from kingbus.health.released_texts import codes_of_search
 from kingbus.inputs.table_patterns import pattern_for
 from kingbus.procedures.mistakes.finding import LINE_SECONDS_MAX
+from kingbus.procedures.mistakes.log.found import Found, gtids_of, is_after, is_among, time_of
 from kingbus.procedures.mistakes.log.later_ddl import LaterDdl, LoggedDdl
 from kingbus.procedures.mistakes.log.later_log import LaterLog
+from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.selection import CATCH_UP, Selection, select
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.progress import Update
@@ -26,23 +26,12 @@ from kingbus.search.question import FOUND_MAX, text_for_search, transactions
 from kingbus.statements.statement import DDL, Table
 from kingbus.texts import plain
 
-Found = Mapping[str, Any]
-
 _CATCH_UP_SECONDS_MAX: Final = 5.0
 _RANGES_AT_ONCE: Final = 600
 """The most GTID ranges in one request, whose text must fit into a URL."""
 _SET_CHARS_MAX: Final = 8000
 _NAMES_BYTES_MAX: Final = 2000
-_EARLIER_TRANSACTIONS: Final = 5000
-_EARLIER_BYTES_MAX: Final = 4 << 20
-
-
-class Reader(Protocol):
-    """Takes transactions, oldest first, each as bytes that may end anywhere."""
-
-    def begin(self, gtid: str, *, has_checksums: bool) -> None: ...
-    def take(self, data: bytes) -> None: ...
-    def end(self) -> None: ...
+_PAGE_MAX: Final = 5000
 
 
 class History:
@@ -95,13 +84,21 @@ class History:
         found, last = self._search(gtid=text, limit=limit)
         return found, Code.GAP in codes_of_search(last)
 
-    def read(self, found: Sequence[Found], into: Reader, advance: Callable[[int], None]) -> None:
+    def read(
+        self,
+        found: Sequence[Found],
+        into: TransactionReader,
+        advance: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        """Give these transactions to a reader. `advance` is told the bytes that were read."""
         for _, group in groupby(found, lambda hit: hit["file"]):
             of_file = list(group)
             for at in range(0, len(of_file), _RANGES_AT_ONCE):
                 self._read(deque(of_file[at : at + _RANGES_AT_ONCE]), into, advance)
 
-    def _read(self, ahead: deque[Found], into: Reader, advance: Callable[[int], None]) -> None:
+    def _read(
+        self, ahead: deque[Found], into: TransactionReader, advance: Callable[[int], None]
+    ) -> None:
         has_checksums, left = False, 0
 
         def take(line: Mapping[str, Any]) -> None:
@@ -139,7 +136,7 @@ class History:
                 into.cutter.has_checksums = line["has_checksums"]
                 bar(description="reading the later log", completed=line["read"], total=line["size"])
 
-        names = ",".join(pattern_for(table.schema, table.name) for table in into.names)
+        names = patterns_for(into.names)
         self._api.get_binlog_since(
             take,
             file=first["file"],
@@ -150,40 +147,34 @@ class History:
         )
         into.cutter.end()
 
-    def is_written_by_others(self, table: Table, own: Sequence[Found], executed: GtidSet) -> bool:
-        """Whether any transaction but these has changed the table after the first of them."""
-        text, gtids = text_for_search(self._later(own[0], executed)), {each["gtid"] for each in own}
-        if not 0 < len(text) < _SET_CHARS_MAX:
-            return bool(text)
-        name = pattern_for(table.schema, table.name)
-        found, _ = self._search(table=name, gtid=text, limit=len(own) + 1)
-        return any(hit["gtid"] not in gtids for hit in found)
+    def after(
+        self, first: Found, gtids: GtidSet, *, page: int = _PAGE_MAX, **conditions: Any
+    ) -> Iterator[Found]:
+        """Yield those of the `gtids` that follow a transaction and match, oldest first.
 
-    def first_change(self, kind: str, table: Table, own: Sequence[Found], others: GtidSet) -> str:
-        """The first of the `others` with this kind of change after the first of `own`, or ""."""
-        later = self._later(own[0], others)
-        # Without the holes of a job, which would not fit into the request.
-        asked = later.union(transactions(",".join(each["gtid"] for each in own)))
-        name, text = pattern_for(table.schema, table.name), text_for_search(asked)
-        found, _ = self._search(
-            table=name, kind=kind, gtid=text, limit=min(len(own) + 1, FOUND_MAX)
-        )
-        return next((hit["gtid"] for hit in found if is_among(hit, later)), "")
+        The conditions are those of a search. About `page` transactions are asked for at once.
+        """
+        later = self._later(first, gtids)
+        while later:
+            is_short = len(text_for_search(later)) < _SET_CHARS_MAX
+            asked = later if is_short else _without_holes(later)
+            text, limit = text_for_search(asked), page + asked.count() - later.count()
+            gtid = text if len(text) < _SET_CHARS_MAX else None
+            found, last = self._search(
+                gtid=gtid, limit=min(limit, _PAGE_MAX) if gtid else FOUND_MAX, **conditions
+            )
+            yield from (hit for hit in found if _follows(hit, first, later))
+            if not (last["is_cut"] and gtid):
+                return
+            later = later.subtract(_without_holes(gtids_of(found)))
+            later, page = self._later(found[-1], later), 2 * page
 
-    def last_changes(self, table: Table, first: Found) -> list[Found]:
-        """A table's last row changes before a transaction, with no DDL or gap after them."""
-        uuid, tag, number, _ = next(transactions(first["gtid"]).runs())
-        recent = GtidSet()
-        recent.add(uuid, tag, max(1, number - _EARLIER_TRANSACTIONS), number)
-        name = pattern_for(table.schema, table.name)
-        found, last = self._search(table=name, gtid=text_for_search(recent), limit=FOUND_MAX)
-        has_gap, room, kept = Code.GAP in codes_of_search(last), _EARLIER_BYTES_MAX, deque[Found]()
-        for hit in () if last["is_cut"] else reversed(found[:-1]):
-            room -= hit["size"]
-            if room < 0 or hit["kind"] == DDL or (has_gap and hit["file"] != first["file"]):
-                break
-            kept.appendleft(hit)
-        return list(kept)
+    def recent_ddl(self, first: Found, seconds: int) -> list[Found]:
+        """Find the DDL that began in these seconds before a transaction."""
+        end = time_of(first) + timedelta(seconds=1)
+        since = (end - timedelta(seconds=seconds)).isoformat()
+        found, _ = self._search(kind=DDL, from_=since, to=end.isoformat())
+        return [hit for hit in found if is_after(first, hit)]
 
     def _later(self, first: Found, executed: GtidSet) -> GtidSet:
         """The GTIDs of `executed` that may have come after the transaction `first`."""
@@ -227,10 +218,7 @@ class History:
 
     def ddl_among(self, gtids: GtidSet) -> list[Found]:
         """Find the DDL among these transactions."""
-        # Asked for without the holes of a job, which would not fit into the request.
-        asked, firsts = GtidSet(), dict[tuple[bytes, str], int]()
-        for uuid, tag, first, last in gtids.runs():
-            asked.add(uuid, tag, firsts.setdefault((uuid, tag), first), last)
+        asked = _without_holes(gtids)
         found = self._search(kind=DDL, gtid=text_for_search(asked))[0] if asked else []
         return [hit for hit in found if is_among(hit, gtids)]
 
@@ -248,8 +236,8 @@ class History:
             or ddl["statement"].startswith("CREATE OR REPLACE")
             or any(name.casefold().startswith(prefixes) for name in ddl["tables"])
         ]
-        into = LaterDdl()
-        self.read(near, into, lambda _: None)
+        into = LaterDdl(near)
+        self.read(near, into)
         return into.logged
 
     def _search(self, **conditions: Any) -> tuple[list[Found], Mapping[str, Any]]:
@@ -263,36 +251,18 @@ class History:
         return found, last
 
 
-def is_among(found: Found, gtids: GtidSet) -> bool:
-    origin = found["gtid"].rstrip(digits)
-    return gtids.contains_gtid(*_origin(origin), int(found["gtid"][len(origin) :]))
+def patterns_for(tables: Iterable[Table]) -> str:
+    """Write the `table` condition of a search for these tables."""
+    return ",".join(pattern_for(table.schema, table.name) for table in tables)
 
 
-@lru_cache
-def _origin(text: str) -> tuple[bytes, str]:
-    """The uuid and tag of a GTID without its number.
-
-    Parsing every GTID of a large job would take seconds.
-    """
-    return next(transactions(f"{text}1").runs())[:2]
-
-
-def time_of(found: Found) -> datetime:
-    return datetime.fromisoformat(found["time"] or "1970-01-02T00:00:00Z")
+def _without_holes(gtids: GtidSet) -> GtidSet:
+    """Fill the holes that a job leaves in a set, which would not fit into a request."""
+    filled, firsts = GtidSet(), dict[tuple[bytes, str], int]()
+    for uuid, tag, first, last in gtids.runs():
+        filled.add(uuid, tag, firsts.setdefault((uuid, tag), first), last)
+    return filled
 
 
 def _follows(hit: Found, first: Found, later: GtidSet) -> bool:
-    return later.contains(transactions(hit["gtid"] or "")) and is_after(hit, first)
-
-
-def is_after(one: Found, other: Found) -> bool:
-    """Whether `one` came after `other`, by their positions or by one server's GTIDs.
-
-    If neither tells, a later file or a later time suffices.
-    """
-    if one["file"] == other["file"]:
-        return bool(one["position"] > other["position"])
-    runs = [run for found in (one, other) for run in transactions(found["gtid"] or "").runs()]
-    if len(runs) == 2 and runs[0][:2] == runs[1][:2]:
-        return runs[0][2] > runs[1][2]
-    return one["file"] > other["file"] or time_of(one) > time_of(other)
+    return bool(hit["gtid"]) and is_among(hit, later) and is_after(hit, first)

@@ -5,8 +5,9 @@ from collections.abc import Collection, Sequence
 from functools import partial
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.mistakes.history import Found, History, is_after
+from kingbus.procedures.mistakes.history import History
 from kingbus.procedures.mistakes.log.former_keys import replaced_tables
+from kingbus.procedures.mistakes.log.found import Found, is_after
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
 from kingbus.procedures.mistakes.log.timeline import Timeline
 
@@ -27,9 +28,7 @@ def read_timeline(
     schemas = {_schema_of(name) for name in names}
     hits, unseen = history.later_ddl(own[0], executed)
     later = history.logged_ddl(hits, schemas)
-    timeline = Timeline(ignores_case=ignores_case)
-    for ddl in later:
-        timeline.add(ddl)
+    timeline = Timeline(later, ignores_case=ignores_case)
 
     # The tables' parents are not known yet, so all tables of their schemas count.
     changed = {table for ddl in later for table in ddl.statement.tables}
@@ -48,14 +47,11 @@ def read_timeline(
         earlier = history.earlier_ddl(own[0], executed, reads_archive=is_own)
         known = history.logged_ddl(earlier, schemas)
     if known:
-        timeline = Timeline(ignores_case=ignores_case)
-        for ddl in (*known, *later):
-            timeline.add(ddl)
+        timeline = Timeline((*known, *later), ignores_case=ignores_case)
 
     timeline.start, timeline.unseen = len(timeline.ddl) - len(later), unseen
-    by_gtid = {hit["gtid"]: hit for hit in hits}
     for point, ddl in enumerate(later, timeline.start + 1):
-        at = bisect_left(own, x=True, lo=1, key=partial(is_after, other=by_gtid[ddl.gtid]))
+        at = bisect_left(own, x=True, lo=1, key=partial(is_after, other=ddl.found))
         if at < len(own):
             timeline.own_points[own[at]["gtid"]] = point
     return timeline

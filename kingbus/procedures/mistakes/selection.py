@@ -15,14 +15,13 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.finding import search
+from kingbus.procedures.mistakes.log.found import Found
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.search.commit_times import MICROSECONDS
 from kingbus.search.limits import Code
 from kingbus.search.question import SELECTED_MAX, text_for_search, time_text, transactions
 from kingbus.search.times import parse_time
 from kingbus.search.xa_outcomes import COMMITTED, ROLLED_BACK
-
-Found = Mapping[str, Any]
 
 CATCH_UP: Final = "repeat the command when the relay has caught up, or name the GTIDs alone"
 _SET_CHARS_MAX: Final = 16_000

@@ -7,7 +7,8 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import Member
-from kingbus.procedures.mistakes.history import History, time_of
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.log.found import time_of
 from kingbus.procedures.rejoin import own_log
 from kingbus.procedures.rejoin.errors import InexactRewindError
 from kingbus.procedures.rejoin.sets import Split, split_mariadb, split_mysql

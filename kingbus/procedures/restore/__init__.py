@@ -7,9 +7,8 @@
 | `rights` | the privileges that it needs |
 | `checks`, `warnings` | what forbids a recovery, and what the operator must know |
 | `start` | whether the server stands where its GTID set says |
-| `samples`, `logged_rows`, `row_conditions` | compares some of its rows with the log |
-| `mistakes`, `touched_rows`, `lookups`, `likeness` | looks up all rows of the mistake |
-| `event_sorter` | reads events for both comparisons |
+| `samples`, `logged_rows` | compares some of its rows with the log |
+| `mistakes`, `touched_rows` | looks up all rows of the mistake |
 | `migrations`, `kept_nulls` | later changes of columns that the kept rows may not fit |
 | `scope`, `selection`, `copy_back` | the tables of `--only`, and how they get to the source |
 | `renames` | the other names of the tables of `--only` |

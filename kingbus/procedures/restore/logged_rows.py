@@ -5,20 +5,20 @@ Whatever may change rows without showing them makes the log silent about their t
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
-from itertools import zip_longest
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
-from kingbus.procedures.mistakes.log.changes import Image, filled
+from kingbus.procedures.mistakes.comparison import ROUNDED, shortened
+from kingbus.procedures.mistakes.log.changes import Image, steps_of
 from kingbus.procedures.mistakes.log.decoders import Decoders
-from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.shapes import Shape
-from kingbus.procedures.restore.event_sorter import EventSorter
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
+from kingbus.rows.exact_rows import ABSENT
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import Statement, Table
 
@@ -52,7 +52,7 @@ class LoggedRow:
     """For a later row: the transactions of `others`."""
 
 
-class LoggedRows:
+class LoggedRows(TransactionReader):
     """Takes the transactions before the set, and once it `is_later` those after it.
 
     `shape_of` gives a table as the server has it, or None if it is not to be compared. Raises
@@ -60,6 +60,7 @@ class LoggedRows:
     """
 
     def __init__(self, shape_of: Callable[[Table], Shape | None], *, is_mariadb: bool) -> None:
+        super().__init__()
         self.is_later = False
         self.unsure: set[str] = set()
         """Transactions before the set whose changes a server may rightly lack."""
@@ -72,18 +73,11 @@ class LoggedRows:
         self._later: dict[Table, dict[Key, LoggedRow]] = {}
         self._hidden: set[Table] = set()
         self._is_over = False
-        self._sorter = EventSorter(self._read_rows, self._read_statement)
-        self._cutter = EventCutter(self._read)
         self._bytes = 0
-
-    def begin(self, gtid: str, *, has_checksums: bool) -> None:
-        self._sorter.begin()
-        self._cutter = EventCutter(self._read, gtid)
-        self._cutter.has_checksums = has_checksums
 
     def take(self, data: bytes) -> None:
         if not self._is_over:
-            self._cutter.take(data)
+            super().take(data)
 
     def end(self) -> None:
         """The last transaction may be read only in part."""
@@ -104,7 +98,7 @@ class LoggedRows:
         if self._bytes > _UNPACKED_BYTES_MAX or type_ == EventType.INCIDENT:
             self._lose_all()
         if not self._is_over:
-            self._sorter.read(event)
+            super()._read(event)
 
     def _read_statement(self, statement: Statement) -> None:
         # A change that is logged as a statement may reach any table. Rows before a ROLLBACK may
@@ -146,10 +140,9 @@ class LoggedRows:
             return
         names = [column.name.lower() for column in decoder.columns]
         places = [names.index(name) for name in shape.key]
-        for before, logged in zip_longest(rows.before, rows.after, fillvalue=Image()):
-            after = filled(before, logged) if before and logged else logged
+        for before, after in steps_of(rows):
             old, new = (tuple(each[at] for at in places if each) for each in (before, after))
-            if "" in (*old, *new) or self._cutter.name in self.unsure:
+            if "" in (*old, *new) or self.gtid in self.unsure:
                 self._lose(table)
                 return
             if old == new:
@@ -161,7 +154,7 @@ class LoggedRows:
                 self._note(shape, new, [], after)
 
     def _note(self, shape: Shape, key: Key, before: Image, after: Image) -> None:
-        gtid, room = self._cutter.name, ROWS_MAX if shape.key_index else KEYLESS_ROWS_MAX
+        gtid, room = self.gtid, ROWS_MAX if shape.key_index else KEYLESS_ROWS_MAX
         if self.is_later:
             rows = self._later.setdefault(shape.table, {})
             if key not in rows and len(rows) < room:
@@ -185,3 +178,49 @@ class LoggedRows:
         )
         if len(rows) > room:
             del rows[next(iter(rows))]
+
+
+def comparable(shape: Shape) -> Shape | None:
+    """The shape with a `key` that only logged changes set, and that dumps keep; None without one.
+
+    If it has no such unique key, all such columns stand in, and there is no `key_index`.
+    """
+    unsure = {each.name.lower() for each in shape.columns if each.type in ROUNDED}
+    unsure |= _set_by_keys(shape)
+    if shape.key and unsure.isdisjoint(shape.key):
+        return shape
+    names = (
+        each.name.lower() for each in shape.columns if not (each.is_generated or each.is_hidden)
+    )
+    key = tuple(name for name in names if name not in unsure)
+    return replace(shape, key=key, key_index="") if key else None
+
+
+def is_certain(row: LoggedRow) -> bool:
+    """False if a cascade, which no log shows, may have deleted the row in between.
+
+    Without a unique key the log only shows which rows exist: a deleted one may have a twin.
+    """
+    if not (row.shape.key_index or row.image):
+        return False
+    may_vanish = any(key.on_delete not in {"", "SET NULL"} for key in row.shape.parents)
+    return not may_vanish or bool(row.image) == row.is_later
+
+
+def sought(row: LoggedRow, image: Image) -> Image:
+    """Return the values by which to look up an image of a row; only its key for an empty image."""
+    key, unlogged = dict(zip(row.shape.key, row.key, strict=True)), _set_by_keys(row.shape)
+    names = [each.name.lower() for each in row.shape.columns if not each.is_hidden]
+    values = image or [key.get(name, ABSENT) for name in names]
+    return [
+        ABSENT if name in unlogged else shortened(value)
+        for name, value in zip(names, values, strict=True)
+    ]
+
+
+def _set_by_keys(shape: Shape) -> set[str]:
+    """The columns that foreign keys may set."""
+    setting = (
+        key for key in shape.parents if key.on_update or key.on_delete not in {"", "CASCADE"}
+    )
+    return {name for key in setting for name in key.columns}

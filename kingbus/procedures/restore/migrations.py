@@ -5,29 +5,35 @@ A node knows no definitions. The restored server has them, also for tables older
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import cache
 
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.procedures.mistakes.columns.former_types import (
     as_specified,
     is_wider_integer,
     keeps_members,
     loss,
 )
-from kingbus.procedures.mistakes.history import History, is_after
+from kingbus.procedures.mistakes.data_migrations import DataMigration, DataMigrations
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.log.found import Found, is_among
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
+from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.migrations import read_timeline
 from kingbus.procedures.mistakes.selection import Selection
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.restore.kept_nulls import KeptNulls
 from kingbus.procedures.restore.planning import given_up_in
 from kingbus.procedures.restore.target import Target
+from kingbus.recovery.dependence import STATEMENT
 from kingbus.recovery.plan import lacking
 from kingbus.rows.definitions import Definition
+from kingbus.rows.table_maps import decode_table_map
 from kingbus.statements.alterations import alteration_of
 from kingbus.statements.course import Course
 from kingbus.statements.history import TableHistory
-from kingbus.statements.statement import Table, read_statement
+from kingbus.statements.statement import INSERT, Table, read_statement
 from kingbus.texts import plain
 
 
@@ -41,6 +47,7 @@ class Migrations:
     """A GTID and a text for each column that is made NOT NULL, but has a NULL without the
     mistake.
     """
+    of_data: Sequence[DataMigration] = ()
 
 
 def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
@@ -51,45 +58,77 @@ def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
 
 def read_migrations(
     history: History,
-    target: Target,
+    target: Target | None,
     plan: RecoveryPlanData,
     left_out: GtidSet,
     wanted: Callable[[Table], bool],
 ) -> Migrations:
-    """Find the DDL that the plan applies to the tables of left-out transactions.
+    """Find the migrations that the plan applies to the tables of left-out transactions.
 
-    The server must be at the start of the plan. Raises KingbusError.
+    The server must be at the start of the plan. Without a server, only data migrations are found.
+    Raises KingbusError.
     """
-    names = {name.casefold() for some in plan.get("left_out_tables", {}).values() for name in some}
-    if not names:
+    if not (changes := plan.get("left_out_tables", {})):
         return Migrations()
-    ahead = lacking(GtidSet.parse(plan["from"]), up_to_end(history, plan))
-    hits = history.ddl_among(ahead.subtract(left_out))
-    logged = history.logged_ddl(hits, {name.partition(".")[0] for name in names})
-    named = {table for ddl in logged for table in ddl.statement.tables}
-    tables = {table for table in named if str(table).casefold() in names and wanted(table)}
-    if not tables:
-        return Migrations()
-    own = history.select(Selection(gtids=left_out), Summary(), GtidSet())
-    later = {hit["gtid"]: hit for hit in hits if is_after(hit, own[0])}
-    logged = [*_definitions(target, tables, logged), *logged]
-    known, dialect = _history_of(target, logged), target.dialect
-    blank = Definition(
-        name="", type="", mysql_version=() if dialect.is_mariadb else dialect.version
+    names, everything = (
+        {name for some in changes.values() for name in some},
+        up_to_end(history, plan),
     )
+    own, applied = (
+        history.select(Selection(gtids=left_out), Summary(), GtidSet()),
+        everything.subtract(left_out),
+    )
+    ignores_case, is_mariadb = bool(target and target.ignores_case()), plan["flavor"] == MARIADB
+    timeline = read_timeline(history, own, names, applied, ignores_case=ignores_case)
+    harmed = {name for kind in changes.keys() - {INSERT, STATEMENT} for name in changes[kind]}
+    courses = _courses(timeline, harmed)
+
+    ahead = lacking(GtidSet.parse(plan["from"]), everything)
+    schemas = {name.partition(".")[0] for name in names}
+    logged = history.logged_ddl(history.ddl_among(ahead.subtract(left_out)), schemas)
+    folded = {name.casefold() for name in names}
+    named = {table for ddl in logged for table in ddl.statement.tables}
+    tables = {table for table in named if str(table).casefold() in folded and wanted(table)}
+    followed = tables.union(*(course.names for course in courses))
+    defined = (
+        list(_definitions(target, followed, Timeline(logged, ignores_case=ignores_case)))
+        if target
+        else []
+    )
+    known = Timeline([*defined, *logged], ignores_case=ignores_case)
+
+    def course_of(hit: Found, table: Table) -> Course:
+        return known.course(table, known.point_of(hit, len(defined)))
+
+    def columns_of(hit: Found, table: Table, table_map: bytes) -> Sequence[str]:
+        course = timeline.course(table, timeline.point_of(hit))
+        columns = decode_table_map(memoryview(table_map), is_mariadb=is_mariadb).columns
+        former = [each.name for each in columns if each.is_named]
+        # The server's definition is only that of an older row if it lacks all DDL since then.
+        is_unaltered = all(is_among(timeline.ddl[it.point].found, ahead) for it in course.steps)
+        specs = course.former or (course_of(hit, table).former if is_unaltered else None)
+        return [
+            (course.column(it) or "").lower() for it in former or [it.name for it in specs or ()]
+        ]
+
+    finder = DataMigrations(history, timeline, applied, columns_of, is_mariadb=is_mariadb)
+    of_data = [
+        migration
+        for course in courses
+        if course.table and wanted(course.table)
+        for migration in finder.find(course, own[0], lost_values=True)
+    ]
+    if not (target and tables):
+        return Migrations(of_data=of_data)
+    blank = Definition(name="", type="", mysql_version=() if is_mariadb else target.dialect.version)
+    start, is_ahead = known.point_of(own[0], len(defined)), ahead.contains(left_out)
     by_gtid = {hit["gtid"]: hit for hit in own}
-    follow, is_ahead = cache(known.follow), ahead.contains(left_out)
-    following = [ddl for ddl in logged if ddl.gtid in later]
-
-    def course_of(gtid: str, table: Table) -> Course:
-        count = sum(is_after(later[ddl.gtid], by_gtid[gtid]) for ddl in following)
-        return follow(table, known.now - count)
-
-    nulls = KeptNulls(course_of, is_mariadb=dialect.is_mariadb)
-    if is_ahead and any(_forbids_null(ddl, tables) for ddl in following):
-        history.read(own, nulls, lambda _: None)
+    nulls = KeptNulls(lambda gtid, table: course_of(by_gtid[gtid], table), is_mariadb=is_mariadb)
+    if is_ahead and any(_forbids_null(ddl, tables) for ddl in known.ddl[start:]):
+        history.read(own, nulls)
     return Migrations(
-        earlier=[ddl for ddl in logged if ddl.gtid not in later] if is_ahead else (),
+        earlier=known.ddl[:start] if is_ahead else (),
+        of_data=of_data,
         nulls=[
             (
                 step.label,
@@ -103,12 +142,24 @@ def read_migrations(
         ],
         doubts=[
             (ddl.gtid, f"{plain(doubt)} by {ddl.gtid}, so the rows of the mistake may not fit")
-            for point, ddl in enumerate(logged)
-            if ddl.gtid in later
+            for point, ddl in enumerate(known.ddl[start:], start)
             for table in tables.intersection(ddl.statement.tables)
-            for doubt in _losses(known, table, point, blank)
+            for doubt in _losses(known.tables, table, point, blank)
         ],
     )
+
+
+def _courses(timeline: Timeline, names: set[str]) -> list[Course]:
+    """Follow the tables that had these names from the mistake on, each from its first name."""
+    courses: dict[Table, Course] = {}
+    tables = [Table(*name.split(".", 1)) for name in sorted(names)]
+    for point in range(timeline.start, timeline.tables.now + 1):
+        for table in list(tables):
+            if timeline.tables.name_at(table, point, point):
+                tables.remove(table)
+                if (course := timeline.course(table, point)).table:
+                    courses.setdefault(course.table, course)
+    return list(courses.values())
 
 
 def _forbids_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
@@ -118,23 +169,13 @@ def _forbids_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
     return any(each.old and each.spec and each.spec.is_nullable is False for each in changes)
 
 
-def _history_of(target: Target, logged: Sequence[LoggedDdl]) -> TableHistory:
-    known = TableHistory(ignores_case=target.ignores_case())
-    for ddl in logged:
-        known.add(ddl.statement, ddl.gtid)
-    return known
-
-
-def _definitions(
-    target: Target, tables: set[Table], logged: Sequence[LoggedDdl]
-) -> Iterator[LoggedDdl]:
-    """The server's CREATE TABLE for these tables by any name, as if it were logged first."""
-    known = _history_of(target, logged)
-    for table in target.tables() & {name for each in tables for name in known.names(each)}:
+def _definitions(target: Target, tables: set[Table], ahead: Timeline) -> Iterator[LoggedDdl]:
+    """Yield the server's CREATE TABLE for these tables by any name, as if it were logged first."""
+    for table in target.tables() & {name for each in tables for name in ahead.tables.names(each)}:
         if target.shape(table):  # opening a MEMORY table would log a transaction
             statement = read_statement(target.definition(table), table.schema)
             if not statement.is_unreadable:
-                yield logged[0]._replace(gtid="", gtid_event=b"", statement=statement)
+                yield LoggedDdl({"gtid": ""}, b"", statement, None)
 
 
 def _losses(known: TableHistory, table: Table, point: int, blank: Definition) -> Iterator[str]:

@@ -4,28 +4,30 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import cache
+from itertools import chain
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.table_map import BODY_AT
-from kingbus.procedures.mistakes.history import Found, History
+from kingbus.procedures.mistakes.history import History, patterns_for
 from kingbus.procedures.mistakes.log.decoders import Decoders
-from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
+from kingbus.procedures.mistakes.log.found import Found
 from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.lookups import Lookup
 from kingbus.procedures.mistakes.migrations import read_timeline
+from kingbus.procedures.mistakes.row_files import backfill_rows, write_rows
 from kingbus.procedures.mistakes.selection import Selection
-from kingbus.procedures.mistakes.shapes import Shape
+from kingbus.procedures.mistakes.shapes import Shape, in_sql
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.procedures.restore.evidence import some
-from kingbus.procedures.restore.lookups import Lookup
+from kingbus.procedures.restore.migrations import Migrations
 from kingbus.procedures.restore.samples import TRANSACTIONS_MAX
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.touched_rows import TouchedRows
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ExactTable
-from kingbus.statements.course import Course, lineages
-from kingbus.statements.statement import DELETE, UPDATE, Statement, Table
+from kingbus.statements.statement import DELETE, Statement, Table
 from kingbus.texts import plain
 
 _RUNS_MAX: Final = 100
@@ -47,8 +49,18 @@ class MistakeCheck:
     """
 
     def __init__(
-        self, history: History, target: Target, wanted: Callable[[Table], bool], *, has_backup: bool
+        self,
+        history: History,
+        target: Target,
+        wanted: Callable[[Table], bool],
+        *,
+        has_backup: bool,
+        precedes: Callable[[Found], bool],
     ) -> None:
+        """`precedes` tells whether the backup is known to be older than a transaction."""
+        self.backfill_file: str | None = None
+        """The file with the keys of the rows that later data migrations have missed."""
+        self._precedes = precedes
         self.rows: Counter[Table] = Counter()
         """The number of rows looked up in each table."""
         self._history = history
@@ -63,17 +75,17 @@ class MistakeCheck:
             self._target, found, Timeline(), lambda table: compares_rows and self._wanted(table)
         )
         with closing(TouchedRows(tables.decoder_of)) as touched:
-            self._history.read(found, touched, lambda _: None)
+            self._history.read(found, touched)
             yield from self._of_removals(touched)
             for shape in touched.shapes.values():
-                yield from self._of_rows(touched, shape, set())
+                yield from self._of_rows(touched, shape, set(), found[0])
 
     def of_left_out(
-        self, gtids: GtidSet, applied: GtidSet, earlier: Sequence[LoggedDdl]
+        self, gtids: GtidSet, applied: GtidSet, migrations: Migrations
     ) -> Iterator[str]:
         """Warn where the server's data still shows the transactions that were left out.
 
-        `applied` are all other transactions up to the end; `earlier` is from `Migrations`.
+        `applied` are all other transactions up to the end.
         """
         history, target, summary = self._history, self._target, Summary()
         found = history.select(Selection(gtids=gtids), summary, GtidSet())
@@ -83,33 +95,23 @@ class MistakeCheck:
             summary.tables,
             applied,
             ignores_case=target.ignores_case(),
-            known=earlier,
+            known=migrations.earlier,
         )
         if timeline.unseen:
             yield f"the tables of the mistake could not be followed: {timeline.unseen}"
         tables = _Tables(target, found, timeline, self._wanted)
         present = set(filter(self._wanted, target.tables()))
         with closing(TouchedRows(tables.decoder_of)) as touched:
-            history.read(found, touched, lambda _: None)
+            history.read(found, touched)
             yield from self._of_removals(touched)
             for shape in touched.shapes.values():
-                yield from self._of_rows(touched, shape, present)
-                course, decoder = tables.first[shape.table]
-                if deleted := touched.count_deleted(shape.table):
-                    updates = (
-                        history.first_change(UPDATE, name, found, applied) for name in course.names
-                    )
-                    is_updated = bool(decoder.added) and any(updates)
-                    yield from self._of_backfills(
-                        shape, deleted, course, decoder, is_updated=is_updated
-                    )
-                    yield from self._of_splits(shape, timeline, course)
-                if any(each.has_lost_updates for each in tables.decoders[shape.table]):
-                    yield (
-                        f"values that the mistake changed in {plain(str(shape.table))} could not "
-                        f"be compared, because it has lost {some([*_drops(course)])}. "
-                        "If a migration copied them elsewhere, the mistake is there too"
-                    )
+                yield from self._of_rows(touched, shape, present, found[0])
+            if any(each.table in touched.shapes for each in migrations.of_data):
+                rows = (
+                    backfill_rows(shape, migrations.of_data, touched.former_rows(shape.table))
+                    for shape in touched.shapes.values()
+                )
+                self.backfill_file = write_rows("backfill", chain.from_iterable(rows))
         for table in filter(self._wanted, touched.unread):
             yield (
                 f"the rows of {plain(str(table))} that the mistake touched could not be compared: "
@@ -128,12 +130,14 @@ class MistakeCheck:
                 )
         for parent, child in self._parents_of_unlogged(touched, present).items():
             former = timeline.former(parent, timeline.start) or parent
-            for name in timeline.course(former, timeline.start).names:
-                if gtid := history.first_change(DELETE, name, found, applied):
-                    yield (
-                        f"{gtid} deleted from {plain(str(parent))}, and may have taken along rows "
-                        f"of {plain(str(child))} that the mistake removed without logging them"
-                    )
+            names = patterns_for(timeline.course(former, timeline.start).names)
+            if hit := next(
+                history.after(found[0], applied, page=1, table=names, kind=DELETE), None
+            ):
+                yield (
+                    f"{hit['gtid']} deleted from {plain(str(parent))}, and may have taken along "
+                    f"rows of {plain(str(child))} that the mistake removed without logging them"
+                )
 
     def _of_removals(self, touched: TouchedRows) -> Iterator[str]:
         for gtid, statement in touched.removals if self._has_backup else ():
@@ -143,12 +147,14 @@ class MistakeCheck:
                     "may have been taken across it, like a dump that took no snapshot"
                 )
 
-    def _of_rows(self, touched: TouchedRows, shape: Shape, related: set[Table]) -> Iterator[str]:
+    def _of_rows(
+        self, touched: TouchedRows, shape: Shape, related: set[Table], first: Found
+    ) -> Iterator[str]:
         """Look up a table's touched rows, and yield the first difference.
 
         Only foreign keys between `related` tables are checked.
         """
-        lookup = Lookup(self._target, shape)
+        lookup = Lookup(self._target.ask_patiently, shape)
         keys = [
             key for key in (*shape.parents, *shape.children) if {key.child, key.parent} <= related
         ]
@@ -175,41 +181,13 @@ class MistakeCheck:
                         f"in {plain(str(key.parent))}, such as those that refer to {value}"
                     )
                     return
-
-    def _of_splits(self, shape: Shape, timeline: Timeline, course: Course) -> Iterator[str]:
-        """Warn if a migration may have moved a column to a new table without the deleted rows."""
-        for column, point in _drops(course).items():
-            if created := [str(each) for each in _created(timeline, point) if self._wanted(each)]:
-                yield (
-                    f"{plain(str(shape.table))} has lost its column {plain(column)}. If a "
-                    f"migration moved it to the new {some(created)}, the mistake is there too"
-                )
-
-    def _of_backfills(
-        self, shape: Shape, deleted: int, course: Course, decoder: ExactTable, *, is_updated: bool
-    ) -> Iterator[str]:
-        """Warn if a migration filled a new column at the source, and so missed the `deleted`
-        rows.
-        """
-        columns, drops = lineages(course.steps), _drops(course).values()
-        added = {it.new.lower(): it.specs[0][0].point for it in columns if not it.old}
-        for place in sorted(decoder.added):
-            name = decoder.columns[place].name
-            try:
-                default = decoder.default(place)
-            except InexactError:  # the server has computed it for each row
-                continue
-            unfilled, filled = Lookup(self._target, shape).count_holding(name, default)
-            # An application also writes new columns, but hardly in all rows. Half of them are
-            # enough if the column may have replaced one that was dropped afterwards.
-            may_replace = any(point > added.get(name.lower(), point) for point in drops)
-            is_backfilled = is_updated and filled and unfilled == deleted
-            if is_backfilled or (may_replace and 0 <= unfilled - deleted <= filled):
-                yield (
-                    f"the rows that the mistake deleted from {plain(str(shape.table))} have the "
-                    f"default in the new column {plain(name)}. If a migration filled it, it "
-                    "missed these rows"
-                )
+        if self._has_backup and touched.only_lost_copies(shape.table) and not self._precedes(first):
+            count = f"SELECT COUNT(*) FROM {in_sql(shape.table)}"  # noqa: S608
+            yield (
+                f"{plain(str(shape.table))} has no key, so its rows do not show whether the backup "
+                "already lacked the equal rows that the mistake deleted. Check the result of "
+                f"{count}, or name the backup with --backup"
+            )
 
     def _parents_of_unlogged(self, touched: TouchedRows, present: set[Table]) -> dict[Table, Table]:
         """The tables whose deletes cascade to rows that cannot be looked up, with such a child.
@@ -245,9 +223,6 @@ class _Tables:
         timeline: Timeline,
         wanted: Callable[[Table], bool],
     ) -> None:
-        self.first: dict[Table, tuple[Course, ExactTable]] = {}
-        """Each table's course since its first logged row, and the decoder of that row."""
-        self.decoders: dict[Table, set[ExactTable]] = {}
         self._timeline = timeline
         self._wanted = wanted
         self._shape_of = cache(target.shape)
@@ -277,24 +252,7 @@ class _Tables:
             return None
         self._columns[table] = shape.columns
         table_map = self._maps.setdefault(table_map[BODY_AT:], table_map)  # the headers all differ
-        decoder = self._decoders.of(table, table_map, point)
-        self.first.setdefault(table, (self._timeline.course(logged, point), decoder))
-        self.decoders.setdefault(table, set()).add(decoder)
-        return shape, decoder
-
-
-def _drops(course: Course) -> dict[str, int]:
-    """The points at which columns that the mistake had were dropped."""
-    dropped = (each for each in lineages(course.steps) if each.old and not each.new)
-    return {each.old: each.displaced_by.point for each in dropped if each.displaced_by}
-
-
-def _created(timeline: Timeline, until: int) -> Iterator[Table]:
-    """The present tables that were created between the mistake and this point."""
-    for point in range(timeline.start, until):
-        statement = timeline.ddl[point].statement
-        if (statement.verb, statement.object) == ("CREATE", "TABLE"):
-            yield from filter(None, (timeline.present(it, point + 1) for it in statement.tables))
+        return shape, self._decoders.of(table, table_map, point)
 
 
 def _was_replaced(timeline: Timeline, table: Table) -> bool:

@@ -4,19 +4,27 @@ A row that differs proves little, since a source may write without logging. Only
 log has it at another time shows that the server is elsewhere.
 """
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from itertools import dropwhile
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import dropwhile, groupby
 from typing import Final
 
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet, each_gtid
-from kingbus.procedures.mistakes.history import Found, History
+from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.log.found import Found
+from kingbus.procedures.mistakes.lookups import Lookup, TouchedRow
 from kingbus.procedures.mistakes.shapes import Shape
-from kingbus.procedures.restore.logged_rows import LoggedRow, LoggedRows
-from kingbus.procedures.restore.row_conditions import comparable, condition, is_certain
+from kingbus.procedures.restore.logged_rows import (
+    LoggedRow,
+    LoggedRows,
+    comparable,
+    is_certain,
+    sought,
+)
 from kingbus.procedures.restore.target import Target
 from kingbus.recovery.plan import lacking, one_transaction
+from kingbus.rows.exact_rows import Image
 from kingbus.search.question import FOUND_MAX, transactions
 from kingbus.statements.statement import Table
 from kingbus.texts import counted, plain
@@ -41,6 +49,8 @@ class Sample:
     example: str = ""
     is_elsewhere: bool = False
     """The server lacks the last change before the set, or has one that is still to be applied."""
+    first_unapplied: Found | None = None
+    """The first transaction after the set whose change a row with a key is shown to lack."""
 
     def __str__(self) -> str:
         return f"{counted(self.rows, 'row')} of {counted(self.tables, 'table')}"
@@ -91,14 +101,14 @@ def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: Gtid
         return GtidSet()
     logged = _logged_rows(target, lambda _: True)
     logged.is_later = True
-    history.read(found, logged, lambda _: None)
+    history.read(found, logged)
     shown = GtidSet()
     for row in filter(logged.is_followed, filter(is_certain, logged)):
         changes = transactions(",".join(row.changed_by))
         if row.shape.key_index and _is_decisive(target, row) and holes.contains(changes):
             if shown.contains(changes) or _is_moved(target, row):
                 continue
-            if target.are_true([condition(row, row.image)]) == [True]:
+            if all(_are_there(target, [(row, row.image)])):
                 shown.update(changes)
     return shown
 
@@ -118,13 +128,13 @@ def compare(
     received = history.received().subtract(GtidSet.parse(plan.get("given_up", "")))
     ahead = lacking(at, received)
     earlier, has_gap = _last_of(history, received.subtract(ahead))
-    history.read([] if has_gap else _newest_whole(earlier), logged, lambda _: None)
+    history.read([] if has_gap else _newest_whole(earlier), logged)
     later, has_gap = history.among(ahead, limit=TRANSACTIONS_MAX)
     if has_gap:  # a complete plan has none up to its end
         later = [hit for hit in later if not lacking(end, one_transaction(hit["gtid"]))]
     logged.is_later, logged.unsure = True, set()
-    history.read(_oldest_bytes(later), logged, lambda _: None)
-    return _judged(target, logged, end)
+    history.read(_oldest_bytes(later), logged)
+    return _judged(target, logged, end, later)
 
 
 def _newest_whole(found: Sequence[Found]) -> Sequence[Found]:
@@ -147,9 +157,9 @@ def _oldest_bytes(found: Sequence[Found]) -> list[Found]:
     return parts
 
 
-def _judged(target: Target, logged: LoggedRows, end: GtidSet) -> Sample:
+def _judged(target: Target, logged: LoggedRows, end: GtidSet, later: Sequence[Found]) -> Sample:
     rows = list(filter(is_certain, logged))
-    answers = target.are_true([condition(row, row.image) for row in rows])
+    answers = _are_there(target, [(row, row.image) for row in rows])
     wrong = [row for row, is_right in zip(rows, answers, strict=True) if not is_right]
     keyed = (row for row in logged if row.shape.key_index and _is_decisive(target, row))
     newest = max((row for row in keyed if row.order), key=lambda row: row.order, default=None)
@@ -160,7 +170,11 @@ def _judged(target: Target, logged: LoggedRows, end: GtidSet) -> Sample:
         and (row is newest or (row.is_later and not lacking(end, one_transaction(row.gtid))))
     ]
     moved = next((row for row in telling[-_EXAMINED_MAX:] if _is_moved(target, row)), None)
+    unapplied = {row.gtid for row in rows if row.is_later and row.shape.key_index}
     return Sample(
+        first_unapplied=None
+        if wrong
+        else next((it for it in later if it["gtid"] in unapplied), None),
         rows=len({(row.shape.table, row.key) for row in rows}),
         tables=len({row.shape.table for row in rows}),
         earlier=sum(not row.is_later for row in rows),
@@ -170,8 +184,17 @@ def _judged(target: Target, logged: LoggedRows, end: GtidSet) -> Sample:
     )
 
 
+def _are_there(target: Target, images: Sequence[tuple[LoggedRow, Image]]) -> Iterator[bool]:
+    """Tell for each row whether the server has this image of it, or no row for an empty image."""
+    for shape, group in groupby(images, lambda each: each[0].shape):
+        lookup = Lookup(target.ask_patiently, shape if shape.key_index else replace(shape, key=()))
+        rows = [(TouchedRow(sought(row, image), [], 1), bool(image)) for row, image in group]
+        missing = {id(row) for row in lookup.differing(row for row, _ in rows)}
+        yield from (exists != (id(row) in missing) for row, exists in rows)
+
+
 def _is_moved(target: Target, row: LoggedRow) -> bool:
-    return any(target.are_true([condition(row, image) for image in row.others]))
+    return any(_are_there(target, [(row, image) for image in row.others]))
 
 
 def _described(row: LoggedRow, *, is_moved: bool) -> str:

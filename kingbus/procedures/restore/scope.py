@@ -85,6 +85,9 @@ def checked_scope(
     renames.check(patterns, survey, left_out, again=again)
     selection.check_transactions(survey, start, left_out, only=only, leaving_out=leaving_out)
     warnings = list(selection.warnings(survey, start, left_out))
+    if survey.get("checksum_tables"):
+        triggered = target.indirect() if target is not None else set()
+        warnings += selection.check_checksum_tables(survey, tables or (), triggered)
     if survey.get("other_names") is None:
         warnings.append(
             "this version of the relay drops a table that is renamed out of --only: list all of "

@@ -296,6 +296,25 @@ def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[st
         )
 
 
+def check_checksum_tables(
+    survey: OnlyData, tables: Collection[Table], triggered: Collection[Table]
+) -> Iterator[str]:
+    """Raise TargetError if pt-table-checksum's table has a trigger, which may write any table.
+
+    The tool logs statements, so the log lacks what the trigger did. Yields a warning if the table
+    is not among the server's `tables`.
+    """
+    for name, gtid in survey["checksum_tables"].items():
+        if name in map(str, triggered):
+            reason = f"it is logged as a statement, and fires a trigger on {plain(name)}"
+            raise _unfilterable(gtid, reason, (), otherwise=WHOLE)
+        if name not in map(str, tables):
+            yield (
+                f"pt-table-checksum's statements such as {gtid} are left out. Check at the source "
+                f"with SHOW TRIGGERS that no trigger on {plain(name)} writes to these tables"
+            )
+
+
 def of_unmatched_exclusions(patterns: TablePatterns, tables: Collection[Table]) -> Iterator[str]:
     """Warn of exclusions that match none of the server's tables, since they may be misspelled."""
     names = [(table.schema, table.name) for table in tables]

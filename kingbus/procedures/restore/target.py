@@ -4,7 +4,7 @@ Decides nothing. The results of MySQL and MariaDB have the same form.
 """
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeVar
 
 from kingbus.binlog.gtid import GtidSet
@@ -41,7 +41,6 @@ LOCK_SECONDS_MAX: Final = 5
 AWAY_SECONDS_MAX: Final = 600.0
 """A server that restarts may recover for minutes before it accepts connections."""
 
-_CONDITIONS_AT_ONCE: Final = 20
 _NO_FILTERS: Final = frozenset(
     ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
 )
@@ -323,15 +322,6 @@ class Target:
     def definition(self, table: Table) -> str:
         """The CREATE TABLE of a table whose `shape` was asked for."""
         return _text(self.ask(f"SHOW CREATE TABLE {in_sql(table)}")[0]["Create Table"])
-
-    def are_true(self, conditions: Sequence[str]) -> list[bool]:
-        """Evaluate conditions on tables whose `shape` was asked for."""
-        found: list[bool] = []
-        for at in range(0, len(conditions), _CONDITIONS_AT_ONCE):
-            some = enumerate(conditions[at : at + _CONDITIONS_AT_ONCE])
-            (row,) = self.ask(f"SELECT {', '.join(f'{text} AS c{n}' for n, text in some)}")
-            found += map(bool, row.values())
-        return found
 
     def has_at_most(self, table: Table, rows: int) -> bool:
         """Reads no more than that."""

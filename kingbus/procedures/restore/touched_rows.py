@@ -3,15 +3,13 @@
 import json
 import sqlite3
 from collections.abc import Callable, Iterator
-from itertools import zip_longest
-from typing import Final, NamedTuple
+from typing import Final
 
-from kingbus.procedures.mistakes.log.changes import filled
-from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.procedures.mistakes.comparison import shortened
+from kingbus.procedures.mistakes.log.changes import steps_of
+from kingbus.procedures.mistakes.log.transactions import TransactionReader
+from kingbus.procedures.mistakes.lookups import TouchedRow, key_places, places_of
 from kingbus.procedures.mistakes.shapes import Shape
-from kingbus.procedures.restore.event_sorter import EventSorter
-from kingbus.procedures.restore.likeness import shortened
-from kingbus.procedures.restore.row_conditions import ROUNDED
 from kingbus.rows.errors import InexactError
 from kingbus.rows.exact_rows import ABSENT, ExactTable, Image, Rows
 from kingbus.servers.foreign_keys import ForeignKey
@@ -28,38 +26,20 @@ DecoderOf = Callable[[str, Table, bytes], tuple[Shape, ExactTable] | None]
 """From a GTID, a logged name and its map: the server's table, and a decoder for its columns."""
 
 
-class TouchedRow(NamedTuple):
-    """A row before and after the mistake. An empty image means that the row does not exist."""
-
-    former: Image
-    left: Image
-    copies: int
-    """How many such rows the server must have."""
-
-
 def _shows_former(row: TouchedRow) -> bool:
     """Whether a lookup of the former row fails on a server that has the mistake."""
     pairs = zip(row.former, row.left, strict=False)
     return row.copies > 0 or not row.former or any(was and now and was != now for was, now in pairs)
 
 
-def key_places(shape: Shape) -> list[int]:
-    """The places of the columns by which rows are looked up; none if that takes a scan."""
-    places = places_of(shape, shape.key)
-    return [] if any(shape.columns[at].type in ROUNDED for at in places) else places
-
-
-def places_of(shape: Shape, names: tuple[str, ...]) -> list[int]:
-    return list(map([column.name.lower() for column in shape.columns].index, names))
-
-
-class TouchedRows:
+class TouchedRows(TransactionReader):
     """Collects the rows that transactions touch.
 
     It must be given the oldest transaction first. Raises MalformedEventError and sqlite3.Error.
     """
 
     def __init__(self, decoder_of: DecoderOf) -> None:
+        super().__init__()
         self.shapes: dict[Table, Shape] = {}
         self.unread: dict[Table, str] = {}
         """Why the former rows of a table are unknown."""
@@ -73,8 +53,6 @@ class TouchedRows:
         self._altered: set[Table] = set()
         self._first_gtids: dict[Table, str] = {}
         self._why_blind = ""
-        self._sorter = EventSorter(self._read_rows, self._read_statement)
-        self._cutter = EventCutter(self._sorter.read)
         self._file = sqlite3.connect("")
         self._file.execute(
             "CREATE TABLE touched (name, is_first, key, former, last, copies,"
@@ -84,20 +62,18 @@ class TouchedRows:
     def close(self) -> None:
         self._file.close()
 
-    def begin(self, gtid: str, *, has_checksums: bool) -> None:
-        self._cutter.name, self._cutter.has_checksums = gtid, has_checksums
-        self._sorter.begin()
+    def former_rows(self, table: Table) -> Iterator[dict[str, str]]:
+        """Yield the rows that the mistake deleted or updated, as literals by column name."""
+        names = [column.name for column in self.shapes[table].columns]
+        rows = self._rows(table, "former <> '[]' AND copies >= 0")
+        return (dict(zip(names, row.former, strict=False)) for row in rows)
 
-    def take(self, data: bytes) -> None:
-        self._cutter.take(data)
+    def only_lost_copies(self, table: Table) -> bool:
+        """Tell whether the mistake only deleted rows from a table that has no key.
 
-    def end(self) -> None:
-        self._cutter.end()
-
-    def count_deleted(self, table: Table) -> int:
-        """By how many rows the mistake has shrunk one of `shapes`."""
-        query = "SELECT TOTAL(copies) FROM touched WHERE name = ?"
-        return max(0, int(self._file.execute(query, (repr(table),)).fetchone()[0]))
+        A server that has the mistake then passes all lookups, if those rows had equal twins.
+        """
+        return not self.shapes[table].key and not any(self._rows(table, "copies <= 0"))
 
     def batches(self, table: Table) -> Iterator[list[TouchedRow]]:
         """The rows of one of `shapes`, except those that the mistake both made and removed."""
@@ -138,14 +114,14 @@ class TouchedRows:
 
     def _read_statement(self, statement: Statement) -> None:
         if statement.effect is Effect.WRITES or statement.has_unknown_tables:
-            self._why_blind = f"{self._cutter.name} was logged as a statement"
+            self._why_blind = f"{self.gtid} was logged as a statement"
             for table in statement.tables:
                 self.unread.setdefault(table, self._why_blind)
         elif statement.effect > Effect.ADMINISTERS and "TEMPORARY" not in statement.options:
             is_drop = statement.verb == "DROP" and statement.object in {"TABLE", "DATABASE"}
             removes = is_drop or statement.verb == "TRUNCATE"
             if removes and self._altered.isdisjoint(statement.tables):
-                self.removals.append((self._cutter.name, statement))
+                self.removals.append((self.gtid, statement))
             self._altered.update(statement.tables)
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
@@ -155,7 +131,7 @@ class TouchedRows:
         if table in self.unread or any(map(table.meets, self._altered)):
             return
         try:
-            if found := self._decoder_of(self._cutter.name, table, table_map):
+            if found := self._decoder_of(self.gtid, table, table_map):
                 shape, decoder = found
                 self._keep(shape, *decoder.decode_all([event]))
         except InexactError as error:
@@ -163,13 +139,12 @@ class TouchedRows:
 
     def _keep(self, shape: Shape, rows: Rows) -> None:
         self.shapes[shape.table] = shape
-        pairs = [
-            (before, filled(before, after) if before and after else after)
-            for before, after in zip_longest(rows.before, rows.after, fillvalue=Image())
-        ]
+        pairs = list(steps_of(rows))
         self._note_cascades(shape, rows.kind, pairs)
-        gtid = self._cutter.name
-        origin = repr(shape.table), self._first_gtids.setdefault(shape.table, gtid) == gtid
+        origin = (
+            repr(shape.table),
+            self._first_gtids.setdefault(shape.table, self.gtid) == self.gtid,
+        )
         self._file.executemany(
             "INSERT INTO touched VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name, key)"
             " DO UPDATE SET last = excluded.last, copies = copies + excluded.copies",

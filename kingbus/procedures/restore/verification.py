@@ -8,6 +8,7 @@ from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.history import History
+from kingbus.procedures.mistakes.log.found import Found, is_after
 from kingbus.procedures.restore import (
     checks,
     evidence,
@@ -55,6 +56,8 @@ class Verification:
         """Whether the server's rows were counted and compared with its dump."""
         self.at_start = self.at_end = self.of_mistake = Sample()
         """The rows that were compared with the log."""
+        self.backfill_file: str | None = None
+        """The file with the keys of the rows that later data migrations have missed."""
         self.warnings: list[str] = []
         """How the data may differ from that at the end."""
 
@@ -90,7 +93,7 @@ class Verification:
             self.warn(warnings.of_older(status.executed.subtract(own)))
 
     def check_migrations(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
-        """Raise TargetError if a later migration may not keep what the mistake removed."""
+        """Raise TargetError if a later migration may miss or spoil what the mistake removed."""
         self._migrations = read_migrations(
             self._history, self._target, plan, self._planner.left_out, wanted_by(scope)
         )
@@ -111,6 +114,14 @@ class Verification:
                 if not self._options.accepts_dependent:
                     raise TargetError(doubt, hint=hint.format(gtid))
                 self.warn(doubt)
+        for migration in self._migrations.of_data:
+            if migration.is_dependent and not self._options.accepts_dependent:
+                raise TargetError(
+                    migration.text,
+                    hint="--accept-dependent goes on, and saves the keys of the rows that need the "
+                    f"backfill again. To end there instead: --before {migration.gtid}",
+                )
+            self.warn(migration.warning)
 
     def compare_start(
         self,
@@ -172,6 +183,8 @@ class Verification:
         self._check_mistake(plan, scope)
         if start and not self.at_start.rows:
             self.warnings.append(warnings.UNCOMPARED)
+        if not self._planner.is_left_out:
+            self.warnings.append(warnings.of_unknown_fate(self._planner.left_out))
 
     def _check_afterwards(self, plan: RecoveryPlanData) -> None:
         """Add the warnings that only the server can show."""
@@ -195,6 +208,7 @@ class Verification:
             self._target,
             wanted_by(scope),
             has_backup=bool(plan["from"]),
+            precedes=self._backup_precedes,
         )
         if left_out or (following and plan["from"]):
             self._report("looking up the rows that the mistake touched")
@@ -203,13 +217,20 @@ class Verification:
             self.warnings += check.of_following(transactions(following), compares_rows=not left_out)
             if left_out:
                 applied = up_to_end(self._history, plan).subtract(left_out)
-                self.warnings += check.of_left_out(left_out, applied, self._migrations.earlier)
+                self.warnings += check.of_left_out(left_out, applied, self._migrations)
+                self.backfill_file = check.backfill_file
             self.of_mistake = Sample(rows=check.rows.total(), tables=len(check.rows))
             if backup is not None and backup.may_be_ahead:
                 first = mistakes.first_of(self._history, left_out.union(transactions(following)))
                 self.warnings += warnings.of_unlocked(backup, (first[0] if first else plan)["time"])
-        except (KingbusError, sqlite3.Error) as error:
+        except (KingbusError, OSError, sqlite3.Error) as error:
             self.warnings.append(f"the mistake could not be compared with the server: {error}")
+
+    def _backup_precedes(self, transaction: Found) -> bool:
+        """Tell whether the backup's own file, or its rows, show that it lacks a transaction."""
+        backup, unapplied = self._options.backup, self.at_start.first_unapplied
+        has_file = backup is not None and bool(backup.written_at)
+        return has_file or (unapplied is not None and not is_after(unapplied, transaction))
 
     def _sample(self, plan: RecoveryPlanData, scope: Scope | None, at: GtidSet) -> Sample:
         """Compare a sample of the server's rows with the log at `at`.

@@ -14,7 +14,7 @@ from kingbus.procedures.restore.backup import MAY_HAVE_MISTAKE, BackupState
 from kingbus.procedures.restore.evidence import SET_CHARACTERS_MAX, some
 from kingbus.procedures.restore.target_status import TargetError
 from kingbus.recovery.dependence import ANY
-from kingbus.recovery.left_out import is_many
+from kingbus.recovery.left_out import is_many, named
 from kingbus.recovery.plan import text_of
 from kingbus.search.question import transactions
 from kingbus.statements.statement import DDL, Table
@@ -140,6 +140,15 @@ def of_left_out(plan: RecoveryPlanData) -> Iterator[str]:
             f"and may have brought its changes back or put values into wrong columns: "
             f"{_first(found)}"
         )
+
+
+def of_unknown_fate(left_out: GtidSet) -> str:
+    """Warn that the server already counted transactions as executed that it should leave out."""
+    shown = next(each_gtid(left_out)) if is_many(left_out) else named(left_out)
+    return (
+        f"the server had {named(left_out)} before, and nothing shows whether it was left out or "
+        f"applied. See what it changed: kingbus binlog find --gtid '{shown}'"
+    )
 
 
 def of_foreign_keys(children: Sequence[str]) -> Iterator[str]:

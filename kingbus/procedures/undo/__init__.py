@@ -3,8 +3,8 @@
 | module | contains |
 |---|---|
 | `session` | the connection to the server |
-| `conversions`, `rebuilds`, `witnesses` | whether it has changed stored values |
-| `former_texts`, `rotations` | what today's rows show of former types, and of reused names |
+| `former_definitions`, `rebuilds` | whether later DDL may have changed stored values |
+| `rotations`, `swaps` | the tables that have taken the name or the place of the mistake's |
 | `triggers` | the order that their triggers call for, and what these write |
 | `shadow_tables`, `unknown_copies` | the copies that online schema changes make of them |
 | `rights` | the privileges that it needs |
@@ -12,5 +12,5 @@
 | `checks`, `hazards` | what forbids an undo |
 | `preview` | what a dry run foresees by reading |
 | `stages`, `stage_tables`, `table_work` | the SQL for one table, and its execution |
-| `runner`, `reports`, `skipped_rows` | joins all in one transaction; the result |
+| `runner`, `reports` | joins all in one transaction; the result |
 """

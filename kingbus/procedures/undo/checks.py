@@ -1,22 +1,19 @@
 """Decides whether an undo may go on, and what it warns of."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.history import (
-    Found,
-    is_among,
-)
+from kingbus.procedures.mistakes.log.found import Found, is_among
 from kingbus.procedures.undo import hazards, rights
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.reports import UndoReport, rows_text
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.servers.errors import ServerError
-from kingbus.statements.statement import INSERT
+from kingbus.statements.statement import INSERT, UPDATE
 from kingbus.texts import plain
 
 
@@ -64,13 +61,14 @@ class Checks:
 
     def found_hazards(self) -> Iterable[hazards.Hazard]:
         yield from self._plan.of_ddl
+        yield from hazards.of_migrations(self._plan.migrations)
         unread = (work.logged.unread.items() for work in self._plan.tables)
         yield from hazards.of_unread(dict(chain.from_iterable(unread)))
         tables = [work.shape.table for work in self._plan.tables]
         for work in self._plan.tables:
             logged = work.logged
             yield from hazards.of_cascades(work.shape, logged.use.cascading, logged.updated, tables)
-            yield from hazards.of_triggers(work.shape, work.fired)
+            yield from hazards.of_triggers(work.shape, work.fired, self._plan.shadows)
 
     def warnings(self) -> Iterable[str]:
         report = self._report
@@ -79,8 +77,10 @@ class Checks:
             for hazard in self.found_hazards()
             if hazard.option in self._options.accepted
         )
+        if report.planned:
+            yield from (it.warning for it in self._plan.migrations if not it.is_dependent)
+            yield from self._unseen()
         for work, found in zip(self._plan.tables, report.tables, strict=True):
-            yield from work.logged.warnings()
             if found.insert and (key := work.logged.rows.reused):
                 yield (
                     f"deleted rows of {found.table} come back although other rows had their keys "
@@ -97,6 +97,24 @@ class Checks:
             and any(table.undone for table in report.tables)
         ):
             yield "the log shows no undo, so other changes have made rows look as before"
+
+    def _unseen(self) -> Iterator[str]:
+        """Warn of what the options or the user's privileges have hidden from the undo."""
+        if hazards.VALUES_ONLY in self._options.accepted:
+            yield (
+                "later changes were not followed, so a row may be a new one with the same key and "
+                "values; a dry run without --values-only names such rows"
+            )
+        assert self._plan.catalogue is not None
+        if not self._plan.catalogue.grants.allow("SELECT") and any(
+            work.logged.use.kinds != {UPDATE}
+            or any(work.stage.moves(work.logged.places.keys() & key) for key in work.shape.unique)
+            for work in self._plan.tables
+        ):
+            yield (
+                "foreign keys of tables that this user cannot see are not checked; a dry run with "
+                "SELECT ON *.* checks them"
+            )
 
     def judge(self) -> None:
         report, options = self._report, self._options

@@ -1,11 +1,13 @@
 """What would keep an undo from being exact: triggers, cascading keys, and the later log."""
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT, DataMigration
 from kingbus.procedures.mistakes.shapes import Shape, in_sql
 from kingbus.servers.foreign_keys import ForeignKey
+from kingbus.statements.programs import tables_used
 from kingbus.statements.statement import ALL_TABLES, DELETE, UPDATE, Statement, Table
 
 RUN_TRIGGERS: Final = "--run-triggers"
@@ -35,16 +37,29 @@ def of_unread(unread: Mapping[Table, str]) -> Iterator[Hazard]:
         yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")
 
 
-def of_triggers(shape: Shape, kinds: Collection[str]) -> Iterator[Hazard]:
-    """Yield the triggers that an undo with these kinds of changes may fire."""
+def of_migrations(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
+    """Yield the data migrations that depend on the mistake."""
+    does = "goes on, and saves the keys of the rows that need the backfill again"
+    yield from (Hazard(it.text, ACCEPT_DEPENDENT, does) for it in migrations if it.is_dependent)
+
+
+def of_triggers(
+    shape: Shape, kinds: Collection[str], shadows: Collection[Table] = ()
+) -> Iterator[Hazard]:
+    """Yield the triggers that an undo with these kinds of changes may fire.
+
+    A trigger that only writes to the `shadows` of online schema changes repeats the undo there.
+    """
     does = "lets triggers run, and keeps what they write to other rows"
     if kinds and not shape.shows_triggers:
         grant = f"GRANT TRIGGER ON {in_sql(shape.table)}"
         text = f"this user cannot see whether {shape.table} has triggers, which takes {grant}"
         yield Hazard(text, RUN_TRIGGERS, does)
     for trigger in shape.triggers:
-        if trigger.kind in kinds and trigger.may_write:
+        used = None if trigger.is_opaque else tables_used(trigger.body, shape.table.schema)
+        if trigger.kind in kinds and trigger.may_write and not (used and used <= set(shadows)):
             text = f"trigger {trigger.name} on {shape.table} would run, and may change other rows"
+            text += f" in {', '.join(sorted(map(str, used)))}" if used else ""
             yield Hazard(text, RUN_TRIGGERS, does)
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from kingbus.procedures.mistakes.data_migrations import DataMigration
 from kingbus.procedures.mistakes.selection import Selection
 from kingbus.procedures.mistakes.shapes import Catalogue, Shape
 from kingbus.procedures.undo import hazards
@@ -35,6 +36,9 @@ class Plan:
     is_last: bool = False
     """The transactions to undo are the last ones that the server has executed."""
     of_ddl: list[hazards.Hazard] = field(default_factory=list)
+    migrations: list[DataMigration] = field(default_factory=list)
+    shadows: set[Table] = field(default_factory=set)
+    """The tables into which running online schema changes copy the mistake's tables."""
     originals: dict[Table, list[Shape]] = field(default_factory=dict)
     """The tables of which one of the mistake's may be a copy; see `unknown_copies`."""
     catalogue: Catalogue | None = None

@@ -1,18 +1,14 @@
 """Reads what an undo needs from the log and the catalogue, before any row is compared."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial
 from typing import IO
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
+from kingbus.procedures.mistakes.data_migrations import DataMigrations
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.history import (
-    Found,
-    History,
-    time_of,
-)
+from kingbus.procedures.mistakes.history import History, patterns_for
 from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.former_keys import (
     are_added_since,
@@ -21,27 +17,28 @@ from kingbus.procedures.mistakes.log.former_keys import (
     may_have_referred,
     replaced_tables,
 )
+from kingbus.procedures.mistakes.log.found import Found, gtids_of, time_of
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.needed_columns import leave_out_doubts
 from kingbus.procedures.mistakes.migrations import read_timeline
-from kingbus.procedures.mistakes.shapes import Catalogue, Shape
+from kingbus.procedures.mistakes.shapes import Catalogue, Shape, in_sql
 from kingbus.procedures.progress import Update, phase
 from kingbus.procedures.undo import hazards, rights, triggers
 from kingbus.procedures.undo.checks import Checks
-from kingbus.procedures.undo.conversions import Conversions
-from kingbus.procedures.undo.former_texts import FormerTexts
+from kingbus.procedures.undo.former_definitions import check_former_definitions
 from kingbus.procedures.undo.plans import Plan, UndoOptions
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.rotations import check_rotation
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.shadow_tables import ShadowTables
+from kingbus.procedures.undo.swaps import check_swaps
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.procedures.undo.unknown_copies import find_originals
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
-from kingbus.statements.statement import DELETE, Table
+from kingbus.statements.statement import DELETE, INSERT, Table
 from kingbus.texts import plain
 
 
@@ -76,20 +73,22 @@ class Preparation:
         self._plan.own_size = mistake.spool.size
         self._check_rows(found, mistake)
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
-        report.warnings += ShadowTables(mistake, catalogue, session.ask).leave_out()
+        shadow_tables = ShadowTables(mistake, catalogue, session.ask)
+        report.notes += shadow_tables.leave_out()
+        self._plan.shadows = shadow_tables.shadows
         self._check_courses(mistake)
         # Read before the last search for DDL, and again under lock, so that none slips between.
         shapes = self._shapes(catalogue, list(mistake.uses))
         journals = triggers.journals(shapes, mistake.uses)
         report.warnings += [
-            f"the rows that the mistake added to {table} stay, since triggers add the opposite ones"
+            f"the rows that the mistake added to {table} stay, since triggers add the opposite "
+            "ones: check that its sums are as before the mistake"
             for table in sorted(journals, key=str)
         ]
         shapes = [shape for shape in shapes if shape.table not in journals]
         mistake.uses = {table: use for table, use in mistake.uses.items() if table not in journals}
         if "connection" not in self._options.selection.conditions:
             self._plan.originals = find_originals(mistake, shapes, catalogue, session.ask)
-        texts = [FormerTexts(session.ask, shape, mistake) for shape in shapes]
         searched, executed = executed, session.executed()
         lacking = lacking or history.lacking(executed, is_mariadb=session.is_mariadb)
         _check_quiet(history, executed.subtract(searched), shapes)
@@ -101,11 +100,11 @@ class Preparation:
                 f"{unseen}, so later DDL and changes of keys may have gone unnoticed"
             )
         later = LaterLog(mistake, (key for shape in shapes for key in shape.parents))
+        others = executed.subtract(gtids_of(selected))
         if hazards.VALUES_ONLY not in self._options.accepted:
             history.read_later(found[report.gtids[-1]], later, bar)
-            own = list(found.values())
-            self._plan.is_written_since = partial(
-                history.is_written_by_others, own=own, executed=executed
+            self._plan.is_written_since = lambda table: any(
+                history.after(selected[0], others, page=1, table=patterns_for([table]))
             )
             later.check_detours(catalogue)
             later.is_whole = not unseen
@@ -121,11 +120,36 @@ class Preparation:
             if self._is_newer(table, max(known)):
                 stamp = EventHeader.decode(next(mistake.runs(table)).events[0]).timestamp
                 self._doubt_age(table, first, stamp, history, is_log_whole=not unseen)
-        decoders = self._add_tables(catalogue, shapes, mistake, later, texts)
+        decoders = self._add_tables(catalogue, shapes, mistake, later)
         for shape in shapes:
-            check_rotation(session, catalogue, shape, mistake.course(shape.table))
-            conversions = Conversions(session, shape, mistake, later, decoders)
-            report.warnings += conversions.check(history, selected[0])
+            report.warnings += check_rotation(
+                session, catalogue, shape, mistake.course(shape.table)
+            )
+            check_former_definitions(session, shape, mistake, later, decoders)
+        self._find_migrations(history, decoders, found, others)
+
+    def _find_migrations(
+        self, history: History, decoders: Decoders, found: Mapping[str, Found], others: GtidSet
+    ) -> None:
+        """Find the data migrations that ran while rows were missing or wrong."""
+        timeline, session = decoders.timeline, self._session
+
+        def columns_of(hit: Found, logged: Table, table_map: bytes) -> Sequence[str]:
+            point = timeline.point_of(hit)
+            try:
+                table = timeline.present(logged, point) or logged
+                return decoders.of(table, table_map, point).logged_names
+            except InexactError:
+                return ()
+
+        finder = DataMigrations(
+            history, timeline, others, columns_of, is_mariadb=session.is_mariadb
+        )
+        for logged in (work.logged for work in self._plan.tables):
+            if logged.use.kinds != {INSERT}:  # rows that the undo removes need no backfill
+                first, lost = found[logged.use.gtids[0]], logged.has_lost_values()
+                self._plan.migrations += finder.find(logged.course, first, lost_values=lost)
+                self._plan.migrations += check_swaps(history, session, logged, decoders, others)
 
     def prepare_last(self, mistake: Mistake) -> None:
         """Take the server's last transactions, which only its own binary log has."""
@@ -143,14 +167,12 @@ class Preparation:
         shapes: Sequence[Shape],
         mistake: Mistake,
         later: LaterLog,
-        texts: Iterable[FormerTexts] = (),
     ) -> Decoders:
         session, report = self._session, self._report
         self._plan.catalogue = catalogue
         decoders = Decoders(
             _columns(catalogue, shapes, later), mistake.timeline, is_mariadb=session.is_mariadb
         )
-        decoders.texts = {each.table: set(each.proven(later, decoders)) for each in texts}
         for shape in shapes:
             leave_out_doubts(mistake, shape, decoders)
         for number, shape in enumerate(reversed(shapes)):
@@ -162,10 +184,6 @@ class Preparation:
             ]
         keys = (key for shape in shapes for key in (*shape.children, *shape.parents))
         report.cascades = sorted({str(key) for key in keys if key.may_change_rows})
-        if not catalogue.grants.allow("SELECT"):
-            report.warnings.append(
-                "foreign keys of tables that this user cannot see are not checked"
-            )
         return decoders
 
     def _check_courses(self, mistake: Mistake) -> None:
@@ -258,7 +276,10 @@ class Preparation:
         )
         text = f"{table} was created or altered since, and the log does not show how"
         if is_log_whole and is_explained:
-            self._report.warnings.append(f"by its time, {text}")
+            self._report.warnings.append(
+                f"by its time, {text}: check that the columns in SHOW CREATE TABLE "
+                f"{in_sql(table)} are in their former order"
+            )
         else:
             does = "goes on, if you know that its columns and their order are the same"
             self._plan.of_ddl.append(hazards.Hazard(text, hazards.ASSUME_UNALTERED, does))

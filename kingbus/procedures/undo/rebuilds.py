@@ -3,7 +3,6 @@
 Only a copy can change stored values. Appending to an ENUM needs none, but reordering it does.
 """
 
-from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
 from kingbus.mysql.versions import version_of
 from kingbus.procedures.mistakes.log.timeline import Timeline
@@ -29,7 +28,7 @@ def has_older_id(session: Session, table: Table, timeline: Timeline, point: int)
         return False
     if timeline.unseen or (own := ids.get(f"{table.schema}/{table.name}")) is None:
         return False
-    start = EventHeader.decode(timeline.ddl[point].query.head).timestamp
+    start = timeline.ddl[point].header.timestamp
     older = session.ask(
         "SELECT table_name FROM information_schema.tables"
         " WHERE table_schema = %s AND UNIX_TIMESTAMP(create_time) <= %s",
@@ -52,7 +51,7 @@ def has_older_write(
     A write in the statement's own second counts if the table `is_untouched` since, except in
     MySQL 5.7, which takes the copying for a write.
     """
-    header = EventHeader.decode(timeline.ddl[point].query.head)
+    header = timeline.ddl[point].header
     if is_mysql_8 := _is_mysql_8(session):
         session.run("SET information_schema_stats_expiry = 0")
     end = header.timestamp + (1 if is_untouched and (is_mysql_8 or session.is_mariadb) else 0)

@@ -39,6 +39,9 @@ class UndoReport:
     triggers: list[str] = field(default_factory=list)
     cascades: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    exact: bool = False
+    """Whether the rows are, or would be, exactly as without the mistake, for all the log shows."""
+    notes: list[str] = field(default_factory=list)
     unchecked: list[str] = field(default_factory=list)
     """What a dry run could not check."""
     rows_to_lock: int | None = None
@@ -47,6 +50,8 @@ class UndoReport:
     instead: str | None = None
     skipped_file: str | None = None
     """The file with the former values of the skipped rows."""
+    backfill_file: str | None = None
+    """The file with the keys of the rows that later data migrations or bulk updates have missed."""
 
     @property
     def planned(self) -> int:

@@ -4,6 +4,7 @@ Their DDL is the same. After a copy, an undo in the renamed table would miss the
 """
 # ruff: noqa: S608 - the names are quoted
 
+from collections.abc import Iterator
 from typing import Final
 
 from kingbus.procedures.mistakes.errors import RefusedError
@@ -15,12 +16,23 @@ from kingbus.statements.statement import Table
 _SAMPLE_ROWS: Final = 1000
 
 
-def check_rotation(session: Session, catalogue: Catalogue, shape: Shape, course: Course) -> None:
-    """Raises RefusedError if a table that was created under a former name has the table's rows."""
+def check_rotation(
+    session: Session, catalogue: Catalogue, shape: Shape, course: Course
+) -> Iterator[str]:
+    """Raise RefusedError if a table that took a former name has the table's rows.
+
+    Yields a warning for each other such table that has rows, since a copy may have changed them.
+    """
     for step, table in course.namesakes:
         if _may_share_rows(session, catalogue, shape, table):
             reason = f"{table} may have got its rows, and would stay as the mistake left them"
             raise RefusedError(f"{shape.table} {step.doubt(reason)}")
+        query = f"SELECT * FROM {in_sql(table)} LIMIT 10"
+        if catalogue.is_readable(table) and session.ask(query):
+            yield (
+                f"the rows are put back in {shape.table}, whose former name {step} gave to "
+                f"{table}; check that its rows were not copied there: {query}"
+            )
 
 
 def _may_share_rows(session: Session, catalogue: Catalogue, old: Shape, new: Table) -> bool:

@@ -3,8 +3,9 @@
 A dry run compares without locks, and foresees the rest by reading.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
+from pathlib import Path
 from typing import IO, Final
 
 from kingbus.errors import KingbusError
@@ -13,6 +14,7 @@ from kingbus.procedures.mistakes.history import History
 from kingbus.procedures.mistakes.log.later_log import UNDO_MARK
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.parent_keys import ParentKeys
+from kingbus.procedures.mistakes.row_files import backfill_rows, write_rows
 from kingbus.procedures.mistakes.shapes import Catalogue, Trigger, in_sql
 from kingbus.procedures.progress import Update, phase
 from kingbus.procedures.undo import triggers
@@ -22,7 +24,6 @@ from kingbus.procedures.undo.preparation import Preparation
 from kingbus.procedures.undo.preview import Preview
 from kingbus.procedures.undo.reports import UndoReport
 from kingbus.procedures.undo.session import DEADLOCK, DUPLICATE, NO_PARENT, Session
-from kingbus.procedures.undo.skipped_rows import write_skipped
 from kingbus.procedures.undo.stages import SERVERS_ZONE, UTC_ZONE, Mark, count_orphans
 from kingbus.procedures.undo.table_work import TableWork
 from kingbus.procedures.undo.unknown_copies import check_copies
@@ -38,7 +39,15 @@ _GENERATIONS_MAX: Final = 20
 class Undo:
     """Fills the report as it goes. After an error the session must be closed, which rolls back."""
 
-    def __init__(self, session: Session, options: UndoOptions, report: UndoReport) -> None:
+    def __init__(
+        self,
+        session: Session,
+        options: UndoOptions,
+        report: UndoReport,
+        before_commit: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`before_commit` is called when the report has all of its warnings."""
+        self._before_commit = before_commit
         self._session = session
         self._options = options
         self._report = report
@@ -62,6 +71,24 @@ class Undo:
 
     def run(self, bar: Update) -> None:
         """Undo, or without `applies` report what that would do."""
+        report, migrations = self._report, self._plan.migrations
+        if migrations:  # before any row is locked
+            rows = (
+                backfill_rows(work.shape, migrations, work.logged.former_rows())
+                for work in self._plan.tables
+            )
+            report.backfill_file = write_rows("backfill", chain.from_iterable(rows))
+        is_needed = False
+        try:
+            self._run(bar)
+            is_needed = bool(report.planned)
+        finally:
+            if report.backfill_file and not is_needed and report.applied is False:
+                Path(report.backfill_file).unlink()
+                report.backfill_file = None
+        report.exact = not (report.warnings or report.differing)
+
+    def _run(self, bar: Update) -> None:
         session, report, options = self._session, self._report, self._options
         # At READ COMMITTED, INSERT ... SELECT reads a snapshot and locks nothing of it.
         level = "REPEATABLE READ" if options.applies else "READ COMMITTED"
@@ -145,7 +172,7 @@ class Undo:
         # Before the commit, so that no undo is left without its file.
         if any(found.changed for found in report.tables):
             rows = chain.from_iterable(work.skipped_rows() for work in self._plan.tables)
-            report.skipped_file = write_skipped(rows)
+            report.skipped_file = write_rows("skipped", rows)
         if report.planned:
             self._end()
 
@@ -285,6 +312,7 @@ class Undo:
 
     def _end(self) -> None:
         self._session.run(*self._options.along, f"SAVEPOINT `{UNDO_MARK}`")
+        self._before_commit()
         self._report.applied = None
         self._session.run("COMMIT")
         self._report.applied = True

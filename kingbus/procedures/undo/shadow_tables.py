@@ -26,6 +26,8 @@ class ShadowTables:
     """The shadows of a mistake's tables, and those among its tables. Raises RefusedError."""
 
     def __init__(self, mistake: Mistake, catalogue: Catalogue, ask: Ask) -> None:
+        self.shadows: set[Table] = set()
+        """All shadow tables; known after `leave_out`."""
         self._mistake = mistake
         self._uses = mistake.uses
         self._timeline = mistake.timeline
@@ -45,11 +47,12 @@ class ShadowTables:
         )
 
     def leave_out(self) -> list[str]:
-        """Remove the shadow tables from the mistake, and return warnings."""
+        """Remove the shadow tables from the mistake, and return a note for each."""
         self._check_swaps_ended()
         shadows = dict((*self._by_triggers(), *self._by_name(), *self._by_history()))
         for shadow, table in shadows.items():
             self._check_unique_keys(shadow, table)
+        self.shadows = set(shadows)
         left = {shadow: shadows[shadow] for shadow in self._uses if shadow in shadows}
         if len(left) == len(self._uses):
             shadow, table = left.popitem()

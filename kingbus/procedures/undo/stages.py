@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import Final
 
+from kingbus.procedures.mistakes.comparison import is_same
 from kingbus.procedures.mistakes.log.changes import Change, Fate, compared
 from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
 from kingbus.procedures.mistakes.shapes import in_sql, quoted
@@ -576,9 +577,6 @@ class Staging:
     def _list(self, alias: str, places: Iterable[int]) -> str:
         return ", ".join(self._column(alias, at) for at in places)
 
-    def _exact(self, alias: str, at: int) -> str:
-        return self._columns[at].exact(self._column(alias, at))
-
     def _absent(self, alias: str) -> str:
         # IS NULL is also true for a zero date in a column that is NOT NULL.
         return f"({self._column(alias, self._key[0])} <=> NULL)"
@@ -589,7 +587,10 @@ class Staging:
 
     def _same(self, one: str, two: str, places: Iterable[int]) -> str:
         """The condition that these columns are equal byte for byte."""
-        each = (f"{self._exact(one, at)} <=> {self._exact(two, at)}" for at in places)
+        each = (
+            is_same(self._columns[at], self._column(one, at), self._column(two, at))
+            for at in places
+        )
         return f"({' AND '.join(each)})"
 
     def _same_in_mask(self, one: str, two: str) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kingbus.errors import KingbusError
+from kingbus.procedures.mistakes.comparison import is_same
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.shapes import Ask, Catalogue, Shape, in_sql, quoted
 from kingbus.procedures.undo.plans import Plan
@@ -35,8 +36,8 @@ def find_originals(
     columns: dict[Table, set[str]] = defaultdict(set)
     for schema, each, column in ask(
         "SELECT table_schema, table_name, column_name FROM information_schema.columns"
-        " WHERE table_schema IN %s",
-        (tuple({table.schema for table in filled}),),
+        " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')",
+        (),
     ):
         columns[Table(schema, each)].add(column.lower())
 
@@ -107,8 +108,7 @@ def _count_shared(work: TableWork, shape: Shape, other: TableWork | None) -> int
         elif own[name] == (column.declared, column.charset) and not column.is_generated:
             if other and other.stage.moves([name]):
                 continue  # the mistake may not have reached the copy yet
-            exact = work.logged.columns[places[name]].exact
-            conditions.append(f"{exact(theirs)} <=> {exact(value)}")
+            conditions.append(is_same(work.logged.columns[places[name]], theirs, value))
     query, count = work.stage.count_removed_in(in_sql(shape.table), " AND ".join(conditions)), 0
     for removed, shared in work.read(query):
         count += int(shared)

@@ -23,7 +23,7 @@ from kingbus.procedures.mistakes.columns.former_types import (
 from kingbus.procedures.mistakes.columns.places import Order, arrangements
 from kingbus.procedures.mistakes.columns.widening import widener
 from kingbus.rows.agreement import LOGGED_AS, check_agreement, difference_of, has_same_members
-from kingbus.rows.column_map import Assumption, ColumnMap
+from kingbus.rows.column_map import ColumnMap, Unknown, UnknownDefinition
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError
 from kingbus.rows.table_maps import Column, MappedTable
@@ -34,7 +34,6 @@ _CONDITIONS_MAX: Final = 8
 _PADS_CHARS: Final = 1 << 31
 """PAD_CHAR_TO_FULL_LENGTH in `sql_mode`."""
 _GONE: Final = Definition(name="", type="", is_hidden=True, is_generated=True)
-_WORDLESS: Final = (*INTEGERS, "decimal", "float", "double", "date", "datetime", "timestamp")
 _ZERO_TIME: Final = "'0000-00-00 00:00:00'"
 _IMPLICIT: Final = {
     **dict.fromkeys((*INTEGERS, "decimal", "float", "double", "bit", "year"), "0"),
@@ -53,19 +52,17 @@ def map_columns(
     mapped: MappedTable,
     defined: Sequence[Definition],
     only: Collection[str] = (),
-    texts: Collection[str] = (),
 ) -> ColumnMap:
     """Match the columns of a table map with those of today's definition.
 
     `mapped` is from the start of the course, and `defined` from its end.
 
-    With `only`, columns of other present names count as dropped, and leave no doubt. `texts` are
-    redefined columns that are known not to have been numbers or times. Raises AlteredError, or
-    InexactError for a type that is not supported.
+    With `only`, columns of other present names count as dropped, and leave no doubt. Raises
+    AlteredError, or InexactError for a type that is not supported.
     """
     if course.doubts:
         raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
-    return _Mapper(course, mapped, defined, only, texts).run()
+    return _Mapper(course, mapped, defined, only).run()
 
 
 class _Mapper:
@@ -75,9 +72,7 @@ class _Mapper:
         mapped: MappedTable,
         defined: Sequence[Definition],
         only: Collection[str],
-        texts: Collection[str],
     ) -> None:
-        self._texts = texts
         self._only = only
         self._course = course
         self._mapped = mapped
@@ -86,7 +81,7 @@ class _Mapper:
         self._places = {it.name.lower(): at for at, it in enumerate(defined) if not it.is_hidden}
         self._changes_key = any(step.alteration.changes_key for step in course.steps)
         self._conversions = [step for step in course.steps if step.alteration.converts]
-        self._found = ColumnMap(assumed=course.assumed)
+        self._found = ColumnMap()
 
     def run(self) -> ColumnMap:
         found, logged = self._found, self._mapped.columns
@@ -167,25 +162,8 @@ class _Mapper:
             old = [each for each in columns if each.old]
             is_distinct = len({each.old.lower() for each in old}) == len(old)
             if not by_name and is_distinct and self._is_width(len(old)) and _are_last(columns):
-                yield from ((columns, order) for order in self._orders(old))
-
-    def _orders(self, old: Sequence[Lineage]) -> list[Order]:
-        """The orders that the former columns may have had, judging by their logged types.
-
-        If several fit and no column was dropped, assume that no two columns traded types.
-        """
-        orders = arrangements(old, self._fits, self._matters)
-        if len(orders) < 2 or not all(each.new for each in old):
-            return orders
-        names = ", ".join(each.new for each in old if each.specs)
-        self._found.assumed += (f"it is assumed that {names} of {self._name} did not trade types",)
-        return arrangements(old, self._keeps_kind, self._matters) or orders
-
-    def _keeps_kind(self, column: Lineage, at: int) -> bool:
-        now = self._now(column)
-        types = {as_logged(self._mapped.columns[at], now).type, now.type}
-        is_alike = len(types) == 1 or types <= STRINGS or types <= set(INTEGERS)
-        return is_alike and self._fits(column, at)
+                orders = arrangements(old, self._fits, self._matters)
+                yield from ((columns, order) for order in orders)
 
     def _is_width(self, count: int) -> bool:
         """Whether the table may have had `count` visible columns.
@@ -202,8 +180,6 @@ class _Mapper:
         logged = self._mapped.columns[at]
         if logged.is_named:
             return logged.name.lower() == column.old.lower()
-        if column.specs and column.new.lower() in self._texts:
-            return not any(logged.type in LOGGED_AS[each] for each in _WORDLESS)
         if column.specs or not column.new:
             return True  # it may have had any type
         now = self._unchanged(column, logged)
@@ -251,7 +227,7 @@ class _Mapper:
         if not now.is_generated:
             for step, reason in self._losses(column, then):
                 raise self._refusal(step, f"column {column.old} {reason}")
-            self._check_unlogged(column, then, at)
+            self._check_unlogged(column, then, logged, is_redefined=is_redefined)
             for step, pattern, reason in self._lost_values(column, then, logged):
                 refusal = str(self._refusal(step, f"column {column.old} {reason}"))
                 self._found.lost_values.append((at, re.compile(pattern), refusal))
@@ -293,52 +269,41 @@ class _Mapper:
             if spec.is_nullable is False and self._now(column).is_nullable:
                 yield step, "NULL", "held NULL, which it did not allow for a time"
 
-    def _check_unlogged(self, column: Lineage, then: Definition, at: int) -> None:
-        """Judge what only the optional metadata of a table map has: members, sign and charset."""
-        logged, now = self._mapped.columns[at], self._now(column)
-        known = self._course.known.get(column.old.lower())
+    def _check_unlogged(
+        self, column: Lineage, then: Definition, logged: Column, *, is_redefined: bool
+    ) -> None:
+        """Note the parts of the former definition that neither the table map nor DDL shows."""
+        now, known = self._now(column), self._course.known.get(column.old.lower())
         steps = [column.specs[0][0]]  # later signs and members are compared with this one's
-        is_likely = bool(difference_of(replace(logged, is_named=False), now))
-        is_likely |= column.old.lower() != column.new.lower() or bool(column.displaced_by)
+        lacking: list[Unknown] = []
         if now.type in LISTS:
             if not has_same_members(logged, now) or (
                 len(column.specs[0][1].members) < len(logged.members)
             ):
                 reason = f"column {column.old} had its members removed, renamed or reordered"
                 raise self._refusal(steps[0], reason)
-            what, is_known, is_likely = "members", bool(logged.members or known), False
+            lacking += [] if logged.members or known else [Unknown.MEMBERS]
         elif then.type in INTEGERS:
-            what, is_known = "sign", logged.is_unsigned is not None or bool(known)
-        elif now.type in STRINGS and now.charset != "binary":
-            is_named = self._names_charset(column)
-            what, is_known = "character set", logged.collation is not None
-            is_known |= bool(known and (known.charset or not is_named))
-            is_likely = not is_named or self._was_likely_utf8(then, now)
+            lacking += [] if logged.is_unsigned is not None or known else [Unknown.SIGN]
+        elif now.type in STRINGS and now.charset != "binary" and logged.collation is None:
+            if not known or (self._names_charset(column) and not known.charset):
+                lacking.append(Unknown.CHARACTER_SET)
+            if not known and then.type == "char" and is_redefined:
+                lacking.append(Unknown.PADDING)
             steps = [step for step, _ in column.specs] + self._conversions
-            steps.sort(key=lambda step: step.point)
-        else:
-            return
-        steps = [step for step in steps if not step.alteration.is_in_place]
-        if steps and not is_known:
+        copying = [step for step in steps if not step.alteration.is_in_place]
+        for what in lacking if copying else ():
+            step = min(copying, key=lambda step: step.point)
             reason = f"the log does not show the former {what} of column {column.old}"
-            refusal = str(self._refusal(steps[0], reason))
-            self._found.assumptions.append(
-                Assumption(then=then, step=steps[0], refusal=refusal, is_likely=is_likely)
+            self._found.unknown_definitions.append(
+                UnknownDefinition(
+                    what=what,
+                    place=self._places[column.new.lower()],
+                    then=then,
+                    step=step,
+                    refusal=str(self._refusal(step, reason)),
+                )
             )
-
-    def _was_likely_utf8(self, then: Definition, now: Definition) -> bool:
-        """Whether a column that is UTF-8 today probably was so before.
-
-        Valid UTF-8 does not settle it, since applications also store that in latin1 columns.
-        """
-        if not now.charset.startswith("utf8"):
-            return False
-        if then.type in {"char", "varchar"}:
-            return then.charset != now.charset or then.octets == now.octets
-        if not self._conversions:
-            return False
-        # TEXT shows no width, but CONVERT TO is refused for a VARCHAR beside it that was not UTF-8.
-        return any(each.type in LOGGED_AS["varchar"] for each in self._mapped.columns)
 
     def _names_charset(self, column: Lineage) -> bool:
         of_table = any(step.alteration.charset for step in self._course.steps)

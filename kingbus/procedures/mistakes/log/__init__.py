@@ -6,7 +6,8 @@
 | `later_ddl`, `detours` | the DDL that followed them, and statements that may reach the tables |
 | `timeline`, `added_times` | where they stand among the DDL, and the times that it has filled in |
 | `copied_values`, `former_keys` | what it has computed from the rows, and done to foreign keys |
-| `backfills` | new columns that were filled before old ones were dropped |
+| `later_updates` | the updates that look like a data migration |
+| `found`, `transactions` | the transactions of a search, and the base class that reads them |
 | `needed_columns` | the doubtful columns that the undo of an UPDATE can do without |
 | `event_cutter`, `spools` | their bytes as events, and their row events in a file |
 | `decoders`, `logged_tables`, `changes` | the rows of one table, and the net change of each |

@@ -15,6 +15,7 @@ def added_times(course: Course, timeline: Timeline) -> Iterator[tuple[str, str]]
             continue
         step, spec = column.specs[0]
         query = timeline.ddl[step.point].query
+        assert query is not None
         zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
         # An online schema change stamps each row when it copies it.
         is_copied = any(map(step.statement.may_name, course.shadows))

@@ -10,8 +10,10 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing
 from enum import IntEnum
 from functools import partial
-from itertools import groupby
+from itertools import groupby, zip_longest
 from typing import Final, NamedTuple
+
+from kingbus.rows.exact_rows import Rows
 
 Image = list[str]
 Step = tuple[Image, Image]
@@ -71,6 +73,12 @@ class Change(NamedTuple):
 def filled(before: Image, after: Image) -> Image:
     """An update has not changed the columns that its second image lacks."""
     return [new or old for old, new in zip(before, after, strict=True)]
+
+
+def steps_of(rows: Rows) -> Iterator[Step]:
+    """Yield each row of an event before and after its change."""
+    for before, after in zip_longest(rows.before, rows.after, fillvalue=Image()):
+        yield before, filled(before, after) if before and after else after
 
 
 def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:

@@ -1,6 +1,6 @@
 """The decoders for the table maps that an undo meets."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from kingbus.procedures.mistakes.columns.matching import map_columns
 from kingbus.procedures.mistakes.log.added_times import added_times
@@ -24,9 +24,7 @@ class Decoders:
     ) -> None:
         self.only: dict[Table, tuple[str, ...]] = {}
         """For some tables, the columns to decode. The others are absent, as added ones are."""
-        self.texts: dict[Table, set[str]] = {}
-        """For each table, the redefined columns known not to have been numbers or times."""
-        self._timeline = timeline or Timeline()
+        self.timeline = timeline or Timeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
         self._known: dict[Table, dict[tuple[object, ...], ExactTable]] = {}
@@ -53,14 +51,8 @@ class Decoders:
     ) -> ColumnMap | None:
         """Match a table map's columns with today's; None if the table has had no DDL since."""
         logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
-        course = self._timeline.course(Table(logged.schema, logged.name), point)
-        columns, texts = self._columns[table], self.texts.get(table, ())
-        mapping = map_columns(course, logged, columns, only, texts) if course.steps else None
+        course = self.timeline.course(Table(logged.schema, logged.name), point)
+        mapping = map_columns(course, logged, self._columns[table], only) if course.steps else None
         if mapping and mapping.unknown:
-            mapping.added.update(added_times(course, self._timeline))
+            mapping.added.update(added_times(course, self.timeline))
         return mapping
-
-    def assumed(self, table: Table) -> Iterator[str]:
-        """What was taken for granted in decoding the table's rows so far."""
-        for decoder in self._known.get(table, {}).values():
-            yield from decoder.assumed

@@ -4,10 +4,10 @@ import hashlib
 import heapq
 from collections.abc import Iterator, Sequence
 from enum import Enum, auto
-from itertools import compress, zip_longest
+from itertools import compress
 from typing import NamedTuple
 
-from kingbus.procedures.mistakes.log.changes import Image, filled
+from kingbus.procedures.mistakes.log.changes import Image, steps_of
 from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.key_weights import Key
 from kingbus.procedures.mistakes.log.later_log import LaterLog
@@ -55,8 +55,7 @@ def key_moves(
         places = list(map(names.index, key.referenced))
         stored = [not each.is_generated for each in decoder.columns]
         for rows in decoder.decode_all(run.events):
-            for before, after in zip_longest(rows.before, rows.after, fillvalue=Image()):
-                whole = filled(before, after) if before and after else after
+            for before, whole in steps_of(rows):
                 old, new = key_of(before, places), key_of(whole, places)
                 if old == new:
                     continue

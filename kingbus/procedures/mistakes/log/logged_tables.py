@@ -9,7 +9,6 @@ from typing import Final
 
 from kingbus.procedures.mistakes.columns.widening import logged_literal
 from kingbus.procedures.mistakes.errors import RefusedError
-from kingbus.procedures.mistakes.log.backfills import Backfills, last_added
 from kingbus.procedures.mistakes.log.changes import (
     Change,
     Fate,
@@ -36,7 +35,6 @@ from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError
 from kingbus.rows.sessions import NULL
-from kingbus.statements.course import lineages
 from kingbus.statements.statement import DELETE, INSERT, Table
 
 _NAMED_COLUMNS: Final = 4
@@ -88,8 +86,8 @@ class LoggedTable:
         """The columns of the images. A generated one is included only if rows are found by it."""
         self.added = [at for at, place in enumerate(self._kept) if place in first.added]
         """The places of columns added since the mistake began. Older images lack them."""
-        self._course = mistake.timeline.course(self.use.names[oldest.point], oldest.point)
-        self.is_migrated = self._course.changes_columns
+        self.course = mistake.timeline.course(self.use.names[oldest.point], oldest.point)
+        self.is_migrated = self.course.changes_columns
         self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
         self.key = [self.places[name] for name in shape.key]
         self._filled = {
@@ -98,18 +96,9 @@ class LoggedTable:
         """Added columns by which rows are found, so every image needs their values."""
         self.added = [at for at in self.added if at not in self._filled]
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
-        self._dropped = ", ".join(
-            it.old for it in lineages(self._course.steps) if it.old and not it.new
-        )
-        self._needs_dropped = DELETE in self.use.kinds
-        """Whether the mistake has destroyed values in dropped columns."""
         names = [self.columns[at].name.lower() for at in stored]
-        self._sources = dict(computed_from(self._course, names))
-        self._backfills = self._possible_backfills(oldest.point) if self._dropped else None
-        redefined = {it.new.lower() for it in lineages(self._course.steps) if it.old}
-        self._redefined = [at for name, at in self.places.items() if name in redefined]
-        self._rewritten: set[str] = set()
-        """Altered columns that were also updated in bulk, as for a change of unit."""
+        self._sources = dict(computed_from(self.course, names))
+        self._has_lost_updates = False
         self.named = self.key or stored[:_NAMED_COLUMNS]
         """The columns by which a report names a row."""
         self.new_rows = NewRows(self.key, self.named, limit)
@@ -150,18 +139,17 @@ class LoggedTable:
             self._later.unread[table] = f"rows are found by its new column {self.columns[at].name}"
         return literal or constant
 
-    def warnings(self) -> Iterator[str]:
-        """What migrations leave open about the rows read so far."""
-        table = self.shape.table
-        added = [self.columns[at] for at in (*self._filled, *self.added)]
-        names = ", ".join(each.name for each in added if not each.is_generated)
-        if names and DELETE in self.use.kinds:
-            yield f"rows of {table} come back with the default in what was added since: {names}"
-        if self._dropped and self._oldest.dropped and self._needs_dropped:
-            yield f"{table} has lost {self._dropped} since: check what was copied from there"
-        for name in sorted(self._rewritten) if DELETE in self.use.kinds else ():
-            yield f"{name} of {table} was altered and updated since: restored rows lack that update"
-        yield from dict.fromkeys(self._decoders.assumed(table))
+    def has_lost_values(self) -> bool:
+        """Tell whether the mistake destroyed values in columns that were dropped afterwards."""
+        if not self._oldest.dropped or DELETE in self.use.kinds:
+            return bool(self._oldest.dropped)
+        return any(self._has_lost_updates for _ in self.steps(lambda _: None))
+
+    def former_rows(self) -> Iterator[dict[str, str]]:
+        """Yield the rows that the mistake deleted or updated, as literals by column name."""
+        names = [column.name for column in self.columns]
+        changes = self.changes(lambda _: None)
+        return (dict(zip(names, it.former, strict=True)) for it in changes if it.former)
 
     def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
         """The net changes. `advance` is told the size of each event."""
@@ -214,7 +202,7 @@ class LoggedTable:
             for run, before, after in self._images(runs):
                 if before and after:
                     turns.append((run.turn, list(map(self._update, before, after))))
-                    self._needs_dropped |= decoder.has_lost_updates
+                    self._has_lost_updates |= decoder.has_lost_updates
                     if self._sources and decoder.added:
                         self._check_sources(turns[-1][1], lost=decoder.has_lost_updates)
                 else:
@@ -233,11 +221,6 @@ class LoggedTable:
                 self._later.unread[self.shape.table] = str(error)
                 events = []
             for run, before, after in events:
-                if self._needs_dropped and not run.is_undo:
-                    self._check_backfill(run, before, after)
-                for at in () if run.is_undo else self._redefined:
-                    if _count_changes(before, after, at) > 1:
-                        self._rewritten.add(self.columns[at].name)
                 yield run.turn, list(self._later_steps(run, before, after))
             advance(sum(run.size for run in runs))
 
@@ -290,22 +273,6 @@ class LoggedTable:
             if lost if at is None else any(old[at] != new[at] for old, new in updates):
                 raise RefusedError(f"{self.shape.table} {doubt}")
 
-    def _possible_backfills(self, point: int) -> Backfills:
-        plain = {at for at, it in enumerate(self.columns) if not (it.is_generated or _is_clock(it))}
-        added = plain & {*self.added, *self._filled}
-        names = last_added(self._course, self._mistake.timeline, point)
-        recent = {at for at in plain if self.columns[at].name.lower() in names}
-        return Backfills(added=added, recent=recent, others=plain - added - recent)
-
-    def _check_backfill(self, run: Run, before: list[Image], after: list[Image]) -> None:
-        table = self.shape.table
-        if self._backfills and self._decoders.of(table, run.table_map, run.point).dropped:
-            for at in self._backfills.filled(before, after):
-                raise RefusedError(
-                    f"{table} was altered since: its new column {self.columns[at].name} may "
-                    f"have been filled from {self._dropped}, which was then dropped"
-                )
-
     def _check_nulls(self, change: Change) -> None:
         """Refuse to put NULL back into a column that is now NOT NULL.
 
@@ -330,10 +297,6 @@ class LoggedTable:
             f"the row images of {self.shape.table} lack values of column {self.columns[at].name}, "
             "because binlog_row_image was not FULL"
         )
-
-
-def _count_changes(before: list[Image], after: list[Image], at: int) -> int:
-    return sum(new[at] not in {"", old[at]} for old, new in zip(before, after, strict=False))
 
 
 def _is_clock(column: ExactColumn) -> bool:

@@ -9,9 +9,9 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.binlog.table_map import BODY_AT
 from kingbus.procedures.mistakes.errors import NoRowsError, RefusedError
-from kingbus.procedures.mistakes.log.event_cutter import EventCutter
 from kingbus.procedures.mistakes.log.spools import Run, Spool
 from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.rows.layout import ROW_EVENTS
 from kingbus.statements.course import Course
 from kingbus.statements.parser import Effect
@@ -44,10 +44,11 @@ class Use:
         return min(self.names, default=0)
 
 
-class Mistake:
+class Mistake(TransactionReader):
     """Transactions, oldest first. The methods raise RefusedError and MalformedEventError."""
 
     def __init__(self, file: IO[bytes], timeline: Timeline | None = None) -> None:
+        super().__init__()
         self.timeline = timeline or Timeline()
         self.points = [self.timeline.start]
         """The timeline's point for each turn."""
@@ -57,24 +58,15 @@ class Mistake:
         self.spool = Spool(file, self.timeline)
         self.has_xa = False
         """Whether there is an XA statement; an XA COMMIT changes rows that it does not log."""
-        self._cutter = EventCutter(self._read)
         self._savepoints: dict[str, int] = {}
-        self._gtid = ""
         self._turn = 0
 
     def begin(self, gtid: str, *, has_checksums: bool) -> None:
-        self._cutter.name, self._cutter.has_checksums = gtid, has_checksums
-        self._gtid, self._savepoints = gtid, {}
+        super().begin(gtid, has_checksums=has_checksums)
+        self._savepoints = {}
         self._turn += 1
         self.points.append(self.timeline.own_points.get(gtid, self.points[-1]))
         self.spool.begin(self.points[-1])
-
-    def take(self, data: bytes) -> None:
-        """Take the next bytes of the transaction; they may end anywhere."""
-        self._cutter.take(data)
-
-    def end(self) -> None:
-        self._cutter.end()
 
     def course(self, table: Table) -> Course:
         """What has become of a table since the mistake first changed it."""
@@ -98,17 +90,17 @@ class Mistake:
             if not is_begin(event):
                 self._read_statement(statement_of(event))
         elif type_ == EventType.INCIDENT:
-            raise RefusedError(f"{self._gtid} is an incident: the source did not log its changes")
+            raise RefusedError(f"{self.gtid} is an incident: the source did not log its changes")
 
     def _keep(self, event: bytes, kind: str) -> None:
         mapped = self.spool.map_of(event)
         if mapped is None:
-            raise MalformedEventError(f"{self._gtid} has rows of a table that it does not describe")
+            raise MalformedEventError(f"{self.gtid} has rows of a table that it does not describe")
         table = mapped.table
         if (use := self.uses.get(table)) is None:
             use = self.uses[table] = Use(turn=self._turn, start=self.spool.size)
-        if self._gtid not in use.gtids[-1:]:
-            use.gtids.append(self._gtid)
+        if self.gtid not in use.gtids[-1:]:
+            use.gtids.append(self.gtid)
         use.names[mapped.point] = mapped.logged
         use.kinds.add(kind)
         if not event[BODY_AT - 2] & (_NO_FOREIGN_KEY_CHECKS | _CASCADES_ARE_LOGGED):
@@ -126,7 +118,7 @@ class Mistake:
                 else "was logged in statement format"
             )
             raise NoRowsError(
-                f"{self._gtid} {what}, so the log lacks the former values: {plain(text, 120)}",
+                f"{self.gtid} {what}, so the log lacks the former values: {plain(text, 120)}",
                 () if kind == DDL else statement.tables,
             )
         savepoint = statement.savepoint
@@ -139,4 +131,4 @@ class Mistake:
             for use in self.uses.values():
                 use.end = min(use.end, size)
         elif statement.verb == "ROLLBACK":
-            raise RefusedError(f"{self._gtid} was rolled back, and the log does not say how far")
+            raise RefusedError(f"{self.gtid} was rolled back, and the log does not say how far")

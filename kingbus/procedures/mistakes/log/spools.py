@@ -5,8 +5,9 @@ from struct import Struct
 from typing import IO, Final, NamedTuple
 
 from kingbus.binlog.events import table_id
-from kingbus.binlog.table_map import BODY_AT, table_names
+from kingbus.binlog.table_map import BODY_AT
 from kingbus.procedures.mistakes.log.timeline import Timeline
+from kingbus.procedures.mistakes.log.transactions import logged_table
 from kingbus.statements.statement import Table
 
 _HEAD: Final = Struct("III")
@@ -79,8 +80,7 @@ class Spool:
     def note_map(self, event: bytes) -> None:
         number = self._numbers.setdefault(event[BODY_AT:], len(self._maps))
         if number == len(self._maps):
-            names = (each.decode(errors="replace") for each in table_names(event)[:2])
-            logged = Table(*names)
+            logged = logged_table(event)
             table = self._timeline.present(logged, self._point)
             self._maps.append(Mapped(table or logged, logged, bool(table), self._point, event))
         self._mapped[table_id(event)] = number

@@ -1,5 +1,9 @@
 """Places transactions among the logged DDL, so that their tables can be followed to the present."""
 
+from bisect import bisect_left
+from collections.abc import Iterable
+
+from kingbus.procedures.mistakes.log.found import Found, is_after
 from kingbus.procedures.mistakes.log.later_ddl import LoggedDdl
 from kingbus.statements.course import Course
 from kingbus.statements.history import TableHistory
@@ -12,9 +16,9 @@ class Timeline:
     The points are those of `tables`. Without DDL, every table is what it was.
     """
 
-    def __init__(self, *, ignores_case: bool = False) -> None:
+    def __init__(self, logged: Iterable[LoggedDdl] = (), *, ignores_case: bool = False) -> None:
         self.tables = TableHistory(ignores_case=ignores_case)
-        self.ddl: list[LoggedDdl] = []
+        self.ddl = list(logged)
         """The statement that follows each point."""
         self.start = 0
         """The point of the mistake's first transaction."""
@@ -24,14 +28,15 @@ class Timeline:
         """The point after each DDL transaction, by its GTID event."""
         self.unseen = ""
         """Why later DDL may be missing."""
-        self._ignores_case = ignores_case
+        self.ignores_case = ignores_case
         self._courses: dict[tuple[Table, int], Course] = {}
+        for ddl in self.ddl:
+            self.tables.add(ddl.statement, ddl.gtid)
+            self.ddl_points[ddl.gtid_event] = self.tables.now
 
-    def add(self, ddl: LoggedDdl) -> None:
-        self.tables.add(ddl.statement, ddl.gtid)
-        self.ddl.append(ddl)
-        self.ddl_points[ddl.gtid_event] = self.tables.now
-        self._courses.clear()
+    def point_of(self, found: Found, since: int = 0) -> int:
+        """Return the point of a transaction that is not DDL, and is not before `since`."""
+        return bisect_left(self.ddl, x=True, lo=since, key=lambda ddl: is_after(ddl.found, found))
 
     def course(self, logged: Table, point: int) -> Course:
         """What has become of the table that had this name at that point."""
@@ -57,4 +62,4 @@ class Timeline:
         if name is None and self.tables.name_at(table, at, at) is None:
             # It was created without a trace in the log.
             return table if self.course(table, min(at, point)).table else None
-        return table if name and self._ignores_case and name.meets(table) else name
+        return table if name and self.ignores_case and name.meets(table) else name

@@ -4,10 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from kingbus.procedures.mistakes.columns.ambiguous_values import depends_on
 from kingbus.procedures.mistakes.columns.former_types import as_specified
 from kingbus.procedures.mistakes.columns.matching import map_columns
 from kingbus.rows.agreement import BLOBS, LOGGED_AS
-from kingbus.rows.column_map import ColumnMap
+from kingbus.rows.column_map import ColumnMap, Unknown
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import AlteredError
 from kingbus.rows.table_maps import Column, MappedTable
@@ -55,7 +56,6 @@ def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
     [
         ("DROP v; ADD v VARCHAR(9) AFTER b", (0, 1, None, 3, 4)),
         ("ADD e INT, DROP e", (0, 1, 2, 3, None)),
-        ("MODIFY v TEXT FIRST; MODIFY b BIGINT", (1, 2, 0, 3, 4)),
         ("DROP a, DROP b", (None, None, 0, 1, 2)),
         ("CHANGE d p DECIMAL(10,3) FIRST", (1, 2, 3, 0, 4)),
         ("MODIFY a BIGINT, MODIFY v TEXT; MODIFY e ENUM('x','y','z')", (0, 1, 2, 3, 4)),
@@ -64,6 +64,13 @@ def mapped(script: str, *, has_create: bool = False) -> ColumnMap:
 )
 def test_places(script: str, places: tuple[int | None, ...], has_create: bool) -> None:
     assert mapped(script, has_create=has_create).places == places
+
+
+def test_columns_that_may_have_traded_types_need_the_create_table() -> None:
+    script = "MODIFY v TEXT FIRST; MODIFY b BIGINT"
+    with pytest.raises(AlteredError, match="where column v stood"):
+        mapped(script)
+    assert mapped(script, has_create=True).places == (1, 2, 0, 3, 4)
 
 
 @pytest.mark.parametrize("script", ["DROP a", "MODIFY b INT FIRST"])
@@ -93,11 +100,23 @@ def test_doubts_name_the_column(script: str, reason: str) -> None:
 def test_what_the_log_does_not_show_is_named() -> None:
     script = "MODIFY a BIGINT, MODIFY v TEXT, MODIFY e ENUM('x','y','z')"
     blind, informed = mapped(script), mapped(script, has_create=True)
-    likely = {each.then.name: each.is_likely for each in blind.assumptions}
-    assert likely == {"a": True, "v": True, "e": False}
-    assert not informed.assumptions and not mapped(f"{script}, ALGORITHM=INPLACE").assumptions
-    suspect = mapped("MODIFY a INT UNSIGNED, MODIFY v TEXT CHARSET latin1")
-    assert [each.is_likely for each in suspect.assumptions] == [False, False]
+    unknown = {each.then.name: each.what for each in blind.unknown_definitions}
+    assert unknown == {"a": Unknown.SIGN, "v": Unknown.CHARACTER_SET, "e": Unknown.MEMBERS}
+    assert not informed.unknown_definitions
+    assert not mapped(f"{script}, ALGORITHM=INPLACE").unknown_definitions
+
+
+@pytest.mark.parametrize(
+    ("script", "certain", "ambiguous"),
+    [
+        ("MODIFY a BIGINT", ["NULL", "0", "2147483647"], ["-1", "2147483648"]),
+        ("MODIFY v TEXT", ["NULL", "''", "'plain'", "X'27'"], ["X'c3a9'", "X'0061'"]),
+        ("MODIFY e ENUM('x','y','z')", ["NULL", "0"], ["1", "2"]),
+    ],
+)
+def test_only_some_values_depend_on_the_former_definition(script, certain, ambiguous) -> None:
+    (unknown,) = mapped(script).unknown_definitions
+    assert [it for it in (*certain, *ambiguous) if depends_on(unknown, it)] == ambiguous
 
 
 @pytest.mark.parametrize(

@@ -1,17 +1,15 @@
-"""Looks up the rows that a mistake has touched on a server that has not applied it.
+"""Looks up logged rows on a restored server.
 
 Many rows are compared at once by their digests. Only those that differ are asked for one by one.
 """
 # ruff: noqa: S608 - names are quoted, and values are the decoder's literals
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
+from kingbus.procedures.mistakes.comparison import ROUNDED, fingerprint, is_like
 from kingbus.procedures.mistakes.shapes import Shape, in_sql, quoted
-from kingbus.procedures.restore.likeness import fingerprint, is_like
-from kingbus.procedures.restore.target import Target
-from kingbus.procedures.restore.touched_rows import TouchedRow, key_places, places_of
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.exact_rows import ABSENT, Image
 from kingbus.rows.sessions import NULL
@@ -22,11 +20,30 @@ from kingbus.texts import plain
 _QUERY_CHARACTERS: Final = 500_000
 
 
-class Lookup:
-    """Looks up rows in one table. The methods block, and raise TargetError."""
+class TouchedRow(NamedTuple):
+    """A row before and after the mistake. An empty image means that the row does not exist."""
 
-    def __init__(self, target: Target, shape: Shape) -> None:
-        self._target = target
+    former: Image
+    left: Image
+    copies: int
+    """How many such rows the server must have."""
+
+
+def key_places(shape: Shape) -> list[int]:
+    """The places of the columns by which rows are looked up; none if that takes a scan."""
+    places = places_of(shape, shape.key)
+    return [] if any(shape.columns[at].type in ROUNDED for at in places) else places
+
+
+def places_of(shape: Shape, names: tuple[str, ...]) -> list[int]:
+    return list(map([column.name.lower() for column in shape.columns].index, names))
+
+
+class Lookup:
+    """Looks up rows in one table. `ask` runs a query, which may scan the table."""
+
+    def __init__(self, ask: Callable[[str], Sequence[tuple[Any, ...]]], shape: Shape) -> None:
+        self._ask = ask
         self._shape = shape
         self._columns = [ExactColumn(each) for each in shape.columns if not each.is_hidden]
         self._key = key_places(shape)
@@ -51,7 +68,7 @@ class Lookup:
                 if not row.former:
                     if count:
                         yield row
-                elif count < row.copies and not self._target.are_true([self._is_right(row)])[0]:
+                elif count < row.copies and not self._ask(f"SELECT {self._is_right(row)}")[0][0]:
                     yield row
 
     def without_parent(self, rows: Sequence[TouchedRow], key: ForeignKey) -> Iterator[str]:
@@ -70,18 +87,12 @@ class Lookup:
         if not values:
             return
         columns = [f"c.{quoted(name)}" for name in key.columns]
-        for found in self._target.ask_patiently(
+        for found in self._ask(
             f"SELECT {', '.join(columns)} FROM {in_sql(key.child)} c"
             f" WHERE {_among(columns, values)}"
             f" AND NOT {_exists(key.parent, key.referenced, columns)} LIMIT 1"
         ):
             yield plain(", ".join(map(str, found)), 100)
-
-    def count_holding(self, column: str, constant: str) -> tuple[int, int]:
-        """How many rows hold this value, and how many hold another. Scans the table."""
-        query = f"SELECT {quoted(column)} <=> {constant}, COUNT(*) FROM {in_sql(self._shape.table)}"
-        counts = Counter(dict(self._target.ask_patiently(f"{query} GROUP BY 1")))
-        return counts[1], counts[0]
 
     def _counts(self, places: Sequence[int], rows: Sequence[TouchedRow]) -> list[int]:
         """How many rows the server has with each one's values at these places."""
@@ -92,7 +103,7 @@ class Lookup:
         else:
             where = _among([own], ([f"'{digest}'"] for digest in digests))
         query = f"SELECT {own}, COUNT(*) FROM {in_sql(self._shape.table)} WHERE {where} GROUP BY 1"
-        counts = Counter(dict(self._target.ask_patiently(query)))
+        counts = Counter(dict(self._ask(query)))
         return [counts[digest] for digest in digests]
 
     def _digests(self, places: Sequence[int], images: Sequence[Image]) -> Iterator[str]:
@@ -100,7 +111,7 @@ class Lookup:
         for count, image in enumerate(images, 1):
             listed += f",{self._digest(places, image)}"
             if len(listed) > _QUERY_CHARACTERS or count == len(images):
-                ((joined,),) = self._target.ask_patiently(f"SELECT CONCAT_WS(','{listed})")
+                ((joined,),) = self._ask(f"SELECT CONCAT_WS(','{listed})")
                 yield from joined.split(",")
                 listed = ""
 

@@ -1,6 +1,8 @@
-"""SQL that compares a column with a logged value, allowing for what a sound dump changes. Pure.
+"""Writes the SQL that decides whether a server's row equals a logged one. Pure.
 
-A dump rounds a FLOAT to six digits, may lose the sign of zero, and writes JSON as text.
+`is_same` compares the stored bytes, which an undo needs. A restored server is compared by
+`is_like`, which differs only in allowing for what a sound dump changes: a dump rounds a FLOAT to
+six digits, may lose the sign of zero, and writes JSON as text.
 """
 
 from hashlib import sha224
@@ -9,11 +11,18 @@ from typing import Final
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.exact_rows import ABSENT
 
+ROUNDED: Final = frozenset(("float", "double", "json", "vector"))
+"""A sound dump writes these as text that need not give the same bytes again."""
 _HASHED: Final = "/*hashed*/"
 _STRING_BYTES_MAX: Final = 4000
 """Longer strings are hashed. No index holds so much, so the values of foreign keys never are."""
 _JSON_CHARACTERS_MAX: Final = 500_000
 """Longer JSON is not compared. A few values of this size fit into the smallest usual packet."""
+
+
+def is_same(column: ExactColumn, one: str, other: str) -> str:
+    """Write the condition that two expressions of a column's type have the same stored value."""
+    return f"{column.exact(one)} <=> {column.exact(other)}"
 
 
 def shortened(literal: str) -> str:

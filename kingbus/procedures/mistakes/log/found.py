@@ -1,0 +1,57 @@
+"""The transactions that a search has found: their GTIDs, times and order."""
+
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from functools import lru_cache
+from string import digits
+from typing import Any
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.search.question import transactions
+
+Found = Mapping[str, Any]
+"""A transaction as `GET /binlog/find` describes it."""
+
+
+def gtids_of(found: Iterable[Found]) -> GtidSet:
+    """Return the GTIDs of these transactions as a set."""
+    gtids = GtidSet()
+    for uuid, tag, number in map(_parsed, found):
+        gtids.add(uuid, tag, number, number)
+    return gtids
+
+
+def is_among(found: Found, gtids: GtidSet) -> bool:
+    """Tell whether a set contains a transaction."""
+    return gtids.contains_gtid(*_parsed(found))
+
+
+def _parsed(found: Found) -> tuple[bytes, str, int]:
+    origin = found["gtid"].rstrip(digits)
+    return *_origin(origin), int(found["gtid"][len(origin) :])
+
+
+@lru_cache
+def _origin(text: str) -> tuple[bytes, str]:
+    """The uuid and tag of a GTID without its number.
+
+    Parsing every GTID of a large job would take seconds.
+    """
+    return next(transactions(f"{text}1").runs())[:2]
+
+
+def time_of(found: Found) -> datetime:
+    return datetime.fromisoformat(found["time"] or "1970-01-02T00:00:00Z")
+
+
+def is_after(one: Found, other: Found) -> bool:
+    """Whether `one` came after `other`, by their positions or by one server's GTIDs.
+
+    If neither tells, a later file or a later time suffices.
+    """
+    if one["file"] == other["file"]:
+        return bool(one["position"] > other["position"])
+    runs = [run for found in (one, other) for run in transactions(found["gtid"] or "").runs()]
+    if len(runs) == 2 and runs[0][:2] == runs[1][:2]:
+        return runs[0][2] > runs[1][2]
+    return one["file"] > other["file"] or time_of(one) > time_of(other)

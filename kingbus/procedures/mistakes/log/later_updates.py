@@ -1,0 +1,121 @@
+"""Tells the updates of a data migration from those of an application, by the rows alone.
+
+The log has no sign for a backfill. But a backfill writes one column in many rows, whereas an
+application usually changes one row at a time, and changes several of its columns.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
+
+from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.procedures.mistakes.log.later_log import UNDO_MARK
+from kingbus.procedures.mistakes.log.transactions import TransactionReader
+from kingbus.rows.exact_rows import stored_values
+from kingbus.rows.layout import ROW_EVENTS
+from kingbus.rows.table_maps import MappedTable, decode_table_map
+from kingbus.rows.time_literals import TIME_TYPES
+from kingbus.statements.statement import UPDATE, Statement, Table
+
+BULK_ROWS: Final = 10
+"""So many rows make a bulk update, and a backfill that goes row by row."""
+
+NamesOf: TypeAlias = Callable[[str, Table, bytes], Sequence[str] | None]
+"""Takes a GTID, a logged table name and its table map, and returns the final name of each logged
+column, in lower case. The list is empty if the names are unknown, and None for another table."""
+_Row: TypeAlias = Mapping[int, bytes | None]
+
+
+@dataclass(slots=True)
+class _Transaction:
+    rows: int = 0
+    columns: set[str] = field(default_factory=set)
+    watched: dict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
+    """The rows in which the transaction has changed each watched column."""
+    has_other_purpose: bool = False
+    is_undo: bool = False
+
+
+class LaterUpdates(TransactionReader):
+    """Reads the updates of one table. `watched` are the columns that DDL has changed.
+
+    Each result is the GTID of the first such transaction, with the columns that it has changed.
+    """
+
+    def __init__(self, watched: Collection[str], names_of: NamesOf, *, is_mariadb: bool) -> None:
+        super().__init__()
+        self.backfill: tuple[str, list[str]] | None = None
+        """It has changed a watched column in several rows, or has brought that to `BULK_ROWS`."""
+        self.single: tuple[str, list[str]] | None = None
+        """It has changed watched columns in one row and nothing else, as a backfill might."""
+        self.bulk: tuple[str, list[str]] | None = None
+        """It has updated at least `BULK_ROWS` rows."""
+        self._watched = set(watched)
+        self._names_of = names_of
+        self._is_mariadb = is_mariadb
+        self._current = _Transaction()
+        self._changed_rows: dict[str, set[int]] = defaultdict(set)
+        self._identities: dict[int, int] = {}  # from the hash of a row's values to its first hash
+
+    @property
+    def is_done(self) -> bool:
+        """Whether further transactions cannot change the verdict."""
+        return bool(self.backfill if self._watched else self.bulk)
+
+    def end(self) -> None:
+        """End the transaction, and judge it unless it was an undo."""
+        super().end()
+        current, self._current = self._current, _Transaction()
+        if current.is_undo:
+            return
+        for name, rows in current.watched.items():
+            self._changed_rows[name] |= rows
+            if len(rows) > 1 or len(self._changed_rows[name]) >= BULK_ROWS:
+                self.backfill = self.backfill or (self.gtid, sorted(current.watched))
+        if current.watched and not current.has_other_purpose:
+            self.single = self.single or (self.gtid, sorted(current.watched))
+        if current.rows >= BULK_ROWS:
+            self.bulk = self.bulk or (self.gtid, sorted(current.columns - {""}))
+
+    def _read_statement(self, statement: Statement) -> None:
+        self._current.is_undo |= (statement.verb, statement.label) == ("SAVEPOINT", UNDO_MARK)
+
+    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+        current = self._current
+        is_clear = current.rows >= BULK_ROWS and (
+            not self._watched or any(len(rows) > 1 for rows in current.watched.values())
+        )
+        if is_clear or ROW_EVENTS[event[EVENT_TYPE_AT]] != UPDATE:
+            return
+        if (names := self._names_of(self.gtid, table, table_map)) is not None:
+            mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
+            for before, after in zip(*stored_values(mapped, event), strict=True):
+                self._read_row(mapped, dict(enumerate(names)), before, after)
+
+    def _read_row(
+        self, mapped: MappedTable, names: Mapping[int, str], before: _Row, after: _Row
+    ) -> None:
+        current = self._current
+        places = [at for at, value in after.items() if at not in before or before[at] != value]
+        columns = {names.get(at, "") for at in places}
+        watched = self._watched & columns if names else self._watched
+        current.rows += 1
+        current.columns |= columns
+        current.has_other_purpose |= any(
+            names.get(at) not in self._watched
+            and mapped.columns[at].type not in TIME_TYPES
+            and _number(after[at]) != _number(before.get(at)) + 1  # a version or a flag
+            for at in places
+        )
+        # The key is unknown, so a row is recognized by the values that its last update left.
+        old = hash(tuple(before.values()))
+        if watched or old in self._identities:
+            row = self._identities.pop(old, old)
+            self._identities[hash(tuple({**before, **after}.values()))] = row
+            for name in watched:
+                current.watched[name].add(row)
+
+
+def _number(value: bytes | None) -> int:
+    return int.from_bytes(value or b"", "little")

@@ -1,0 +1,57 @@
+"""The base of all classes that read transactions from the relay."""
+
+from kingbus.binlog.event_types import EventType
+from kingbus.binlog.events import table_id
+from kingbus.binlog.header import EVENT_TYPE_AT
+from kingbus.binlog.table_map import table_names
+from kingbus.procedures.mistakes.log.event_cutter import EventCutter
+from kingbus.rows.layout import ROW_EVENTS
+from kingbus.statements.statement import QUERIES, Statement, Table, is_begin, statement_of
+
+
+def logged_table(table_map: bytes) -> Table:
+    """Return the name that a table map gives its table."""
+    return Table(*(each.decode(errors="replace") for each in table_names(table_map)[:2]))
+
+
+class TransactionReader:
+    """Takes transactions as bytes, oldest first, and passes their rows and statements on.
+
+    A subclass overrides `_read_rows` and `_read_statement`, or `_read` to get every event. The
+    methods raise MalformedEventError.
+    """
+
+    def __init__(self) -> None:
+        self.gtid = ""
+        """The GTID of the transaction that is being read."""
+        self._cutter = EventCutter(self._read)
+        self._maps: dict[int, bytes] = {}
+
+    def begin(self, gtid: str, *, has_checksums: bool) -> None:
+        """Begin the next transaction."""
+        self.gtid = self._cutter.name = gtid
+        self._cutter.has_checksums = has_checksums
+        self._maps.clear()
+
+    def take(self, data: bytes) -> None:
+        """Take the next bytes of the transaction. They may end within an event."""
+        self._cutter.take(data)
+
+    def end(self) -> None:
+        """End the transaction."""
+        self._cutter.end()
+
+    def _read(self, event: bytes) -> None:
+        type_ = event[EVENT_TYPE_AT]
+        if type_ == EventType.TABLE_MAP:
+            self._maps[table_id(event)] = event
+        elif type_ in ROW_EVENTS and (table_map := self._maps.get(table_id(event))):
+            self._read_rows(logged_table(table_map), table_map, event)
+        elif type_ in QUERIES and not is_begin(event):
+            self._read_statement(statement_of(event))
+
+    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+        """Take a row event. `table` is the name that the table had at that time."""
+
+    def _read_statement(self, statement: Statement) -> None:
+        """Take a statement other than BEGIN."""

@@ -1,0 +1,43 @@
+"""Saves rows that the operator has to mend or check by hand."""
+
+import json
+import os
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+
+from kingbus.procedures.mistakes.data_migrations import DataMigration
+from kingbus.procedures.mistakes.shapes import Shape
+
+
+def write_rows(purpose: str, rows: Iterable[Mapping[str, object]]) -> str:
+    """Write each row as a line of JSON to a new file that only the user can read.
+
+    Returns the file's path, which has the `purpose` in its name.
+    """
+    descriptor, path = tempfile.mkstemp(prefix=f"kingbus-{purpose}-", suffix=".jsonl")
+    try:
+        with os.fdopen(descriptor, "w", encoding="utf-8") as file:
+            file.writelines(json.dumps(row, ensure_ascii=False) + "\n" for row in rows)
+    except BaseException:
+        Path(path).unlink()
+        raise
+    return path
+
+
+def backfill_rows(
+    shape: Shape, migrations: Iterable[DataMigration], rows: Iterable[Mapping[str, str]]
+) -> Iterator[dict[str, object]]:
+    """Describe the rows of a table that data migrations have missed; none without such a migration.
+
+    Each of the `rows` maps column names to SQL literals. Without a key, all values name the row.
+    """
+    own = [each for each in migrations if each.table == shape.table]
+    columns = sorted({name for each in own for name in each.columns})
+    for row in rows if own else ():
+        key = {
+            name: it
+            for name, it in row.items()
+            if it and name.lower() in (shape.key or [name.lower()])
+        }
+        yield {"table": str(shape.table), "key": key, "columns": columns}

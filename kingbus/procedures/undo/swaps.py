@@ -1,0 +1,107 @@
+"""Checks the copies that took the place of a mistake's table in online schema changes.
+
+A copy is a data migration too: the log has its rows, but not the statement that selected them.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.procedures.mistakes.data_migrations import DataMigration
+from kingbus.procedures.mistakes.history import History, patterns_for
+from kingbus.procedures.mistakes.log.decoders import Decoders
+from kingbus.procedures.mistakes.log.found import Found, is_after
+from kingbus.procedures.mistakes.log.logged_tables import LoggedTable
+from kingbus.procedures.mistakes.log.transactions import TransactionReader
+from kingbus.procedures.mistakes.shapes import in_sql
+from kingbus.procedures.undo.session import Session
+from kingbus.rows.sessions import NULL
+from kingbus.servers.errors import ServerRefusedError
+from kingbus.statements.course import Copy, lineages
+from kingbus.statements.statement import INSERT, Table
+
+_CHUNKS_MAX: Final = 50
+_SAMPLE_BYTES_MAX: Final = 64 << 20
+
+
+def check_swaps(
+    history: History, session: Session, logged: LoggedTable, decoders: Decoders, others: GtidSet
+) -> Iterator[DataMigration]:
+    """Yield the copies that may have skipped a column, and those that were made by hand."""
+    table, timeline = logged.shape.table, decoders.timeline
+    for copy in logged.course.copies:
+        created, swap = (timeline.ddl[point].found for point in (copy.created, copy.swap.point))
+        shadow = patterns_for([copy.shadow])
+        chunks: list[Found] = [
+            {key: hit[key] for key in ("gtid", "file", "position", "size", "time")}
+            for hit in history.after(created, others, table=shadow, kind=INSERT, min_rows=2)
+            if is_after(swap, hit)
+        ]
+        if not chunks:
+            continue
+        text = f"{table} was replaced since by its copy {copy.shadow}"
+        values = _CopiedValues(table, copy, decoders, chunks[:: len(chunks) // _CHUNKS_MAX + 1])
+        history.read(list(values.chunks.values()), values)
+        if columns := sorted(set(_skipped_columns(session, logged, values))):
+            text += f", which seems to have skipped column {', '.join(columns)}"
+        elif copy.is_by_tool:
+            continue
+        else:
+            steps = (it for it in logged.course.steps if copy.created < it.point < copy.swap.point)
+            columns = [each.new for each in lineages(steps) if each.new]
+            filled = f"column {', '.join(columns)}" if columns else "its columns"
+            text += f", and the log does not show with what {chunks[0]['gtid']} filled {filled}"
+        yield DataMigration(
+            table=table,
+            gtid=str(chunks[0]["gtid"]),
+            columns=columns,
+            text=text,
+            is_dependent=bool(columns),
+        )
+
+
+class _CopiedValues(TransactionReader):
+    """Collects up to two different values of each column from the chunks of a copy."""
+
+    def __init__(self, table: Table, copy: Copy, decoders: Decoders, chunks: list[Found]) -> None:
+        super().__init__()
+        self.chunks = {hit["gtid"]: hit for hit in chunks}
+        self.values: dict[str, set[str]] = defaultdict(set)
+        self._table, self._shadow, self._decoders = table, copy.shadow, decoders
+        self._room = _SAMPLE_BYTES_MAX
+
+    def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
+        self._room -= len(event)
+        if table.meets(self._shadow) and self._room > 0:
+            point = self._decoders.timeline.point_of(self.chunks[self.gtid])
+            decoder = self._decoders.of(self._table, table_map, point)
+            (rows,) = decoder.decode_all([event])
+            for column, values in zip(decoder.columns, zip(*rows.after, strict=True), strict=False):
+                if len(self.values[column.name]) < 2:
+                    self.values[column.name].update(values)
+
+
+def _skipped_columns(session: Session, logged: LoggedTable, copied: _CopiedValues) -> Iterator[str]:
+    """Yield the columns that only got their default, although the undo would write other values."""
+    defaults = {
+        at: value
+        for at, column in enumerate(logged.columns)
+        if len(values := copied.values[column.name]) == 1 and not column.is_generated
+        for value in values
+        if value and _is_default(session, logged, column.quoted, value)
+    }
+    for before, after in logged.steps(lambda _: None) if defaults else ():
+        for at, default in defaults.items() if before else ():
+            if before[at] not in {"", default} and before[at : at + 1] != after[at : at + 1]:
+                yield logged.columns[at].name
+
+
+def _is_default(session: Session, logged: LoggedTable, column: str, value: str) -> bool:
+    if value == NULL or not value.strip("X'0.:- e"):
+        return True
+    query = f"SELECT DEFAULT({column}) <=> {value} FROM {in_sql(logged.shape.table)} LIMIT 1"  # noqa: S608
+    try:
+        return any(is_default for (is_default,) in session.ask(query))
+    except ServerRefusedError:  # the column has no default, or has an expression as its default
+        return False

@@ -1,0 +1,226 @@
+"""An undo and a recovery refuse to guess what a data migration would have done to lost rows."""
+
+import json
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.backups import last_gtid
+from tests.support.cluster import run_kingbus
+from tests.support.installations import MARIADB, Installation
+from tests.support.relayed_files import wait_for_end
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer, mariadb, modern
+from tests.support.world import World
+
+pytestmark = pytest.mark.mysql
+
+flavors = pytest.mark.parametrize(
+    "installed", [modern, pytest.param(mariadb, marks=pytest.mark.thorough)]
+)
+ROWS = ", ".join(f"({n}, {n}, 'note {n}')" for n in range(1, 41))
+DELETE, ZERO = "DELETE FROM {t} WHERE id > 30", "UPDATE {t} SET total = 0 WHERE id > 30"
+ADD = "ALTER TABLE {t} ADD gross INT NOT NULL DEFAULT 0"
+ROW_BY_ROW = [f"UPDATE {{t}} SET gross = total * 2 WHERE id = {n}" for n in range(1, 41)]
+DROP = "ALTER TABLE {t} DROP note"
+DEPENDENT = {
+    "partial": ("gross", [DELETE, ADD, "UPDATE {t} SET gross = 1 WHERE id % 15 = 1"]),
+    "unlogged": ("gross", [ZERO, ADD, "UPDATE {t} SET gross = total * 2"]),
+    "row_by_row": ("gross", [DELETE, ADD, *ROW_BY_ROW]),
+    "added_before": ("gross", [ADD, DELETE, *ROW_BY_ROW]),
+    "unit": (
+        "cents",
+        [DELETE, "ALTER TABLE {t} CHANGE total cents BIGINT", "UPDATE {t} SET cents = cents * 100"],
+    ),
+    "to_new_table": (
+        "note",
+        [
+            DELETE,
+            "CREATE TABLE {t}_notes (id INT PRIMARY KEY, text TEXT)",
+            "INSERT INTO {t}_notes SELECT id, note FROM {t}",
+            DROP,
+        ],
+    ),
+    "to_old_table": (
+        "note",
+        [
+            DELETE,
+            "ALTER TABLE shop.other ADD text TEXT",
+            "UPDATE shop.other o JOIN {t} t USING (id) SET o.text = t.note",
+            DROP,
+        ],
+    ),
+}
+"""The column that a refusal names, and the statements with the mistake among them."""
+BULK = [DELETE, "UPDATE {t} SET total = total * 100"]
+HARMLESS = [
+    DELETE,
+    ADD,
+    "ALTER TABLE {t} MODIFY total BIGINT",
+    *["UPDATE {t} SET gross = gross + 2, note = CONCAT(note, '+') WHERE id = 1"] * 12,
+]
+
+
+class Site:
+    """A source with a relay, and a server with a backup of the tables, which the log never saw."""
+
+    def __init__(self, world: World, installation: Installation, tables: list[str]) -> None:
+        self.is_mariadb, self.directory = installation.name == MARIADB, world.directory
+        self.source = world.server(installation, "source", server_id=1)
+        self.restored = world.server(installation, "restored", server_id=2)
+        for server in self.source, self.restored:
+            server.execute("SET sql_log_bin = 0")
+            server.execute("CREATE DATABASE shop")
+            for name in ("other", *tables, *(f"{each}_twin" for each in tables)):
+                server.execute(
+                    f"CREATE TABLE shop.{name} (id INT PRIMARY KEY, total INT, note TEXT)"
+                )
+                server.execute(f"INSERT INTO shop.{name} VALUES {ROWS}")
+            server.execute("SET sql_log_bin = 1")
+        self.source.execute("CREATE DATABASE first_transaction")
+        self.backup = self.source.gtid_executed()
+        variable = "gtid_slave_pos" if self.is_mariadb else "gtid_purged"
+        self.restored.execute(f"SET GLOBAL {variable} = %s", self.backup)
+        self.cluster = world.cluster(count=1)
+        self.cluster.start_receiver(self.source, flavor="mariadb" if self.is_mariadb else "mysql")
+        self.cluster.start_listeners()
+
+    def play(self, table: str, statements: list[str], mistake: str = "") -> str:
+        """Run the statements, and return the mistake's GTID."""
+        gtid = ""
+        for each in statements:
+            self.source.execute(each.format(t=f"shop.{table}"))
+            if each in {DELETE, ZERO, mistake}:
+                gtid = last_gtid(self.source, self.source.gtid_executed())
+        return gtid
+
+    def command(self, server: MySQLServer, *words: str) -> "subprocess.CompletedProcess[str]":
+        wait_for_end(self.cluster, self.source)
+        environment = {
+            "KINGBUS_ADMIN": self.cluster.nodes[0].admin_url,
+            "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
+            "TMPDIR": str(self.directory),
+        }
+        target = f"mysql://{ADMIN_USER}@127.0.0.1:{server.port}"
+        return run_kingbus("recover", *words, "--target", target, environment=environment)
+
+    def undo(self, *words: str) -> dict[str, Any]:
+        done = self.command(self.source, "undo", *words, "--json")
+        report = json.loads(done.stdout)
+        assert done.returncode == bool(report["refused"]), done
+        return dict(report)
+
+    def run(self, *words: str) -> dict[str, Any]:
+        done = self.command(self.restored, "run", "--backup-gtids", self.backup, *words, "--json")
+        report = json.loads(done.stdout)
+        assert done.returncode == bool(report["refused"]), done
+        return dict(report)
+
+    def equals_twin(self, server: MySQLServer, table: str, statements: list[str]) -> bool:
+        self.play(f"{table}_twin", [each for each in statements if each not in {DELETE, ZERO}])
+        query = "SELECT * FROM shop.{} ORDER BY id"
+        return server.execute(query.format(table)) == self.source.execute(
+            query.format(f"{table}_twin")
+        )
+
+
+def saved_keys(report: dict[str, Any], table: str) -> list[int]:
+    rows = map(json.loads, Path(report["backfill_file"]).read_text().splitlines())
+    return sorted(int(row["key"]["id"]) for row in rows if row["table"] == f"shop.{table}")
+
+
+@flavors
+def test_a_backfill_stops_both_commands_until_it_is_accepted(world: World, installed) -> None:
+    site, mistakes = Site(world, installed(), list(DEPENDENT)), []
+    for table, (column, statements) in DEPENDENT.items():
+        mistakes += [gtid := site.play(table, statements)]
+        before = site.source.checksums(), site.restored.checksums()
+        for report in site.undo(gtid, "--apply"), site.run("--without", gtid):
+            assert f"column {column} " in report["refused"], table
+            assert "--accept-dependent" in report["refused"] and not report["exact"]
+        assert (site.source.checksums(), site.restored.checksums()) == before
+
+    recovered = site.run("--without", ",".join(mistakes), "--accept-dependent")
+    undone = site.undo(*mistakes, "--apply", "--accept-dependent")
+    for report in recovered, undone:
+        assert not (report["refused"] or report["exact"]) and report["warnings"]
+        for table in DEPENDENT:
+            assert saved_keys(report, table) == list(range(31, 41)), table
+
+
+@flavors
+def test_only_a_bulk_update_makes_the_result_inexact(world: World, installed) -> None:
+    site = Site(world, installed(), ["harmless", "bulk"])
+    harmless = site.play("harmless", HARMLESS)
+    end = last_gtid(site.source, site.source.gtid_executed())
+    bulk = site.play("bulk", BULK)
+
+    assert site.run("--without", harmless, "--after", end)["exact"]
+    done = site.command(site.source, "undo", harmless, "--apply")
+    assert done.stdout.splitlines()[-1] == "The result is exact."
+    assert site.equals_twin(site.source, "harmless", HARMLESS)
+    assert site.restored.checksums()["shop.harmless"] == site.source.checksums()["shop.harmless"]
+
+    plan = site.command(site.restored, "plan", "--without", bulk)
+    assert "updated total of shop.bulk" in plan.stderr
+    promised = site.undo(bulk)
+    assert not promised["exact"] and saved_keys(promised, "bulk") == list(range(31, 41))
+    lines = site.command(site.source, "undo", bulk, "--apply").stdout.splitlines()
+    assert f"Warning: {promised['warnings'][0]}" in lines
+    assert lines[-1] == "The result is not exact: check the 1 warning above."
+    assert site.undo(bulk, "--apply")["backfill_file"] is None
+
+
+@flavors
+def test_a_swap_that_skips_a_column_is_refused(world: World, installed) -> None:
+    site = Site(world, installed(), ["whole", "skipped"])
+    for table, columns in ("whole", "id, total, note"), ("skipped", "id, total"):
+        shadow, old = f"shop._{table}_gho", f"shop._{table}_del"
+        swap = [
+            f"CREATE TABLE {shadow} LIKE {{t}}",
+            f"INSERT INTO {shadow} ({columns}) SELECT {columns} FROM {{t}}",
+            f"RENAME TABLE {{t}} TO {old}, {shadow} TO {{t}}",
+        ]
+        report = site.undo(site.play(table, [DELETE, *swap]), "--apply")
+        assert report["exact"] == (table == "whole")
+    assert "skipped column note" in report["refused"]
+
+
+@flavors
+def test_a_backup_may_have_the_delete_of_equal_rows(world: World, installed) -> None:
+    site = Site(world, installed(), [])
+    site.play("visits", ["CREATE TABLE {t} (page INT)", "INSERT INTO {t} VALUES (1), (1), (2)"])
+    site.backup = site.source.gtid_executed()
+    mistake = "DELETE FROM {t} WHERE page = 1 LIMIT 1"
+    gtid = site.play("visits", [mistake, "INSERT INTO {t} VALUES (3)"], mistake)
+    site.restored.execute("SET sql_log_bin = 0")
+    site.restored.execute("CREATE TABLE shop.visits (page INT)")
+    site.restored.execute("INSERT INTO shop.visits VALUES (1), (2)")
+    site.restored.execute("RESET MASTER" if site.is_mariadb else "RESET BINARY LOGS AND GTIDS")
+    variable = "gtid_slave_pos" if site.is_mariadb else "gtid_purged"
+    site.restored.execute(f"SET GLOBAL {variable} = %s", site.backup)
+
+    report = site.run("--without", gtid)
+
+    assert not report["exact"] and "shop.visits has no key" in report["warnings"][0]
+
+
+@pytest.mark.thorough
+def test_a_trigger_on_the_checksum_table_stops_a_recovery_of_one_table(world: World) -> None:
+    site = Site(world, mariadb(), [])
+    for server in site.source, site.restored:
+        server.execute("SET sql_log_bin = 0")
+        server.execute("CREATE DATABASE percona")
+        server.execute("CREATE TABLE percona.checksums (db TEXT, tbl TEXT, chunk INT, n INT)")
+        server.execute(
+            "CREATE TRIGGER percona.t AFTER INSERT ON percona.checksums FOR EACH ROW"
+            " UPDATE shop.other SET total = 0"
+        )
+        server.execute("SET sql_log_bin = 1, binlog_format = STATEMENT")
+    checksum = "REPLACE INTO percona.checksums (db, tbl, chunk, n) SELECT 'shop', 'other', 1, 1"
+    end = site.play("other", [checksum], checksum)
+
+    report = site.run("--after", end, "--only", "shop.other")
+
+    assert "fires a trigger on percona.checksums" in report["refused"]
