@@ -1,6 +1,7 @@
 """An undo and a recovery refuse to guess what a data migration would have done to lost rows."""
 
 import json
+import shlex
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -9,7 +10,8 @@ import pytest
 
 from tests.support.backups import last_gtid
 from tests.support.cluster import run_kingbus
-from tests.support.installations import MARIADB, Installation
+from tests.support.installations import MARIADB, Installation, mariadb_tool
+from tests.support.manual import block, login, text_of
 from tests.support.relayed_files import wait_for_end
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer, mariadb, modern
 from tests.support.world import World
@@ -224,3 +226,22 @@ def test_a_trigger_on_the_checksum_table_stops_a_recovery_of_one_table(world: Wo
     report = site.run("--after", end, "--only", "shop.other")
 
     assert "fires a trigger on percona.checksums" in report["refused"]
+
+
+def test_the_manual_copies_a_table_back_on_mariadb(world: World) -> None:
+    source, restored = (
+        world.server(mariadb(), name, server_id=at) for at, name in enumerate("ab", 1)
+    )
+    for server in source, restored:
+        server.execute("CREATE DATABASE shop")
+    restored.execute("CREATE TABLE shop.orders (id INT PRIMARY KEY, total INT, note TEXT)")
+    restored.execute(f"INSERT INTO shop.orders VALUES {ROWS}")
+    script = block(text_of("recovery"), "Bringing the data back", "sh", 1)
+    for name, host, server in ("mariadb-dump", 7, restored), ("mariadb", 9, source):
+        shown = f"{name} --host=10.0.0.{host} --user=root -p"
+        assert shown in script
+        script = script.replace(shown, f"{shlex.join(mariadb_tool(name))} {login(server)}")
+
+    subprocess.run(["bash", "-e", "-c", script], cwd=world.directory, check=True, timeout=60)
+
+    assert source.checksums() == restored.checksums() != {}

@@ -322,6 +322,7 @@ def follow_recovery(reader: Reader, source: MySQLServer, restored: MySQLServer) 
     }
     reader.typed("recovery", logins)
     assert source.checksums() == restored.checksums()
+    reader.next("recovery", "sh", logins)  # MariaDB's form, which test_data_migrations.py runs
 
 
 def follow_disaster(reader: Reader, machines: Machines, source: MySQLServer) -> None:

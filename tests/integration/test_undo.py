@@ -740,7 +740,7 @@ def columns_older_than_the_log(shop: Shop) -> None:
         name = f"old{number}"
         gtid = shop.mistake(
             f"SET sql_log_bin = 0; CREATE TABLE {name} (id INT KEY, e ENUM('a', 'b'), b BINARY(4),"
-            f" i INT, v VARCHAR(9), n INT) CHARSET utf8mb3; CREATE TABLE newer{number} (id INT);"
+            f" i INT, v VARCHAR(12), n INT) CHARSET utf8mb3; CREATE TABLE newer{number} (id INT);"
             f"INSERT {name} SELECT id, 'b', 'b', {values}, 0 FROM t; SET sql_log_bin = 1;"
             f"DELETE FROM {name} WHERE id = 2"
         )
