@@ -15,6 +15,7 @@ from itertools import islice, takewhile
 from typing import Any, Final, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.table_map import BODY_AT
 from kingbus.inputs.table_patterns import is_working_copy
 from kingbus.procedures.mistakes.history import History, patterns_for
 from kingbus.procedures.mistakes.log.found import Found, is_after
@@ -71,6 +72,7 @@ class DataMigrations:
         self._columns_of = columns_of
         self._is_mariadb = is_mariadb
         self._first: Found = {}
+        self._names: dict[tuple[int, bytes], Sequence[str]] = {}
 
     def find(self, course: Course, first: Found, *, lost_values: bool) -> list[DataMigration]:
         """Find the data migrations of a table in which the mistake deleted or updated rows.
@@ -101,8 +103,12 @@ class DataMigrations:
         kept: dict[str, Found] = {}
 
         def names_of(gtid: str, logged: Table, table_map: bytes) -> Sequence[str] | None:
-            is_own = self._timeline.present(logged, self._timeline.point_of(page[gtid])) == table
-            return self._columns_of(page[gtid], logged, table_map) if is_own else None
+            point = self._timeline.point_of(page[gtid])
+            if self._timeline.present(logged, point) != table:
+                return None
+            if (key := (point, table_map[BODY_AT:])) not in self._names:
+                self._names[key] = self._columns_of(page[gtid], logged, table_map)
+            return self._names[key]
 
         updates = LaterUpdates(steps, names_of, is_mariadb=self._is_mariadb)
         min_rows = None if steps else BULK_ROWS

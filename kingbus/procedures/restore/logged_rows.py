@@ -12,13 +12,13 @@ from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.procedures.mistakes.comparison import ROUNDED, shortened
-from kingbus.procedures.mistakes.log.changes import Image, steps_of
+from kingbus.procedures.mistakes.log.changes import steps_of
 from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.rows.definitions import Definition
 from kingbus.rows.errors import InexactError
-from kingbus.rows.exact_rows import ABSENT
+from kingbus.rows.exact_rows import ABSENT, Image
 from kingbus.statements.parser import Effect
 from kingbus.statements.statement import Statement, Table
 

@@ -8,7 +8,6 @@ from itertools import chain
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.table_map import BODY_AT
 from kingbus.procedures.mistakes.history import History, patterns_for
 from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.found import Found
@@ -229,11 +228,7 @@ class _Tables:
         self._present = cache(target.tables)
         self._columns: dict[Table, Sequence[Definition]] = {}
         self._decoders = Decoders(self._columns, timeline, is_mariadb=target.dialect.is_mariadb)
-        self._maps: dict[bytes, bytes] = {}
-        point = timeline.start
-        self._points = {
-            hit["gtid"]: (point := timeline.own_points.get(hit["gtid"], point)) for hit in found
-        }
+        self._found = {hit["gtid"]: hit for hit in found}
 
     def decoder_of(
         self, gtid: str, logged: Table, table_map: bytes
@@ -242,7 +237,7 @@ class _Tables:
 
         None for a table that is not to be compared. Raises InexactError.
         """
-        point = self._points[gtid]
+        point = self._timeline.point_of(self._found[gtid], self._timeline.start)
         table = self._timeline.present(logged, point)
         if table is None or not self._wanted(table):
             return None
@@ -251,7 +246,6 @@ class _Tables:
                 raise InexactError("the log does not show all changes of such a table")
             return None
         self._columns[table] = shape.columns
-        table_map = self._maps.setdefault(table_map[BODY_AT:], table_map)  # the headers all differ
         return shape, self._decoders.of(table, table_map, point)
 
 

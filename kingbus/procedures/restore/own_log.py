@@ -10,6 +10,7 @@ from kingbus.binlog.checksum import CRC_BYTES, RESIDUE
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import EVENT_TYPE_AT
 from kingbus.crc import crc32
 from kingbus.procedures.restore.dump_contents import SYSTEM_SCHEMAS
 from kingbus.rows.row_counts import TableRows
@@ -24,7 +25,6 @@ _OF_FILES: Final = HEARTBEAT_TYPES | {
     EventType.PREVIOUS_GTIDS,
     EventType.STOP,
 }
-_TYPE_AT: Final = 4
 
 
 def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None:
@@ -36,9 +36,9 @@ def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None
     found = None
     try:
         for event in server.own_events(executed.subtract(gtid)):
-            if event[_TYPE_AT] in _BEGINS:
+            if event[EVENT_TYPE_AT] in _BEGINS:
                 found = False
-            elif event[_TYPE_AT] not in _OF_FILES and not _is_boundary(event):
+            elif event[EVENT_TYPE_AT] not in _OF_FILES and not _is_boundary(event):
                 return True
     except ServerError:
         return None
@@ -54,7 +54,7 @@ def leave_tables_alone(
     left = gtids.count()
     try:
         for event in server.own_events(executed.subtract(gtids)):
-            kind = event[_TYPE_AT]
+            kind = event[EVENT_TYPE_AT]
             left -= kind in _BEGINS
             schemas = [TableRows(event).schema] if kind == EventType.TABLE_MAP else []
             if kind in QUERIES:
@@ -77,7 +77,7 @@ def only_empty(
     left = gtids.count()
     try:
         for event in server.own_events(executed.subtract(gtids)):
-            kind = event[_TYPE_AT]
+            kind = event[EVENT_TYPE_AT]
             if kind in _BEGINS or kind in _OF_FILES or _is_boundary(event):
                 continue
             if kind not in QUERIES or not _empties(_statement(event), in_memory):

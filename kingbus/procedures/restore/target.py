@@ -49,6 +49,7 @@ _STRICT: Final = frozenset(("", "OFF", "STRICT"))
 """With these values of its settings, every error stops a replica."""
 _SYSTEM: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
 
+_OWN_TABLES: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM})"
 _T = TypeVar("_T")
 
 
@@ -211,7 +212,7 @@ class Target:
             super_read_only=self._is_on("super_read_only"),
             executed=self.executed(),
             purged=self._unlogged(),
-            tables=self._count(f"information_schema.tables WHERE table_schema NOT IN ({_SYSTEM})"),
+            tables=self._count(f"information_schema.{_OWN_TABLES}"),
             readers=[
                 f"{row['User']}@{row['Host']}"
                 for row in self.ask("SHOW PROCESSLIST")
@@ -244,19 +245,11 @@ class Target:
         return self._tables("'VIEW'")
 
     def _tables(self, without: str) -> set[Table]:
-        rows = self.ask(
-            "SELECT table_schema AS s, table_name AS t FROM information_schema.tables"  # noqa: S608
-            f" WHERE table_schema NOT IN ({_SYSTEM}) AND table_type NOT IN ({without})"
-        )
-        return {Table(row["s"], row["t"]) for row in rows}
+        return self._named(f"{_OWN_TABLES} AND table_type NOT IN ({without})")
 
     def _of_engines(self, engines: str, types: str = "<> 'VIEW'") -> list[Table]:
-        rows = self.ask(
-            "SELECT table_schema AS s, table_name AS t FROM information_schema.tables"  # noqa: S608
-            f" WHERE table_schema NOT IN ({_SYSTEM}) AND engine IN ({engines})"
-            f" AND table_type {types} ORDER BY 1, 2"
-        )
-        return [Table(row["s"], row["t"]) for row in rows]
+        found = self._named(f"{_OWN_TABLES} AND engine IN ({engines}) AND table_type {types}")
+        return sorted(found, key=str)
 
     def versioned(self) -> set[Table]:
         """MariaDB's tables that keep their history."""
@@ -329,12 +322,7 @@ class Target:
 
     def count_rows(self, table: Table) -> int:
         """Takes as long as the server needs to read an index of it."""
-        schema, name = (part.replace("`", "``") for part in (table.schema, table.name))
-        self._read_seconds = COUNT_SECONDS_MAX
-        try:
-            return self._count(f"`{schema}`.`{name}`")
-        finally:
-            self._read_seconds = ANSWER_SECONDS_MAX
+        return int(self.ask_patiently(f"SELECT COUNT(*) FROM {in_sql(table)}")[0][0])  # noqa: S608
 
     def count_programs(self, kind: str) -> int:
         """Its `triggers`, `routines` or `views` that are not the system's."""
@@ -359,11 +347,10 @@ class Target:
 
     def indirect(self) -> set[Table]:
         """Views and tables with triggers: a statement on them changes other tables."""
-        rows = self.ask(
-            "SELECT table_schema AS s, table_name AS t FROM information_schema.views UNION"
-            " SELECT event_object_schema, event_object_table FROM information_schema.triggers"
+        return self._named(
+            "views UNION SELECT event_object_schema, event_object_table"
+            " FROM information_schema.triggers"
         )
-        return {Table(row["s"], row["t"]) for row in rows}
 
     def prepared(self) -> list[str]:
         """The XA transactions that are prepared, as XA COMMIT names them."""

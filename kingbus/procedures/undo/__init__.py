@@ -3,7 +3,7 @@
 | module | contains |
 |---|---|
 | `session` | the connection to the server |
-| `former_definitions`, `rebuilds` | whether later DDL may have changed stored values |
+| `former_definitions` | whether later DDL may have changed stored values |
 | `rotations`, `swaps` | the tables that have taken the name or the place of the mistake's |
 | `triggers` | the order that their triggers call for, and what these write |
 | `shadow_tables`, `unknown_copies` | the copies that online schema changes make of them |

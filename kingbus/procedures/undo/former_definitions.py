@@ -1,7 +1,12 @@
-"""Refuses values that depend on a column's former definition, if the log does not show it."""
+"""Refuses values that depend on a column's former definition, if the log does not show it.
+
+The server may still prove that an ALTER TABLE has not copied its table, and only a copy can change
+stored values. Appending to an ENUM needs no copy, but reordering it does.
+"""
 
 from itertools import chain
 
+from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.columns.ambiguous_values import depends_on
 from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.changes import steps_of
@@ -9,10 +14,11 @@ from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.spools import together
+from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.procedures.mistakes.shapes import Shape
-from kingbus.procedures.undo import rebuilds
 from kingbus.procedures.undo.session import Session
 from kingbus.statements.course import lineages
+from kingbus.statements.statement import Table
 
 
 def check_former_definitions(
@@ -49,7 +55,7 @@ def _was_in_place(
 ) -> bool:
     """Tell whether the server proves that no statement has rewritten the table since `point`."""
     table, course = shape.table, mistake.course(shape.table)
-    if rebuilds.has_older_id(session, table, mistake.timeline, point):
+    if _has_older_id(session, table, mistake.timeline, point):
         return True
     # MariaDB writes a hidden row when it adds, drops or moves a column.
     columns = lineages(step for step in course.steps if step.point >= point)
@@ -61,6 +67,60 @@ def _was_in_place(
         and all(each.old and not each.displaced_by for each in columns)
         and all(run.point <= point for run in chain(mistake.runs(table), later.runs(table)))
     )
-    return rebuilds.has_older_write(
-        session, table, mistake.timeline, point, is_untouched=is_untouched
+    return _has_older_write(session, table, mistake.timeline, point, is_untouched=is_untouched)
+
+
+def _has_older_id(session: Session, table: Table, timeline: Timeline, point: int) -> bool:
+    """Whether InnoDB numbered the table before one that is older than the statement at `point`.
+
+    A copy gets the next number. The numbers outlast writes and restarts, but take PROCESS to see.
+    """
+    view = "innodb_tables" if session.is_mysql_8 else "innodb_sys_tables"
+    try:
+        ids = dict(
+            session.ask(
+                "SELECT SUBSTRING_INDEX(name, '#', 1), MIN(table_id)"  # noqa: S608 - constants
+                f" FROM information_schema.{view} WHERE name LIKE %s GROUP BY 1",
+                (f"{table.schema}/%",),
+            )
+        )
+    except KingbusError:
+        return False
+    if timeline.unseen or (own := ids.get(f"{table.schema}/{table.name}")) is None:
+        return False
+    start = timeline.ddl[point].header.timestamp
+    older = session.ask(
+        "SELECT table_name FROM information_schema.tables"
+        " WHERE table_schema = %s AND UNIX_TIMESTAMP(create_time) <= %s",
+        (table.schema, start),
+    )
+    # The times have whole seconds, and TRUNCATE gives a new number without a new time.
+    since = [it.statement for at, it in enumerate(timeline.ddl) if at >= point or it.ended > start]
+    return any(
+        not any(each.may_name(Table(table.schema, name)) for each in since)
+        for (name,) in older
+        if ids.get(f"{table.schema}/{name}", 0) > own
+    )
+
+
+def _has_older_write(
+    session: Session, table: Table, timeline: Timeline, point: int, *, is_untouched: bool
+) -> bool:
+    """Whether InnoDB remembers a write from before the statement at `point`, as no copy does.
+
+    A write in the statement's own second counts if the table `is_untouched` since, except in
+    MySQL 5.7, which takes the copying for a write.
+    """
+    header = timeline.ddl[point].header
+    if session.is_mysql_8:
+        session.run("SET information_schema_stats_expiry = 0")
+    end = header.timestamp + (
+        1 if is_untouched and (session.is_mysql_8 or session.is_mariadb) else 0
+    )
+    return bool(
+        session.ask(
+            "SELECT 1 FROM information_schema.tables WHERE table_schema = %s AND table_name = %s"
+            " AND engine = 'InnoDB' AND UNIX_TIMESTAMP(update_time) < %s AND @@server_id = %s",
+            (table.schema, table.name, end, header.server_id),
+        )
     )

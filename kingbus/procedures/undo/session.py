@@ -65,8 +65,9 @@ class Session:
         self.is_mariadb = self._dialect.is_mariadb
         self._packet_bytes = int(self.ask("SELECT @@max_allowed_packet")[0][0])
         self._statement_bytes = min(_STATEMENT_BYTES, self._packet_bytes // 4)
-        is_old_name = self.is_mariadb or self._dialect.version < (8,)
-        read_only = "tx_read_only" if is_old_name else "transaction_read_only"
+        self.is_mysql_8 = not self.is_mariadb and self._dialect.version >= (8,)
+        """Whether the server is MySQL 8 or later."""
+        read_only = "transaction_read_only" if self.is_mysql_8 else "tx_read_only"
         self.run(
             *SESSION,
             f"SET lock_wait_timeout = 60, wait_timeout = {_ANSWER_SECONDS_MAX}",

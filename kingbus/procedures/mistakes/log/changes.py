@@ -13,9 +13,8 @@ from functools import partial
 from itertools import groupby, zip_longest
 from typing import Final, NamedTuple
 
-from kingbus.rows.exact_rows import Rows
+from kingbus.rows.exact_rows import Image, Rows
 
-Image = list[str]
 Step = tuple[Image, Image]
 """A row before and after one change; empty where it does not exist."""
 Turn = tuple[int, list[Step]]

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
+from kingbus.binlog.table_map import BODY_AT
 from kingbus.procedures.mistakes.columns.matching import map_columns
 from kingbus.procedures.mistakes.log.added_times import added_times
 from kingbus.procedures.mistakes.log.timeline import Timeline
@@ -27,7 +28,7 @@ class Decoders:
         self.timeline = timeline or Timeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
-        self._known: dict[Table, dict[tuple[object, ...], ExactTable]] = {}
+        self._known: dict[tuple[object, ...], ExactTable] = {}
 
     def of(
         self, table: Table, table_map: bytes, point: int = 0, only: tuple[str, ...] = ()
@@ -39,12 +40,12 @@ class Decoders:
         Raises InexactError and MalformedEventError.
         """
         only = only or self.only.get(table, ())
-        known = self._known.setdefault(table, {})
-        if (table_map, point, only) not in known:
+        key = table, table_map[BODY_AT:], point, only  # the headers of equal table maps all differ
+        if key not in self._known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
             mapping = self.mapping(table, table_map, point, only)
-            known[table_map, point, only] = ExactTable(logged, self._columns[table], mapping)
-        return known[table_map, point, only]
+            self._known[key] = ExactTable(logged, self._columns[table], mapping)
+        return self._known[key]
 
     def mapping(
         self, table: Table, table_map: bytes, point: int, only: tuple[str, ...]

@@ -7,13 +7,14 @@ from enum import Enum, auto
 from itertools import compress
 from typing import NamedTuple
 
-from kingbus.procedures.mistakes.log.changes import Image, steps_of
+from kingbus.procedures.mistakes.log.changes import steps_of
 from kingbus.procedures.mistakes.log.decoders import Decoders
 from kingbus.procedures.mistakes.log.key_weights import Key
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake
 from kingbus.procedures.mistakes.log.spools import Run
 from kingbus.rows.errors import AlteredError, InexactError
+from kingbus.rows.exact_rows import Image
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE

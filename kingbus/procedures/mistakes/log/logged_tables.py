@@ -12,7 +12,6 @@ from kingbus.procedures.mistakes.errors import RefusedError
 from kingbus.procedures.mistakes.log.changes import (
     Change,
     Fate,
-    Image,
     KeyedRows,
     LaterStep,
     Step,
@@ -34,6 +33,7 @@ from kingbus.procedures.mistakes.shapes import Shape
 from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.definitions import Ask
 from kingbus.rows.errors import InexactError
+from kingbus.rows.exact_rows import Image
 from kingbus.rows.sessions import NULL
 from kingbus.statements.statement import DELETE, INSERT, Table
 

@@ -10,7 +10,8 @@ from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from kingbus.procedures.mistakes.log.changes import Image, LaterStep, Step, temporary_database
+from kingbus.procedures.mistakes.log.changes import LaterStep, Step, temporary_database
+from kingbus.rows.exact_rows import Image
 
 _NAME_CHARS_MAX: Final = 4000
 _REMOVE: Final = "DELETE FROM new WHERE rowid = (SELECT rowid FROM new WHERE key = ? LIMIT 1)"
