@@ -25,6 +25,9 @@ recover run` then recovers a server that was restored from a backup. The seed dr
   the application goes on writing while the command runs
 * all tables, or `--only` the mistake's, by any of its names
 
+One seed of four draws a data migration after the mistake instead: a backfill, a change of unit, a
+column that moves, or a bulk update. Half of all seeds have `binlog_row_metadata=FULL`.
+
 The application names its rows by key and only touches rows that exist at the source, because a
 statement that finds no row is in no log. The drill does what each hint says: it adds the options,
 runs the SQL, repairs the table with `sql_log_bin=0` or restores again, and repeats the command.
@@ -34,11 +37,14 @@ Where a hint offers two ways, the seed picks one. Each run is judged, and these 
   ran the same workload to that end, without what was left out. For a backup of another moment,
   a table without a key does not count, nor one whose DDL the backup already has.
 * Such a difference after a warning, if the backup is sound and nothing depends on what is left out.
+* A wrong row with exit 0 after a data migration that changed columns, unless the drill has added
+  `--accept-dependent`. With it, a wrong row of the mistake's table whose key was not saved.
 * Rows of a sound backup are said to differ from the log.
 * A refusal or a warning although all is sound: a whole dump with GTIDs, an end that is not a
   time, and no later transaction that depends on what is left out. A snapshot may be refused for
   the holes in its set, and a clone for its replication settings. With `MIXED`, a warning that no
-  row could be compared is allowed, and the data must be right.
+  row could be compared is allowed, and the data must be right. The same holds for a `DELETE`
+  from a table without a key if no backup is named, and for later writes to changed columns.
 * A hint that cannot be followed, or that leads to the same refusal again.
 * Any other ending than `holds exactly`, a warning, or exit 1 with a hint.
 
@@ -66,6 +72,7 @@ from tests.recovery.databases import Pool
 from tests.recovery.incidents import Incident
 from tests.recovery.judges import SOUND_REFUSED, WRONG_REFUSED, NeedlessRefusalError
 from tests.recovery.sites import WrongDataError
+from tests.support.drill_figures import SHARES, figures
 
 _WRONG, _ERRORS = "wrong with exit 0", "application errors"
 _NEEDLESS, _DEFINED = "refused although well defined", "well defined"
@@ -89,6 +96,13 @@ def begin(job: seeds.Job) -> seeds.Perform:
         is_blamed = bool({"--accept-dependent", "--without"}.intersection(outcome.followed))
         is_needless = is_blamed or isinstance(outcome.error, NeedlessRefusalError)
         counts[_NEEDLESS] = int(is_needless and not incident.has_dependents)
+        counts["with a data migration"] = int(bool(incident.rollout))
+        counts += figures(
+            is_plain=incident.has_full_metadata and not incident.has_dependents,
+            is_refused=is_needless,
+            is_right=outcome.is_right,
+            warnings=outcome.warnings,
+        )
         return seeds.Result(f"{incident}: {outcome}", bool(outcome.violation), counts)
 
     return perform_seed
@@ -110,4 +124,4 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         return seeds.run(given, lambda job: partial(perform_with_faults, job))
     environment.fetch("percona-toolkit")
     always = SOUND_REFUSED, WRONG_REFUSED, _WRONG, _ERRORS
-    return seeds.run(given, begin, always=always, share=(_NEEDLESS, _DEFINED))
+    return seeds.run(given, begin, always=always, shares=((_NEEDLESS, _DEFINED), *SHARES))

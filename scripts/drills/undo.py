@@ -10,7 +10,7 @@ runs all but the mistake. A refusal must change nothing, and so must a second un
 agree with --apply, and neither wait for the application's rows nor make it wait or fail.
 `tests/undo` uses none of kingbus's decoding.
 
-Three seeds of five draw a deployment: harmless and doubtful migrations before, within and after the
+Two seeds of five draw a deployment: harmless and doubtful migrations before, within and after the
 mistake. Half of them add the real pt-online-schema-change or gh-ost's statements, whose copy may
 span the mistake, the undo or both. Every row must end as on the second server. A seed's line lists
 the steps, with migrations of the other table in parentheses.
@@ -21,13 +21,20 @@ statement or a job, chosen by GTIDs, by time and table, or by connection. The ap
 the same rows, during the job and after it, and tables are altered. Each row that differs from the
 second server after the undo must have been named; a ledger must add up instead.
 
+One seed of five draws a data migration after the mistake: a backfill, a change of unit, a column
+that moves, or a bulk update. No row may be wrong if the result is called exact, or if columns have
+changed and the undo ends with exit 0 without --accept-dependent. With that option, the saved file
+must have the key of each wrong row of the mistake's table.
+
 The others draw columns of all types, and every value must have the second server's checksum. Four
 in ten of them add a cause to refuse on purpose, and a refusal without cause is a violation.
 
 The summary counts the mistakes that were logged as rows, and their refusals by reason. The drill
 gives --run-triggers where triggers write, and --skip-changed when a refusal advises it, which is
 counted apart. Every other refusal counts, also one that names an option. A result is well defined
-unless the log lacks rows or values, or a column was narrowed or converted after the mistake.
+unless the log lacks rows or values, or a column was narrowed or converted after the mistake. The
+last lines give the share of refusals with full row metadata and no data migration, and the share of
+right results that have a warning. Those warnings are counted by kind.
 """
 
 import argparse
@@ -40,20 +47,24 @@ from functools import partial
 from pathlib import Path
 
 from scripts.runner import environment, seeds, server_choice
+from tests.support.drill_figures import SHARES, figures
 from tests.support.installations import MARIADB, MYSQL_9
 from tests.support.world import World
 from tests.undo.deployments import DeploymentDrill
 from tests.undo.drills import Course, Drill, Stage, WrongResultError
 from tests.undo.jobs import JobDrill
+from tests.undo.rollouts import RolloutDrill
 
 _USUAL = (MYSQL_9, MARIADB, "mysql-5.7", "mysql-8.0")
-_KINDS: tuple[type[Course], ...] = (Drill, JobDrill, *[DeploymentDrill] * 3)
+_KINDS: tuple[type[Course], ...] = (Drill, JobDrill, *[DeploymentDrill] * 2, RolloutDrill)
 _WRONG = "wrong with exit 0"
 _ERRORS, _WAITS = "application errors in dry runs", "lock waits in dry runs"
 _NEEDLESS, _DEFINED = "refused although well defined", "well defined"
 _NOT_IN_ROWS = ("is DDL", "was logged in statement format")
 _REASONS = {
     "--accept-cascades": "cascades that the server did not log",
+    "--accept-dependent": "a data migration",
+    "binlog_row_metadata": "an unknown former definition",
     "binlog_row_image": "incomplete row images",
     "altered since": "an altered table",
     "cannot be followed": "later statements",
@@ -109,6 +120,13 @@ class Performer:
         else:
             endings = _counts(drill)
             counts.update([*endings, f"with {drill.tool or 'no online schema change'}"])
+            counts += figures(
+                is_plain=drill.is_well_defined and drill.has_full_metadata,
+                is_refused=bool(drill.refusal),
+                is_right=drill.is_equal and not drill.refusal,
+                warnings=drill.warnings or (),
+            )
+            counts["with a data migration"] = int(isinstance(drill, RolloutDrill))
             counts[_DEFINED] = int(drill.is_well_defined)
             counts[_NEEDLESS] = int(drill.is_well_defined and bool(drill.refusal))
             text = f"{_NEEDLESS} ({drill.refusal:.800})" if counts[_NEEDLESS] else endings[-1]
@@ -149,4 +167,5 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     server_choice.fetch(set(server_of.values()))
     environment.fetch("percona-toolkit")
     begin = partial(Performer, server_of)
-    return seeds.run(given, begin, always=(_WRONG, _ERRORS, _WAITS), share=(_NEEDLESS, _DEFINED))
+    shares = (_NEEDLESS, _DEFINED), *SHARES
+    return seeds.run(given, begin, always=(_WRONG, _ERRORS, _WAITS), shares=shares)

@@ -70,12 +70,12 @@ def run(
     begin: Callable[[Job], Perform],
     *,
     always: Sequence[str] = (),
-    share: tuple[str, str] | None = None,
+    shares: Sequence[tuple[str, str]] = (),
 ) -> int:
     """Perform the chosen seeds, print each result and the summary, and return the exit status.
 
     Each job calls `begin` once, and gets the function that performs a seed. The counts named in
-    `always` get a line of their own, even if they are 0. So does `share`, a part and its whole.
+    `always` get a line of their own, even if they are 0. So do `shares`: parts and wholes.
     """
     logs, total = Path(tempfile.mkdtemp(prefix="kingbus-drill-")), len(given.chosen)
     began, violated, counts = time.monotonic(), [], Counter[str]()
@@ -101,7 +101,7 @@ def run(
     print("; ".join([f"{time.monotonic() - began:.0f} s in all", *totals]))
     if always:
         print("; ".join(f"{name}: {counts[name]}" for name in always))
-    if share:
+    for share in shares:
         part, whole = (counts[name] for name in share)
         print(f"{share[0]}: {part} of {whole} ({100 * part / max(whole, 1):.1f} %)")
     if violated:

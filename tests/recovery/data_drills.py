@@ -10,7 +10,15 @@ from pathlib import Path
 from tests.recovery.databases import Pool
 from tests.recovery.hints import hint_in
 from tests.recovery.incidents import Incident
-from tests.recovery.judges import REFUSED, WARNED, ending_of, judge, verdict_of
+from tests.recovery.judges import (
+    REFUSED,
+    WARNED,
+    ending_of,
+    is_right,
+    judge,
+    judge_rollout,
+    verdict_of,
+)
 from tests.recovery.operators import Operator
 from tests.recovery.sites import Site, ViolationError
 
@@ -35,6 +43,10 @@ class Outcome:
     """What the check of the start made of the first backup."""
     was_overtaken: bool = False
     """Whether the source committed both before and after the moment of the backup, while it ran."""
+    is_right: bool = False
+    """Whether the tables equal those of the reference in the end."""
+    warnings: tuple[str, ...] = ()
+    """Those of the last run."""
     seconds: float
 
     def __str__(self) -> str:
@@ -51,6 +63,7 @@ def perform(incident: Incident, pool: Pool, directory: Path) -> Outcome:
     endings: list[str] = []
     followed: list[str] = []
     said: list[tuple[str, str]] = []
+    is_equal, words = False, ""
     directory.mkdir(parents=True)
     databases = pool.of(incident.flavor, replica_logs=incident.replica_logs)
     for each in databases.all:
@@ -60,8 +73,10 @@ def perform(incident: Incident, pool: Pool, directory: Path) -> Outcome:
         site.happen()
         operator = Operator(site)
         followed = operator.followed
-        for ending in _runs(site, operator, said):
+        for ending, told in _runs(site, operator, said):
             endings.append(ending)
+            words = told
+        is_equal = endings[-1] != WARNED or is_right(site, operator)
     except Exception as error:  # noqa: BLE001 - the other seeds are tried, too
         site.note(traceback.format_exc())
         failure, has_broken_down = error, not isinstance(error, ViolationError)
@@ -84,25 +99,29 @@ def perform(incident: Incident, pool: Pool, directory: Path) -> Outcome:
         followed=tuple(followed),
         verdict=verdict_of(incident, said),
         was_overtaken=site.was_overtaken,
+        is_right=is_equal,
+        warnings=tuple(words.split("Warning:")[1:]),
         seconds=time.monotonic() - begun,
     )
 
 
-def _runs(site: Site, operator: Operator, said: list[tuple[str, str]]) -> Iterator[str]:
-    """Repeat the command while it gives advice; the ending of each run that the judge lets pass.
+def _runs(site: Site, operator: Operator, said: list[tuple[str, str]]) -> Iterator[tuple[str, str]]:
+    """Repeat the command while it gives advice; yield the ending and words of each judged run.
 
     `said` gets the ending and the words of the runs with the first backup.
     """
     refusals: list[str] = []
     first = site.backup
     while True:
-        ending, words = ending_of(operator.recover())
+        ending, words = ending_of(done := operator.recover())
         if site.backup == first:
             said += [(ending, words)]
+        if site.incident.rollout and ending != REFUSED:
+            judge_rollout(site, operator, site.incident.rollout, done)
         judge(site, operator, ending, words)
         if site.application_errors:
             raise ViolationError(f"the application has failed during: {words}")
-        yield ending
+        yield ending, words
         if ending == WARNED and operator.heed(words):
             continue
         if ending != REFUSED:

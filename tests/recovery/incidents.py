@@ -15,6 +15,7 @@ from tests.support.log_forms import (
     form_of,
 )
 from tests.support.migrations import Migrator
+from tests.support.rollouts import TABLE, Rollout
 from tests.support.spelling import Speller
 
 _FLAVORS = (("mysql", "ROW"), ("mariadb", "ROW"), ("mariadb", "ROW"), ("mariadb", "MIXED"))
@@ -64,11 +65,48 @@ class Incident:
     """A name of the mistake's table, if no other one is recovered."""
     form: str
     """How the relay stores the transactions."""
+    rollout: Rollout | None = None
+    """The data migration that follows the mistake, if the seed has one."""
 
     @classmethod
     def of(cls, seed: int) -> "Incident":
         """Whatever the seed says."""
-        return cls.quiet(seed)._while_busy()
+        return cls._with_rollout(seed) if seed % 4 == 2 else cls.quiet(seed)._while_busy()
+
+    @classmethod
+    def _with_rollout(cls, seed: int) -> "Incident":
+        """Draw a sound backup, and a mistake that is left out before a data migration."""
+        draw, rollout = random.Random(seed), Rollout(seed, ("DELETE", "UPDATE"))
+        setup = [["CREATE DATABASE shop", "USE shop"], *([each] for each in rollout.creation)]
+        steps = [*setup, *([each] for each in (*rollout.before, rollout.mistake, *rollout.after))]
+        return cls(
+            seed=seed,
+            flavor=draw.choice(("mysql", "mariadb")),
+            binlog_format="ROW",
+            # None needs a BEGIN, as with DDL.
+            transactions=tuple(
+                Transaction(statements=tuple(each), tables=frozenset({TABLE}), is_ddl=True)
+                for each in steps
+            ),
+            rotations=frozenset(draw.sample(range(1, len(steps)), draw.randrange(3))),
+            mistake=len(setup) + len(rollout.before) + 1,
+            kind=rollout.verb,
+            reach=str(rollout),
+            backup="sound",
+            backed_up=len(setup),
+            has_gtids=True,
+            names_backup=True,
+            end="",
+            last=len(steps),
+            leaves_out=True,
+            form=AS_THEY_COME,
+            rollout=rollout,
+        )
+
+    @property
+    def has_full_metadata(self) -> bool:
+        """Whether the source has binlog_row_metadata=FULL."""
+        return random.Random(f"metadata {self.seed}").random() < 0.5
 
     @classmethod
     def quiet(cls, seed: int) -> "Incident":
@@ -238,6 +276,8 @@ class Incident:
         Row events show their rows. Of a statement, a log only shows the tables. An online
         schema change copies the rows as the mistake has left them.
         """
+        if self.rollout:
+            return True
         mistake = self.transactions[self.mistake - 1]
         later = self.transactions[self.mistake : self.last] if self.leaves_out else ()
         if self.kind not in {"DROP", "ALTER"}:
@@ -249,6 +289,9 @@ class Incident:
         return any(each.rows & mistake.rows for each in later)
 
     def __str__(self) -> str:
+        if self.rollout:
+            metadata = "full" if self.has_full_metadata else "minimal"
+            return f"{self.flavor} with {metadata} metadata, {self.rollout}"
         busy = " under writes" if self.during else ""
         options = ["--without"] if self.leaves_out else []
         if self.end:

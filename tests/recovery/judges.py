@@ -1,5 +1,6 @@
 """Judges each run of `recover run` by the restored server's tables, never by its GTID set."""
 
+import re
 import subprocess
 from collections.abc import Sequence
 
@@ -9,9 +10,12 @@ from tests.recovery.incidents import OF_REPLICA, SNAPSHOT, Incident
 from tests.recovery.operators import Operator
 from tests.recovery.sites import Site, ViolationError, WrongDataError
 from tests.recovery.workloads import KEYLESS
+from tests.support.rollouts import Rollout, rows_of
 
 CLEAN, WARNED, REFUSED = "clean", "warned", "refused"
 SOUND_REFUSED, WRONG_REFUSED = "sound backups refused", "wrong backups refused"
+_OF_CHANGED_COLUMNS = "which was changed by", "if the column was moved there"
+_OF_KEYLESS = "has no key, so its rows do not show"
 
 
 class NeedlessRefusalError(ViolationError):
@@ -46,19 +50,55 @@ def judge(site: Site, operator: Operator, ending: str, words: str) -> None:
             for each in words.split("Warning:")[1:]
         )
     )
+    is_explained = bool(words) and all(
+        _is_explained(incident, operator, each) for each in words.split("Warning:") if each
+    )
     if ending == CLEAN or shows_no_rows:
         _compare(site, operator, words)
     elif "from the log" in words and _is_where_it_says(site):
         raise ViolationError(f"the rows of a sound backup are doubted: {words}")
     elif "has holes" in words and not is_for_holes:
         raise ViolationError(f"the set of a sound backup is doubted: {words}")
-    elif _is_all_sound(site, operator) and not (is_for_holes or is_for_settings):
+    elif _is_all_sound(site, operator) and not (is_for_holes or is_for_settings or is_explained):
         error = NeedlessRefusalError if ending == REFUSED else ViolationError
         raise error(f"{ending} although all is sound: {words}")
     elif ending == WARNED and _is_where_it_says(site) and not incident.has_dependents:
         _compare(site, operator, words)
     if ending != REFUSED and site.restored.server.replica_status():
         raise ViolationError(f"the server is still a replica after: {words}")
+
+
+def judge_rollout(
+    site: Site, operator: Operator, rollout: Rollout, done: "subprocess.CompletedProcess[str]"
+) -> None:
+    """Raise WrongDataError if a run with exit 0 hides the rows that a data migration has missed."""
+    reference = site.run_reference(site.incident.last, operator.left_out)
+    found, wanted = (rows_of(each.server.execute, "shop") for each in (site.restored, reference))
+    saved = re.search(r"/\S*backfill[\w.-]*\w", done.stdout)
+    if fault := rollout.fault(
+        found ^ wanted,
+        is_exact=ending_of(done)[0] == CLEAN,
+        is_accepted="--accept-dependent" in operator.followed,
+        saved=saved[0] if saved else None,
+    ):
+        raise WrongDataError(f"{fault}, after: {done.stdout}")
+
+
+def _is_explained(incident: Incident, operator: Operator, text: str) -> bool:
+    """Tell whether a warning or a refusal is about something that this log cannot show."""
+    if _OF_KEYLESS in text:
+        return (incident.kind, incident.table) == ("DELETE", KEYLESS) and not operator.gives_dump
+    is_migrated = incident.leaves_out and len(incident.names) > 1
+    return is_migrated and any(words in text for words in _OF_CHANGED_COLUMNS)
+
+
+def is_right(site: Site, operator: Operator) -> bool:
+    """Tell whether the restored server's tables equal those of the reference."""
+    try:
+        _compare(site, operator, "")
+    except WrongDataError:
+        return False
+    return True
 
 
 def _compare(site: Site, operator: Operator, words: str) -> None:

@@ -40,6 +40,8 @@ class Operator:
         site, options = self._site, options_in(hint)
         self._look(hint)
         consents = [name for name in _CONSENTS if name in options]
+        if site.incident.rollout and "--accept-dependent" in consents:
+            consents = ["--accept-dependent"]  # the reference runs the whole data migration
         restores = re.search(r"\b(restore|another backup)\b", hint)
         is_stopped = "sql_log_bin" in hint and site.incident.rows_of  # by a wrong backup's rows
         if (restores or is_stopped) and site.backup != site.whole_backup:

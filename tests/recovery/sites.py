@@ -52,7 +52,7 @@ class Site:
         """A time between the last transaction that is wanted and the next."""
         self.application_errors = 0
         self._extra_gtids: dict[int, int] = {}
-        """Of each online schema change, by its number."""
+        """Of each online schema change, by its number; -1 for a statement that is not logged."""
         self._directory = directory
         self._files = directory / "files"
         self._draw = random.Random(incident.seed)
@@ -64,6 +64,8 @@ class Site:
         node.launch()
         for database in reversed(self.databases.all):
             database.reset(incident.binlog_format)
+        metadata = "FULL" if incident.has_full_metadata else "DEFAULT"
+        self.source.run(f"SET GLOBAL binlog_row_metadata = {metadata}")
         node.wait_ready()
         pull = partial(self.cluster.start_receiver, self.source.server, flavor=incident.flavor)
         if incident.form != LARGE_ENTRIES:
@@ -149,6 +151,7 @@ class Site:
             "KINGBUS_ADMIN": self.cluster.nodes[0].admin_url,
             "KINGBUS_LOGINS": str(self._directory / "no-logins.json"),
             "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
+            "TMPDIR": str(self._directory),  # for the files of keys
         }
         words = ["recover", command, "--target", target, *options]
         with ThreadPoolExecutor(1) as thread:
@@ -172,6 +175,8 @@ class Site:
     ) -> None:
         if not (transaction.tool and transaction.migration):
             self.source.commit(transaction, pause)
+            if self.incident.rollout:  # a statement that changes no row has no GTID
+                self._extra_gtids[number] = self._logged() - self._sequence(number)
             return
         pause()
         with TOOLS[transaction.tool](self.source.server, "shop", transaction.migration):

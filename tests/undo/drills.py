@@ -1,6 +1,7 @@
 """A mistake on a real server and its undo, judged by a second server that never ran the mistake."""
 
 import contextlib
+import json
 import random
 import subprocess
 import time
@@ -99,6 +100,9 @@ class Course:
         """Whether an undo has left no row that differs from the reference."""
         self.is_well_defined = True
         """Whether the log says what exactly the rows would hold without the mistake."""
+        self.has_full_metadata = False
+        self.warnings: list[str] | None = None
+        """Those of the first undo that was applied."""
         self.tool = ""
         """What has done an online schema change."""
         self.errors: list[str] = []
@@ -133,6 +137,7 @@ class Course:
         for name, values in choices.items():
             self.script.append(f"SET GLOBAL {name} = {self._chance.choice(values)}")
             stage.source.execute(self.script[-1])
+        self.has_full_metadata = "SET GLOBAL binlog_row_metadata = 'FULL'" in self.script
 
     def _on_source(self, statements: Iterable[str], connection: Any = None) -> None:
         for statement in map(self._speller.spell, statements):
@@ -194,6 +199,9 @@ class Course:
         self._said = f"undo {' '.join(words)[-80:]} exits {done.returncode}: {said}"
         assert done.returncode in {0, 1}, self._said
         assert "kingbus: unexpected" not in done.stderr, self._said
+        if "--apply" in words and not done.returncode and self.warnings is None:
+            told = [each for each in done.stdout.splitlines() if each.startswith("Warning:")]
+            self.warnings = json.loads(done.stdout)["warnings"] if "--json" in words else told
         return done
 
 

@@ -143,6 +143,10 @@ class JobDrill(Course):
         unnamed = [(found.get(row), wanted.get(row), row) for row in differing - _named(report)]
         if unnamed:
             raise WrongResultError(f"differ, and were not named: {unnamed[:3]}; {self._said}")
+        if differing and report["exact"]:
+            raise WrongResultError(
+                f"called exact, but {sorted(differing)[:3]} differ; {self._said}"
+            )
         self.is_equal = not differing
         for child, column, parent in self._shop.references:
             query = f"SELECT id FROM {child} WHERE {column} NOT IN (SELECT id FROM {parent})"
