@@ -17,6 +17,7 @@ from kingbus.statements.parser import Effect
 from kingbus.statements.statement import Statement, Table, read_statement
 
 _NAME_CHARS_MAX: Final = 64
+_TOOLS_TRIGGER: Final = re.compile(r"(?i)\bTRIGGER\s+\S*(?:pt_osc|lhmt)_")
 _MIRROR: Final = re.compile(
     r"(?is)\bAFTER\s+INSERT\s+ON\b.*?\b((?:REPLACE|INSERT)\s[^(]+)(?:\(([^)]*)\)\s*VALUES\s*)?"
     r"\(((?:\s*NEW\.(?:`[^`]+`|\w+)\s*,?)+)\)"
@@ -306,9 +307,12 @@ class TableHistory:
         )
 
     def _is_by_tool(self, life: _Life, shadow: Table) -> bool:
-        """Tell whether a copy has gh-ost's name, Spirit's checkpoints, or triggers that fill it."""
+        """Tell whether a copy has gh-ost's name, Spirit's checkpoints, or triggers of a tool.
+
+        pt-online-schema-change and LHM give their triggers these prefixes.
+        """
         checkpoints = Table(shadow.schema, f"{shadow.name.removesuffix('_new')}_chkpnt")
-        triggers = (it.statement for it in life.steps if it.statement.object == "TRIGGER")
+        triggers = (it.statement for it in life.steps if _TOOLS_TRIGGER.search(it.statement.text))
         return (
             shadow.name.endswith("_gho")
             or checkpoints in self._holders

@@ -1,6 +1,7 @@
 """An undo and a recovery refuse to guess what a data migration would have done to lost rows."""
 
 import json
+import re
 import shlex
 import subprocess
 from pathlib import Path
@@ -44,6 +45,27 @@ DEPENDENT = {
             DROP,
         ],
     ),
+    "reinserted": (
+        "gross",
+        [
+            DELETE,
+            ADD,
+            "CREATE TEMPORARY TABLE shop.kept SELECT id, total, note, total * 2 AS gross FROM {t}",
+            "BEGIN",
+            "DELETE FROM {t}",
+            "INSERT INTO {t} SELECT * FROM shop.kept",
+            "COMMIT",
+        ],
+    ),
+    "to_empty_table": (
+        "note",
+        [
+            "CREATE TABLE {t}_notes (id INT PRIMARY KEY, text TEXT)",
+            ZERO,
+            "INSERT INTO {t}_notes SELECT id, note FROM {t} WHERE total > 0",
+            DROP,
+        ],
+    ),
     "to_old_table": (
         "note",
         [
@@ -56,6 +78,7 @@ DEPENDENT = {
 }
 """The column that a refusal names, and the statements with the mistake among them."""
 BULK = [DELETE, "UPDATE {t} SET total = total * 100"]
+COPY = "INSERT INTO shop.part SELECT * FROM {t}"
 HARMLESS = [
     DELETE,
     ADD,
@@ -139,7 +162,7 @@ def test_a_backfill_stops_both_commands_until_it_is_accepted(world: World, insta
         mistakes += [gtid := site.play(table, statements)]
         before = site.source.checksums(), site.restored.checksums()
         for report in site.undo(gtid, "--apply"), site.run("--without", gtid):
-            assert f"column {column} " in report["refused"], table
+            assert re.search(rf"column {column}\b", report["refused"]), table
             assert "--accept-dependent" in report["refused"] and not report["exact"]
         assert (site.source.checksums(), site.restored.checksums()) == before
 
@@ -173,20 +196,28 @@ def test_only_a_bulk_update_makes_the_result_inexact(world: World, installed) ->
     assert lines[-1] == "The result is not exact: check the 1 warning above."
     assert site.undo(bulk, "--apply")["backfill_file"] is None
 
+    split = site.play("other", [DELETE, "CREATE TABLE shop.part LIKE {t}", COPY])
+    (warning,) = site.undo(split, "--apply")["warnings"]
+    assert "wrote to shop.part; if that copied from shop.other" in warning
+
 
 @flavors
-def test_a_swap_that_skips_a_column_is_refused(world: World, installed) -> None:
-    site = Site(world, installed(), ["whole", "skipped"])
-    for table, columns in ("whole", "id, total, note"), ("skipped", "id, total"):
+def test_a_swap_that_skips_or_fills_a_column_is_refused(world: World, installed) -> None:
+    site = Site(world, installed(), ["whole", "skipped", "filled"])
+    for table, columns, refusal in (
+        ("whole", "id, total, note, 0", None),
+        ("skipped", "id, total, NULL, 0", "skipped column note"),
+        ("filled", "id, total, note, total * 2", "filled column gross"),
+    ):
         shadow, old = f"shop._{table}_gho", f"shop._{table}_del"
         swap = [
             f"CREATE TABLE {shadow} LIKE {{t}}",
-            f"INSERT INTO {shadow} ({columns}) SELECT {columns} FROM {{t}}",
+            ADD.format(t=shadow),
+            f"INSERT INTO {shadow} SELECT {columns} FROM {{t}}",
             f"RENAME TABLE {{t}} TO {old}, {shadow} TO {{t}}",
         ]
         report = site.undo(site.play(table, [DELETE, *swap]), "--apply")
-        assert report["exact"] == (table == "whole")
-    assert "skipped column note" in report["refused"]
+        assert refusal in report["refused"] if refusal else report["exact"]
 
 
 @flavors

@@ -217,7 +217,7 @@ def test_applications_go_on_with_a_restored_server(world: World, flavor: str) ->
     xa = ("XA START 'pay'", "DELETE FROM shop.t", "XA END 'pay'", "XA PREPARE 'pay'")
     end = commit(new, *xa, "XA COMMIT 'pay'")
     again = world.server(installation, "again", server_id=3)
-    last = recovered(node, again, "--before", end).splitlines()[-1]
+    last = recovered(node, again, "--before", end).splitlines()[-2]
     assert last.startswith("Warning: an XA transaction was prepared")
     again.execute(last.rpartition(" or ")[2])
     assert again.checksums() == wanted

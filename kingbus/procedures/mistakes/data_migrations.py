@@ -8,7 +8,7 @@ depend on the mistake. Other bulk updates of the table are only named.
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import islice, takewhile
@@ -23,7 +23,7 @@ from kingbus.procedures.mistakes.log.later_updates import BULK_ROWS, LaterUpdate
 from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.statements.alterations import alteration_of
 from kingbus.statements.course import Course, Lineage, Step, lineages
-from kingbus.statements.statement import INSERT, UPDATE, Table
+from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 from kingbus.texts import plain, shell_word
 
 ACCEPT_DEPENDENT: Final = "--accept-dependent"
@@ -55,12 +55,16 @@ class DataMigration:
 
 
 class DataMigrations:
-    """Searches the transactions `others` for data migrations. The methods raise KingbusError."""
+    """Searches the transactions `others` for data migrations. The methods raise KingbusError.
+
+    `first` is the mistake's first transaction.
+    """
 
     def __init__(
         self,
         history: History,
         timeline: Timeline,
+        first: Found,
         others: GtidSet,
         columns_of: ColumnsOf,
         *,
@@ -71,27 +75,30 @@ class DataMigrations:
         self._others = others
         self._columns_of = columns_of
         self._is_mariadb = is_mariadb
-        self._first: Found = {}
+        self._first = first
         self._names: dict[tuple[int, bytes], Sequence[str]] = {}
 
-    def find(self, course: Course, first: Found, *, lost_values: bool) -> list[DataMigration]:
+    def find(self, course: Course, first: Found) -> list[DataMigration]:
         """Find the data migrations of a table in which the mistake deleted or updated rows.
 
-        `course` and `first` begin at the mistake's first change of the table. `lost_values` says
-        whether the mistake destroyed values in columns that were dropped afterwards.
+        `course` and `first` begin at the mistake's first change of the table.
         """
-        self._first = self._first or first
-        dropped = [it for it in lineages(course.steps) if it.old and not it.new and lost_values]
-        found = list(self._updates(course, first, dropped))
-        if dropped and not any(each.is_dependent for each in found):
-            found += islice(self._moves(course, first, dropped), 1)
+        drops = {
+            column.old: self._drop_of(course, column.displaced_by.point)
+            for column in sorted(lineages(course.steps), key=_dropped_at)
+            if column.old and column.displaced_by and not column.new
+        }
+        found = list(self._updates(course, first, drops))
+        if not any(each.is_dependent for each in found):
+            found += islice(self._moves(course, first, drops), 1)
         return found
 
     # -- updates of the table itself ----------------------------------------------------------
 
     def _updates(
-        self, course: Course, first: Found, dropped: Sequence[Lineage]
+        self, course: Course, first: Found, drops: Mapping[str, Found]
     ) -> Iterator[DataMigration]:
+        """Yield the first transactions that look like a backfill, or change rows in bulk."""
         table, names = course.table, patterns_for(course.names)
         assert table is not None
         steps = {
@@ -123,15 +130,15 @@ class DataMigrations:
         telling = [updates.backfill] if updates.backfill else [updates.single, updates.bulk]
         for result in filter(None, telling):
             hit, columns = kept[result[0]], result[1]
-            names = plain(", ".join(columns)) or "rows"
-            text = f"{_named(hit)} updated {names} of {table} in {BULK_ROWS} rows or more"
+            listed = plain(", ".join(columns)) or "rows"
+            text = f"{_named(hit)} updated {listed} of {table} in {BULK_ROWS} rows or more"
             if result is not updates.bulk:
                 verb = "filled or rewrote" if updates.backfill else "may have filled"
                 text = (
-                    f"{_named(hit)} {verb} column {names} of {table}, which was changed by "
+                    f"{_named(hit)} {verb} column {listed} of {table}, which was changed by "
                     f"{steps[columns[0]]}"
                 )
-            sources = [it.old for it in dropped if is_after(self._drop_of(course, it), hit)]
+            sources = [name for name, drop in drops.items() if is_after(drop, hit)]
             if sources:
                 text += f", perhaps from {plain(', '.join(sources))}, which was then dropped"
             yield DataMigration(
@@ -140,6 +147,22 @@ class DataMigrations:
                 columns=columns,
                 text=f"{text}; the rows of the mistake were missing or wrong then",
                 is_dependent=bool(updates.backfill or sources),
+            )
+        deletes = self._history.after(
+            first, self._others, page=1, table=names, kind=DELETE, min_rows=BULK_ROWS
+        )
+        for hit in islice(deletes, 1):
+            # REPLACE, or DELETE and INSERT, fills columns as an UPDATE does.
+            columns = sorted(steps) if hit["changes"].get(INSERT, 0) >= BULK_ROWS else []
+            text = f"{_named(hit)} deleted {BULK_ROWS} rows or more from {table}"
+            if columns:
+                text += f", and may have inserted them again to fill column {', '.join(columns)}"
+            yield DataMigration(
+                table=table,
+                gtid=hit["gtid"],
+                columns=columns,
+                text=f"{text}; the rows of the mistake were missing or wrong then",
+                is_dependent=bool(columns),
             )
 
     @cached_property
@@ -156,77 +179,85 @@ class DataMigrations:
                 return _changed_columns(self._recent.course(former, point))
         return {}
 
-    # -- columns that may have moved to other tables ------------------------------------------
+    # -- values that may have moved to other tables -------------------------------------------
 
     def _moves(
-        self, course: Course, first: Found, dropped: Sequence[Lineage]
+        self, course: Course, first: Found, drops: Mapping[str, Found]
     ) -> Iterator[DataMigration]:
-        """Yield the writes that may have copied dropped columns, the most telling first."""
-        assert course.table is not None
-        table, columns = course.table, [each.old for each in dropped]
-        drop = self._drop_of(course, dropped[-1])
+        """Yield the writes that may have copied the table's values, the most telling first.
 
-        def between(since: Found, limit: int, **conditions: Any) -> list[Found]:
-            hits = self._history.after(since, self._others, page=limit, **conditions)
-            return list(islice(takewhile(lambda hit: is_after(drop, hit), hits), limit))
+        Such a write only stops the command if a column was dropped afterwards, because the
+        operator can otherwise repeat the copy.
+        """
+        assert course.table is not None
+        table, drop = course.table, [None, *drops.values()][-1]
 
         def move(hit: Found, *, is_dependent: bool) -> DataMigration:
-            text = (
-                f"{table} has lost column {plain(', '.join(columns))} by {drop['gtid']}, and "
-                f"{_named(hit)} wrote to {plain(', '.join(hit['tables']), 200)} before that; if "
-                "the column was moved there, the values of the mistake's rows are missing or wrong"
-            )
+            text = f"{_named(hit)} wrote to {plain(', '.join(hit['tables']), 200)}"
+            if drop and is_after(drop, hit):
+                text += f" before {table} lost column {plain(', '.join(drops))} by {drop['gtid']}"
+            text += f"; if that copied from {table}, the mistake's rows were missing or wrong then"
             return DataMigration(
-                table=table, gtid=hit["gtid"], columns=columns, text=text, is_dependent=is_dependent
+                table=table,
+                gtid=hit["gtid"],
+                columns=[*drops],
+                text=text,
+                is_dependent=is_dependent,
             )
 
-        for since, kind, target in self._new_places(course, first, drop):
-            conditions = {"table": patterns_for([target]), "kind": kind}
-            hits = between(since, BULK_ROWS, **conditions)
-            for hit in (
-                hits if len(hits) == BULK_ROWS else between(since, 1, min_rows=2, **conditions)
-            ):
-                yield move(hit, is_dependent=True)
-        for name in columns:
-            for hit in between(first, BULK_ROWS, statement=name, min_rows=2):
-                if _copies_from(hit, course, name):
-                    yield move(hit, is_dependent=True)
+        places = list(self._new_places(course, first))
+        for since, conditions in places if drop else ():
+            hits = self._between(since, drop, BULK_ROWS, **conditions)
+            if 0 < len(hits) < BULK_ROWS:
+                hits = self._between(since, drop, 1, min_rows=2, **conditions)
+            yield from (move(hit, is_dependent=True) for hit in hits)
+        for name in drops:
+            hits = self._between(first, drop, BULK_ROWS, statement=name, min_rows=2)
+            yield from (move(hit, is_dependent=True) for hit in hits if _reads(hit, course, name))
+        for since, conditions in places:
+            hits = self._between(since, None, 1, min_rows=BULK_ROWS, **conditions)
+            yield from (move(hit, is_dependent=False) for hit in hits)
         written = Counter[str]()
-        for hit in between(first, _COUNTED_MAX):
+        for hit in self._between(first, drop, _COUNTED_MAX) if drop else ():
             for name in filter(_is_lasting, hit["tables"]):
                 written[name] += hit["changes"].get(INSERT, 0) + hit["changes"].get(UPDATE, 0)
                 if written[name] >= BULK_ROWS or written.total() >= _COUNTED_MAX // 2:
                     yield move(hit, is_dependent=False)
 
-    def _new_places(
-        self, course: Course, first: Found, drop: Found
-    ) -> Iterator[tuple[Found, str, Table]]:
-        """Yield the other tables that were created or got a column before the DROP COLUMN.
+    def _new_places(self, course: Course, first: Found) -> Iterator[tuple[Found, dict[str, str]]]:
+        """Yield the new tables, and the other tables with new columns, that a migration may fill.
 
-        Each comes with the transaction after which it may have been filled, and the kind of
-        change that would fill it.
+        Each is given as the transaction after which it may have been filled, and the conditions
+        of a search for that. A table is new if it had no rows before the mistake.
         """
-        later = self._timeline.ddl[self._timeline.start :]
-        for ddl in (*self._recent.ddl, *later):
-            statement, is_later = ddl.statement, is_after(ddl.found, first)
-            if statement.object != "TABLE" or not is_after(drop, ddl.found):
-                continue
-            for table in statement.tables[:1]:
-                if table in course.names or is_working_copy(table.name):
+        for ddl in (*self._recent.ddl, *self._timeline.ddl[self._timeline.start :]):
+            statement, since = ddl.statement, ddl.found if is_after(ddl.found, first) else first
+            for table in statement.tables[:1] if statement.object == "TABLE" else ():
+                if table in course.names or not _is_lasting(str(table)):
                     continue
-                if statement.verb == "CREATE" and is_later:
-                    yield first, INSERT, table
-                elif statement.verb == "ALTER" and any(
-                    not each.old for each in alteration_of(statement).columns
-                ):
-                    yield ddl.found if is_later else first, UPDATE, table
+                kind = INSERT if statement.verb == "CREATE" else UPDATE
+                conditions = {"table": patterns_for([table]), "kind": kind}
+                if statement.verb == "CREATE":
+                    if not self._between(ddl.found, first, 1, **conditions):
+                        yield since, conditions
+                elif any(not each.old for each in alteration_of(statement).columns):
+                    yield since, conditions
 
-    def _drop_of(self, course: Course, column: Lineage) -> Found:
-        """Return the transaction that dropped a column, or that swapped in a copy without it."""
-        assert column.displaced_by is not None
-        point = column.displaced_by.point
+    def _between(
+        self, since: Found, until: Found | None, limit: int, **conditions: Any
+    ) -> list[Found]:
+        """Find the first transactions that match a search, and lie between two others."""
+        hits = self._history.after(since, self._others, page=limit, **conditions)
+        return list(islice(takewhile(lambda hit: not until or is_after(until, hit), hits), limit))
+
+    def _drop_of(self, course: Course, point: int) -> Found:
+        """Return the DROP COLUMN at this point, or the swap if it changed an online copy."""
         swaps = (it.swap.point for it in course.copies if it.created < point)
-        return self._timeline.ddl[max(point, *swaps, 0)].found
+        return self._timeline.ddl[max([point, *swaps])].found
+
+
+def _dropped_at(column: Lineage) -> int:
+    return column.displaced_by.point if column.displaced_by else 0
 
 
 def _changed_columns(course: Course) -> dict[str, Step]:
@@ -242,7 +273,7 @@ def _changed_columns(course: Course) -> dict[str, Step]:
     }
 
 
-def _copies_from(hit: Found, course: Course, column: str) -> bool:
+def _reads(hit: Found, course: Course, column: str) -> bool:
     """Tell whether a transaction's logged text reads the column, and writes to another table."""
     words = set(re.findall(r"\w+", (hit["statement"] or "").lower()))
     others = set(filter(_is_lasting, hit["tables"])) - set(map(str, course.names))
@@ -254,7 +285,9 @@ def _copies_from(hit: Found, course: Course, column: str) -> bool:
 
 
 def _is_lasting(name: str) -> bool:
-    return not is_working_copy(name.partition(".")[2])
+    """Tell whether a table is the application's, and not one of an online schema change."""
+    table = name.partition(".")[2]
+    return not (is_working_copy(table) or table.endswith(("_ghc", "_chkpnt")))
 
 
 def _named(hit: Found) -> str:

@@ -164,8 +164,10 @@ class History:
                 gtid=gtid, limit=min(limit, _PAGE_MAX) if gtid else FOUND_MAX, **conditions
             )
             yield from (hit for hit in found if _follows(hit, first, later))
-            if not (last["is_cut"] and gtid):
+            if not last["is_cut"]:
                 return
+            if not gtid:
+                raise KingbusError("the log has too many later transactions to be searched")
             later = later.subtract(_without_holes(gtids_of(found)))
             later, page = self._later(found[-1], later), 2 * page
 

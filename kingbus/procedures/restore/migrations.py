@@ -111,12 +111,12 @@ def read_migrations(
             (course.column(it) or "").lower() for it in former or [it.name for it in specs or ()]
         ]
 
-    finder = DataMigrations(history, timeline, applied, columns_of, is_mariadb=is_mariadb)
+    finder = DataMigrations(history, timeline, own[0], applied, columns_of, is_mariadb=is_mariadb)
     of_data = [
         migration
         for course in courses
         if course.table and wanted(course.table)
-        for migration in finder.find(course, own[0], lost_values=True)
+        for migration in finder.find(course, own[0])
     ]
     if not (target and tables):
         return Migrations(of_data=of_data)

@@ -143,12 +143,16 @@ class Preparation:
                 return ()
 
         finder = DataMigrations(
-            history, timeline, others, columns_of, is_mariadb=session.is_mariadb
+            history,
+            timeline,
+            next(iter(found.values())),
+            others,
+            columns_of,
+            is_mariadb=session.is_mariadb,
         )
         for logged in (work.logged for work in self._plan.tables):
             if logged.use.kinds != {INSERT}:  # rows that the undo removes need no backfill
-                first, lost = found[logged.use.gtids[0]], logged.has_lost_values()
-                self._plan.migrations += finder.find(logged.course, first, lost_values=lost)
+                self._plan.migrations += finder.find(logged.course, found[logged.use.gtids[0]])
                 self._plan.migrations += check_swaps(history, session, logged, decoders, others)
 
     def prepare_last(self, mistake: Mistake) -> None:

@@ -5,6 +5,8 @@ A copy is a data migration too: the log has its rows, but not the statement that
 
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
+from itertools import islice, takewhile
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
@@ -18,9 +20,10 @@ from kingbus.procedures.mistakes.shapes import in_sql
 from kingbus.procedures.undo.session import Session
 from kingbus.rows.sessions import NULL
 from kingbus.servers.errors import ServerRefusedError
-from kingbus.statements.course import Copy, lineages
+from kingbus.statements.course import Copy, Lineage, lineages
 from kingbus.statements.statement import INSERT, Table
 
+_LISTED_MAX: Final = 50_000
 _CHUNKS_MAX: Final = 50
 _SAMPLE_BYTES_MAX: Final = 64 << 20
 
@@ -33,25 +36,33 @@ def check_swaps(
     for copy in logged.course.copies:
         created, swap = (timeline.ddl[point].found for point in (copy.created, copy.swap.point))
         shadow = patterns_for([copy.shadow])
+        min_rows = 2 if copy.is_by_tool else None  # a tool also repeats the application's inserts
+        hits = history.after(created, others, table=shadow, kind=INSERT, min_rows=min_rows)
         chunks: list[Found] = [
             {key: hit[key] for key in ("gtid", "file", "position", "size", "time")}
-            for hit in history.after(created, others, table=shadow, kind=INSERT, min_rows=2)
-            if is_after(swap, hit)
+            for hit in islice(takewhile(partial(is_after, swap), hits), _LISTED_MAX)
         ]
         if not chunks:
             continue
         text = f"{table} was replaced since by its copy {copy.shadow}"
         values = _CopiedValues(table, copy, decoders, chunks[:: len(chunks) // _CHUNKS_MAX + 1])
         history.read(list(values.chunks.values()), values)
+        steps = (it for it in logged.course.steps if copy.created < it.point < copy.swap.point)
+        changed = [each for each in lineages(steps) if each.new]
+        if copy.is_by_tool:  # it gives an added column its constant default in all rows
+            changed = [
+                each
+                for each in changed
+                if not each.old and _is_constant(each) and len(values.values[each.new]) > 1
+            ]
         if columns := sorted(set(_skipped_columns(session, logged, values))):
             text += f", which seems to have skipped column {', '.join(columns)}"
-        elif copy.is_by_tool:
-            continue
-        else:
-            steps = (it for it in logged.course.steps if copy.created < it.point < copy.swap.point)
-            columns = [each.new for each in lineages(steps) if each.new]
+        elif changed or not copy.is_by_tool:
+            columns = [each.new for each in changed]
             filled = f"column {', '.join(columns)}" if columns else "its columns"
             text += f", and the log does not show with what {chunks[0]['gtid']} filled {filled}"
+        else:
+            continue
         yield DataMigration(
             table=table,
             gtid=str(chunks[0]["gtid"]),
@@ -105,3 +116,7 @@ def _is_default(session: Session, logged: LoggedTable, column: str, value: str) 
         return any(is_default for (is_default,) in session.ask(query))
     except ServerRefusedError:  # the column has no default, or has an expression as its default
         return False
+
+
+def _is_constant(added: Lineage) -> bool:
+    return not any(it.default is None or it.is_generated or it.is_numbered for _, it in added.specs)

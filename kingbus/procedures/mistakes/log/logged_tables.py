@@ -98,7 +98,6 @@ class LoggedTable:
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
         names = [self.columns[at].name.lower() for at in stored]
         self._sources = dict(computed_from(self.course, names))
-        self._has_lost_updates = False
         self.named = self.key or stored[:_NAMED_COLUMNS]
         """The columns by which a report names a row."""
         self.new_rows = NewRows(self.key, self.named, limit)
@@ -138,12 +137,6 @@ class LoggedTable:
         if not literal and self._later.has_rows_of(table):
             self._later.unread[table] = f"rows are found by its new column {self.columns[at].name}"
         return literal or constant
-
-    def has_lost_values(self) -> bool:
-        """Tell whether the mistake destroyed values in columns that were dropped afterwards."""
-        if not self._oldest.dropped or DELETE in self.use.kinds:
-            return bool(self._oldest.dropped)
-        return any(self._has_lost_updates for _ in self.steps(lambda _: None))
 
     def former_rows(self) -> Iterator[dict[str, str]]:
         """Yield the rows that the mistake deleted or updated, as literals by column name."""
@@ -202,7 +195,6 @@ class LoggedTable:
             for run, before, after in self._images(runs):
                 if before and after:
                     turns.append((run.turn, list(map(self._update, before, after))))
-                    self._has_lost_updates |= decoder.has_lost_updates
                     if self._sources and decoder.added:
                         self._check_sources(turns[-1][1], lost=decoder.has_lost_updates)
                 else:
