@@ -230,7 +230,14 @@ class DataMigrations:
         Each is given as the transaction after which it may have been filled, and the conditions
         of a search for that. A table is new if it had no rows before the mistake.
         """
-        for ddl in (*self._recent.ddl, *self._timeline.ddl[self._timeline.start :]):
+        # Each table costs a search, so an earlier one must still exist, in the same schema.
+        earlier = [
+            ddl
+            for point, ddl in enumerate(self._recent.ddl, 1)
+            for table in ddl.statement.tables[:1]
+            if table.schema == course.names[0].schema and self._recent.present(table, point)
+        ]
+        for ddl in (*earlier, *self._timeline.ddl[self._timeline.start :]):
             statement, since = ddl.statement, ddl.found if is_after(ddl.found, first) else first
             for table in statement.tables[:1] if statement.object == "TABLE" else ():
                 if table in course.names or not _is_lasting(str(table)):
