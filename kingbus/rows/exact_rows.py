@@ -74,10 +74,6 @@ class ExactTable:
         self.dropped = [at for at, place in enumerate(places) if place is None]
         self.has_lost_updates = False
         """Whether an update that was decoded has changed a dropped column."""
-        self.logged_names = [
-            "" if place is None else defined[place].name.lower() for place in places
-        ]
-        """Today's name of each logged column, in lower case; empty for a dropped column."""
         self._mapping = mapping
         self._name = f"{table.schema}.{table.name}"
         self._defined = mapping.then if mapping else defined

@@ -133,14 +133,17 @@ class Preparation:
     ) -> None:
         """Find the data migrations that ran while rows were missing or wrong."""
         timeline, session = decoders.timeline, self._session
+        columns = {work.shape.table: work.shape.columns for work in self._plan.tables}
 
         def columns_of(hit: Found, logged: Table, table_map: bytes) -> Sequence[str]:
             point = timeline.point_of(hit)
+            table = timeline.present(logged, point) or logged
+            names = [each.name.lower() for each in columns[table]]
             try:
-                table = timeline.present(logged, point) or logged
-                return decoders.of(table, table_map, point).logged_names
+                mapping = decoders.mapping(table, table_map, point, decoders.only.get(table, ()))
             except InexactError:
                 return ()
+            return ["" if at is None else names[at] for at in mapping.places] if mapping else names
 
         finder = DataMigrations(
             history,

@@ -18,6 +18,7 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.mistakes.log.later_ddl import LaterDdl
 from kingbus.procedures.mistakes.log.later_log import LaterLog
 from kingbus.procedures.mistakes.log.mistakes import Mistake, Use
+from kingbus.procedures.mistakes.log.timeline import Timeline
 from kingbus.recovery.dependence import Tracer
 from kingbus.search.criteria import Criteria
 from kingbus.search.descriptions import Description, Tables
@@ -115,16 +116,14 @@ def recovery_warns(table: Table, event: bytes) -> bool:
 
 
 def undo_heeds(table: Table, event: bytes) -> bool:
-    mistake, ddl = Mistake(io.BytesIO()), LaterDdl()
+    mistake, ddl = Mistake(io.BytesIO()), LaterDdl([{"gtid": "0-1-2"}])
     mistake.uses[table] = Use(turn=1)
     later = LaterLog(mistake, ())
     later.cutter.has_checksums = False
     later.cutter.take(event)
     ddl.begin("0-1-2", has_checksums=False)
     ddl.take(event)
-    for each in ddl.logged:
-        mistake.timeline.add(each)
-    course = mistake.timeline.course(table, 0)
+    course = Timeline(ddl.logged).course(table, 0)
     return table in later.unread or bool(course.steps)
 
 
