@@ -194,7 +194,8 @@ def test_only_a_bulk_update_makes_the_result_inexact(world: World, installed) ->
     lines = site.command(site.source, "undo", bulk, "--apply").stdout.splitlines()
     assert f"Warning: {promised['warnings'][0]}" in lines
     assert lines[-1] == "The result is not exact: check the 1 warning above."
-    assert site.undo(bulk, "--apply")["backfill_file"] is None
+    repeated = site.undo(bulk, "--apply")
+    assert repeated["backfill_file"] is None and not repeated["exact"]
 
     split = site.play("other", [DELETE, "CREATE TABLE shop.part LIKE {t}", COPY])
     (warning,) = site.undo(split, "--apply")["warnings"]

@@ -77,9 +77,8 @@ class Checks:
             for hazard in self.found_hazards()
             if hazard.option in self._options.accepted
         )
-        if report.planned:
-            yield from (it.warning for it in self._plan.migrations if not it.is_dependent)
-            yield from self._unseen()
+        yield from (it.warning for it in self._plan.migrations if not it.is_dependent)
+        yield from self._unseen()
         for work, found in zip(self._plan.tables, report.tables, strict=True):
             if found.insert and (key := work.logged.rows.reused):
                 yield (
