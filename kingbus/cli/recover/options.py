@@ -141,6 +141,7 @@ class Omitted:
         if not self._conditions:
             return self.named
         from kingbus.binlog.gtid import GtidSet
+        from kingbus.procedures.mistakes.log.found import gtids_of
         from kingbus.procedures.mistakes.selection import Selection, select
         from kingbus.search.question import transactions
 
@@ -161,7 +162,7 @@ class Omitted:
                 "the selection has XA transactions, whose XA COMMIT is a transaction of its own",
                 hint="name both parts of each with --without GTID",
             )
-        return self.named.union(transactions(",".join(each["gtid"] for each in selected)))
+        return self.named.union(gtids_of(selected))
 
 
 def one_gtid(text: str, option: str) -> "GtidSet":

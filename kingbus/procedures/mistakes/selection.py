@@ -15,7 +15,7 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet, each_gtid
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.finding import search
-from kingbus.procedures.mistakes.log.found import Found
+from kingbus.procedures.mistakes.log.found import Found, gtids_of
 from kingbus.procedures.mistakes.summary import Summary
 from kingbus.search.commit_times import MICROSECONDS
 from kingbus.search.limits import Code
@@ -69,7 +69,7 @@ def select(api: AdminClient, channel: str, selection: Selection, summary: Summar
     collected.sum_up(summary)
     found = collected.found
     if gtids is not None and not given and len(found) < gtids.count():
-        missing = gtids.subtract(transactions(",".join(each["gtid"] for each in found)))
+        missing = gtids.subtract(gtids_of(found))
         why = next(filter(None, (last["warning"] for last in lasts)), "")
         raise KingbusError(why or f"{next(each_gtid(missing))} is not in the log", hint=_LOOK)
     for last in lasts if given else ():

@@ -70,14 +70,10 @@ def read_migrations(
     """
     if not (changes := plan.get("left_out_tables", {})):
         return Migrations()
-    names, everything = (
-        {name for some in changes.values() for name in some},
-        up_to_end(history, plan),
-    )
-    own, applied = (
-        history.select(Selection(gtids=left_out), Summary(), GtidSet()),
-        everything.subtract(left_out),
-    )
+    names = {name for some in changes.values() for name in some}
+    own = history.select(Selection(gtids=left_out), Summary(), GtidSet())
+    everything = up_to_end(history, plan)
+    applied = everything.subtract(left_out)
     ignores_case, is_mariadb = bool(target and target.ignores_case()), plan["flavor"] == MARIADB
     timeline = read_timeline(history, own, names, applied, ignores_case=ignores_case)
     harmed = {name for kind in changes.keys() - {INSERT, STATEMENT} for name in changes[kind]}

@@ -90,8 +90,9 @@ class LaterUpdates(TransactionReader):
             return
         if (names := self._names_of(self.gtid, table, table_map)) is not None:
             mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
+            by_number = dict(enumerate(names))
             for before, after in zip(*stored_values(mapped, event), strict=True):
-                self._read_row(mapped, dict(enumerate(names)), before, after)
+                self._read_row(mapped, by_number, before, after)
 
     def _read_row(
         self, mapped: MappedTable, names: Mapping[int, str], before: _Row, after: _Row
