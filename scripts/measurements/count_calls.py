@@ -9,8 +9,8 @@ The count does not depend on the machine or its load. Exits 1 if a total is abov
 
 Three nodes use TLS, and the leader and one follower have a reader. The third member is held back,
 so that its acknowledgement comes separately. Transactions on the general path, or during which a
-timer expired, are left out, and the median of the others counts. So work that is done once a tick
-shows only in `scripts/bench --only latency`.
+timer expired, are left out, and so are those that other work disturbed. So work that is done
+once a tick shows only in `scripts/bench --only latency`.
 """
 
 import argparse

@@ -7,7 +7,10 @@ The count does not depend on the machine's speed or load:
 * The third member is stopped until the other two are done. Otherwise the leader would get the two
   acknowledgements in one wake-up or in two, by chance; this way it is always two.
 * A transaction during which a timer expired is left out, and with it all periodic work.
-* So is one that took the general path, as after a late sync. Of the rest, the median counts.
+* So is one that took the general path, as after a late sync.
+* On a busy machine, work that an earlier timer began can still run into a transaction. Such work
+  only adds calls, so the cheapest transactions are the undisturbed ones. The count goes on until
+  five of those agree, and the dearest of the five is reported.
 """
 
 import bisect
@@ -31,12 +34,15 @@ from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
-BUDGETS = {"leader": 700, "follower": 420}
+BUDGETS = {"leader": 440, "follower": 270}
 _SETTINGS = {"segment-size": "16MB", "heartbeat-interval": "500ms", "election-timeout": "3s"}
 """Few timers, and no election because a node was stopped or slow."""
 _ROUND = 30
 """Transactions in one recording."""
 _ENOUGH = 15
+_AGREEING = 5
+_TOLERANCE = 1.05
+"""Undisturbed transactions differ by less than this factor."""
 _POLL_SECONDS = 0.001
 
 
@@ -45,7 +51,7 @@ class Count:
     """The calls on one node."""
 
     calls: Sequence[Call]
-    """Of the median transaction, in order."""
+    """The calls of an undisturbed transaction, in order."""
     totals: Sequence[int]
     """Of all that count, ascending."""
     is_steady: bool
@@ -87,12 +93,18 @@ def _is_steady(calls: Sequence[Call]) -> bool:
     return not any(name.endswith(".ready") and "/raft/" in file for _, file, name, _ in calls)
 
 
-def _median(transactions: Sequence[Sequence[Call]], sent: int) -> Count:
+def _is_settled(transactions: Sequence[Sequence[Call]]) -> bool:
+    """Return whether enough transactions took the steady path, and the cheapest of them agree."""
+    totals = sorted(map(len, filter(_is_steady, transactions)))
+    return len(totals) >= _ENOUGH and totals[_AGREEING - 1] <= totals[0] * _TOLERANCE
+
+
+def _undisturbed(transactions: Sequence[Sequence[Call]], sent: int) -> Count:
     assert transactions, f"a timer expired during each of {sent} transactions"
     steady = list(filter(_is_steady, transactions))
     ordered = sorted(steady or transactions, key=len)
     return Count(
-        calls=ordered[len(ordered) // 2],
+        calls=ordered[:_AGREEING][-1],
         totals=list(map(len, ordered)),
         is_steady=bool(steady),
         sent=sent,
@@ -176,7 +188,7 @@ def _reader(node: KingbusNode, held: str) -> RawReader:
 def count_calls(world: World, *, rounds_max: int) -> dict[str, Count]:
     """Start the servers and count, by the roles of `BUDGETS`.
 
-    It ends when enough transactions took the steady path, or after so many rounds.
+    The count ends when the undisturbed transactions agree, or after `rounds_max` rounds.
     """
     processes.fork_kingbus()  # whose server installs the recorder
     cluster = KingbusCluster(
@@ -217,11 +229,11 @@ def count_calls(world: World, *, rounds_max: int) -> dict[str, Count]:
                 if not any(map(_has_timer, both)):
                     for role, calls in zip(BUDGETS, both, strict=True):
                         found[role].append(calls)
-            if all(sum(map(_is_steady, each)) >= _ENOUGH for each in found.values()):
+            if all(map(_is_settled, found.values())):
                 break
         assert not [fault for reader in readers for fault in reader.seen.faults]
     assert spelling.of_source(source, "no_tx") == "0"
-    return {role: _median(each, sent) for role, each in found.items()}
+    return {role: _undisturbed(each, sent) for role, each in found.items()}
 
 
 def report(role: str, count: Count, *, functions: int = 0) -> str:
