@@ -8,6 +8,7 @@ threading rules.
 | `directory`, `layout` | the data directory, and the names of its files |
 | `ballast` | the space that is reserved for a full disk |
 | `log`, `appender` | the log, and its writing half |
+| `zeros_ahead`, `mounts` | the zeros that make syncs cheaper, and the file systems that get them |
 | `stored_entries`, `stored_entry`, `tails`, `cache` | its reading half |
 | `segment`, `record`, `checked` | a segment, its records, and which of them were verified |
 | `packing`, `packed_writer` | rewriting closed segments of small entries in blocks |

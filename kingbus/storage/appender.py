@@ -7,6 +7,7 @@ readers must know. The order of the steps keeps the log safe:
 * The head of a new segment is durable before the file has its name, and the name is durable before
   anything in the segment counts as written.
 * A file is only removed once a durable newer segment continues without it.
+* Zeros are written only after the last record, between a write and its sync; see `zeros_ahead`.
 
 After an error of the operating system the content of the disk is unknown, so the process has to
 end; callers raise a FatalStorageError. The exception is a full disk. The writer checks for space
@@ -50,6 +51,7 @@ from kingbus.storage.segment import (
     pack_footer,
     segment_name,
 )
+from kingbus.storage.zeros_ahead import ZerosAhead
 
 __all__ = ["Appender", "Change", "pack_head"]
 
@@ -114,6 +116,9 @@ class Appender:
         self._load_index = load_index
         self._at_rest = at_rest
         self.packer = Packer(at_rest, keys, files.random_bytes) if at_rest.transforms else None
+        self._zeros = ZerosAhead(
+            files, segment_bytes=segment_bytes, is_enabled=files.overwrites_in_place(directory)
+        )
 
         self.segments: list[Segment] = []
         self.hard_state = HardState()
@@ -273,6 +278,8 @@ class Appender:
                 packer.data_bytes, packer.stored_bytes = mark
             self.space_exhausted = True
             raise self._no_room(str(error)) from error
+        if end > self._zeros.due_after:
+            self._zeros.extend(fd, synced=self._synced, end=end)
         began = time.perf_counter()
         files.fdatasync(fd)
         self.last_sync_seconds = time.perf_counter() - began
@@ -576,6 +583,8 @@ class Appender:
     def _sync(self) -> None:
         if self._synced == self._start:
             return
+        if self._start > self._zeros.due_after:
+            self._zeros.extend(self._fd, synced=self._synced, end=self._start)
         began = time.perf_counter()
         self._files.fdatasync(self._fd)
         self.last_sync_seconds = time.perf_counter() - began
@@ -683,6 +692,7 @@ class Appender:
         self.segments.append(segment)
         self._fd = fd
         self._offset = self._start = self._synced = self._marked = end
+        self._zeros.begin_segment()
         self._previous = crc
         self._fresh_end = end + SYNCED_BYTES
         self._index = SegmentIndex(first_index)

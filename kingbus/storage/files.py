@@ -17,6 +17,7 @@ from threading import BoundedSemaphore, Lock
 from typing import Protocol
 
 from kingbus import durable_files
+from kingbus.storage import mounts
 from kingbus.storage.errors import DirectoryInUseError
 from kingbus.syscalls import read_cached
 
@@ -116,6 +117,10 @@ class FileSystem(Protocol):
 
     def free_bytes(self, path: Path) -> int:
         """The space that an ordinary user may still fill on this file system."""
+        ...
+
+    def overwrites_in_place(self, directory: Path) -> bool:
+        """Return whether a block that was written before is cheaper to sync than a new one."""
         ...
 
     def lock(self, path: Path) -> int:
@@ -223,6 +228,9 @@ class LocalFileSystem:
     def free_bytes(self, path: Path) -> int:
         stats = os.statvfs(path)
         return stats.f_bavail * stats.f_frsize
+
+    def overwrites_in_place(self, directory: Path) -> bool:
+        return mounts.overwrites_in_place(directory)
 
     def lock(self, path: Path) -> int:
         """The file contains the holder's process id, for error messages."""

@@ -72,6 +72,10 @@ class CrashingFiles(LocalFileSystem):
         self._note_move(self._nowhere(), path, until_synced=path.parent)
         return fd
 
+    def overwrites_in_place(self, directory: Path) -> bool:
+        """Make the log write zeros ahead, whichever file system the test runs on."""
+        return True
+
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
         self._change(fd)
         return super().pwritev(fd, buffers, offset)

@@ -211,6 +211,10 @@ class FaultyFiles(LocalFileSystem):
             raise OSError(number, "injected into fdatasync")
         super().fdatasync(fd)
 
+    def overwrites_in_place(self, directory: Path) -> bool:
+        """Make the log write zeros ahead, whichever file system the test runs on."""
+        return True
+
     def random_bytes(self, length: int) -> bytes:
         return self._rng.randbytes(length)
 

@@ -78,6 +78,7 @@ class SimulatedDisk:
         self.random = Random(seed)
         self.short_writes = short_writes
         self.capacity = capacity
+        self.copies_on_write = False
         self.names_now = {}
         self.names_durable = {}
         self.names_pending = []
@@ -260,6 +261,9 @@ class SimulatedDisk:
 
     def free_bytes(self, path):
         return self.capacity - self._used()
+
+    def overwrites_in_place(self, directory):
+        return not self.copies_on_write
 
     def lock(self, path):
         if path in self.locked:

@@ -170,7 +170,7 @@ def test_a_steady_write_keeps_its_budget_of_calls(tmp_path):
 
 @pytest.mark.parametrize("form", FORMS)
 def test_the_steady_path_is_one_write_and_one_sync_in_every_form(logs, form):
-    store = logs.open(at_rest=form)
+    store = logs.open(at_rest=form, segment_bytes=1 << 16)
     append(store, entry(1), hard_state=commit(0))
     logs.disk.counts.clear()
     assert "_make_room" not in calls_of_a_write(store, 2)

@@ -1,0 +1,33 @@
+"""Tells from Linux's table of mounts how a file system writes. See proc_pid_mountinfo(5)."""
+
+import os
+from pathlib import Path
+from typing import Final
+
+__all__ = ["device_overwrites_in_place", "overwrites_in_place"]
+
+_MOUNT_TABLE: Final = Path("/proc/self/mountinfo")
+_IN_PLACE_TYPES: Final = frozenset({b"ext4", b"xfs"})
+
+
+def overwrites_in_place(directory: Path) -> bool:
+    """Return whether the directory's file system is known to overwrite data without its journal."""
+    try:
+        return device_overwrites_in_place(_MOUNT_TABLE.read_bytes(), directory.stat().st_dev)
+    except OSError:
+        return False
+
+
+def device_overwrites_in_place(mount_table: bytes, device: int) -> bool:
+    """Return whether the table lists the device as XFS, or as ext4 that does not journal data.
+
+    Every other type counts as false, also an unknown one. btrfs, ZFS and bcachefs put each write
+    into new blocks, tmpfs has no blocks, and the disk behind a network file system is unknown.
+    """
+    number = b"%d:%d" % (os.major(device), os.minor(device))
+    for line in mount_table.split(b"\n"):
+        mount, _, file_system = line.partition(b" - ")
+        if mount.split(b" ")[2:3] == [number]:
+            fields = file_system.split(b" ")  # the type, the source, and the options
+            return fields[0] in _IN_PLACE_TYPES and b"data=journal" not in fields[-1].split(b",")
+    return False
