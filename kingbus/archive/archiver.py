@@ -102,8 +102,6 @@ class Archiver:
         self._last_step: tuple[int, int] | None = None
         """The ordinal that the last step archived, and how many readings had ended before."""
         self._measured_at = -math.inf
-        self._origin = Origin()
-        """The origin of the last uploaded file."""
         self.also: dict[str, Callable[[], Awaitable[object]]] = {}
         """Further tasks in the archive, repeated and shown in the status like the archiving."""
         self._quiet_at = quiet_at
@@ -380,8 +378,7 @@ class Archiver:
         file = await upload.run(after, self._compression, self._leads)
         if file is None:
             return
-        self._origin = Origin.of(self._log.state, row, self._origin.names)
-        file = replace(file, origin=self._origin, notes=notes)
+        file = replace(file, origin=Origin.of(self._log.state, row), notes=notes)
         await self._enter(file)
         self._last_success = time.time()
         metrics.ARCHIVE_LAST_SUCCESS.set(self._last_success)

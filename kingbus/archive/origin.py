@@ -7,7 +7,6 @@ it. Names must stay unique after a restore, also those of files that the archive
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from itertools import islice
 from typing import Any, Final, Self
 
 from kingbus.binlog.gtid import GtidSet
@@ -36,18 +35,12 @@ class Origin:
     """What the relay's server id and uuid are derived from; 0: from its cluster id."""
 
     @classmethod
-    def of(cls, state: RelayState, row: FileRow, known: tuple[Names, ...] = ()) -> Self:
-        """What the relay knows now about one of its files.
-
-        `known` are the names before another of its files, which need not be packed again.
-        """
+    def of(cls, state: RelayState, row: FileRow) -> Self:
+        """What the relay knows now about one of its files."""
         source = None
         if state.source is not None and state.source.epoch == row.epoch:
             source = _without_session(state.source)
-        begin, end = sum(count for _, count, _ in known), row.ordinal - 1
-        if begin > end:
-            begin, known = 0, ()
-        names = packed(islice(state.names_used.items(), begin, end), known)
+        names = tuple(state.names_used.runs_before(row.ordinal))
         given_up, identity = str(state.given_up), state.drawn_identity
         return cls(source=source, names=names, given_up=given_up, identity=identity)
 

@@ -39,6 +39,7 @@ from kingbus.relay.served_rows import Row
 from kingbus.state.command import encode
 from kingbus.state.gaps import missing_before
 from kingbus.state.relay_state import RelayState
+from kingbus.state.used_names import UsedNames
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.log import LogStore, LogWrite
 from kingbus.storage.snapshot_files import keep_start, pack_snapshot
@@ -90,7 +91,8 @@ class RestoredLog:
         state.skip(index)
         state.drawn_identity = self._plan.identity
         state.backups = self._plan.backups
-        state.names_used = dict(self._plan.names)
+        state.names_used = UsedNames(self._plan.names)
+        state.packs_names = state.should_pack_names  # this member is the only one
         state.executed = self._plan.files[0].before.copy()
         flavor = self._plan.sources[self._plan.files[0].row.epoch].flavor
         if state.names_used and flavor == MARIADB:

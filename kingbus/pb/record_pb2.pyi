@@ -414,6 +414,8 @@ class RelayState(_message.Message):
     NAMES_USED_FIELD_NUMBER: _builtins.int
     LAST_GTID_FIELD_NUMBER: _builtins.int
     NAME_EPOCHS_FIELD_NUMBER: _builtins.int
+    NAME_RUNS_FIELD_NUMBER: _builtins.int
+    PACKS_NAMES_FIELD_NUMBER: _builtins.int
     USERS_FIELD_NUMBER: _builtins.int
     ACCEPTED_GAP_FIELD_NUMBER: _builtins.int
     GAP_KEEPS_FILES_FIELD_NUMBER: _builtins.int
@@ -451,6 +453,8 @@ class RelayState(_message.Message):
     """ordinal of the first retained file"""
     last_event_time: _builtins.int
     """of the last visible transaction"""
+    packs_names: _builtins.bool
+    """a PackNames command has been applied, so the state is stored and hashed with `name_runs`"""
     accepted_gap: _builtins.bytes
     """encoded set accepted as missing since the last file began"""
     gap_keeps_files: _builtins.bool
@@ -496,6 +500,10 @@ class RelayState(_message.Message):
     @_builtins.property
     def name_epochs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the epoch of each of these files"""
+
+    @_builtins.property
+    def name_runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___NameRun]:
+        """the same files as runs, in place of `names_used` and `name_epochs`"""
 
     @_builtins.property
     def users(self) -> _containers.RepeatedCompositeFieldContainer[_command_pb2.User]:
@@ -576,6 +584,8 @@ class RelayState(_message.Message):
         names_used: _abc.Iterable[_builtins.str] | None = ...,
         last_gtid: _command_pb2.GtidRun | None = ...,
         name_epochs: _abc.Iterable[_builtins.int] | None = ...,
+        name_runs: _abc.Iterable[Global___NameRun] | None = ...,
+        packs_names: _builtins.bool = ...,
         users: _abc.Iterable[_command_pb2.User] | None = ...,
         accepted_gap: _builtins.bytes = ...,
         gap_keeps_files: _builtins.bool = ...,
@@ -599,11 +609,38 @@ class RelayState(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["choice", b"choice", "cluster_key", b"cluster_key", "file", b"file", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "mark", b"mark", "open_transaction", b"open_transaction", "peer_tls", b"peer_tls", "removed_channels", b"removed_channels", "server_certificate", b"server_certificate", "source", b"source", "source_config", b"source_config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gap", b"accepted_gap", "applied", b"applied", "audit", b"audit", "backups", b"backups", "channel", b"channel", "channels", b"channels", "choice", b"choice", "cluster_key", b"cluster_key", "drawn_identity", b"drawn_identity", "ends_in_event", b"ends_in_event", "epoch", b"epoch", "executed", b"executed", "fallen", b"fallen", "file", b"file", "first_file", b"first_file", "gap_keeps_files", b"gap_keeps_files", "index", b"index", "join_tokens", b"join_tokens", "journal", b"journal", "last_event_time", b"last_event_time", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "list_changes", b"list_changes", "mark", b"mark", "members", b"members", "name_epochs", b"name_epochs", "names_used", b"names_used", "next_sequence", b"next_sequence", "open_transaction", b"open_transaction", "others", b"others", "peer_tls", b"peer_tls", "purged", b"purged", "removed_channels", b"removed_channels", "restored_given_up", b"restored_given_up", "server_certificate", b"server_certificate", "servers", b"servers", "session", b"session", "source", b"source", "source_config", b"source_config", "source_uuids", b"source_uuids", "users", b"users", "version", b"version", "visible_index", b"visible_index", "visible_packets", b"visible_packets", "visible_position", b"visible_position", "whole_version", b"whole_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_gap", b"accepted_gap", "applied", b"applied", "audit", b"audit", "backups", b"backups", "channel", b"channel", "channels", b"channels", "choice", b"choice", "cluster_key", b"cluster_key", "drawn_identity", b"drawn_identity", "ends_in_event", b"ends_in_event", "epoch", b"epoch", "executed", b"executed", "fallen", b"fallen", "file", b"file", "first_file", b"first_file", "gap_keeps_files", b"gap_keeps_files", "index", b"index", "join_tokens", b"join_tokens", "journal", b"journal", "last_event_time", b"last_event_time", "last_gtid", b"last_gtid", "last_transaction", b"last_transaction", "list_changes", b"list_changes", "mark", b"mark", "members", b"members", "name_epochs", b"name_epochs", "name_runs", b"name_runs", "names_used", b"names_used", "next_sequence", b"next_sequence", "open_transaction", b"open_transaction", "others", b"others", "packs_names", b"packs_names", "peer_tls", b"peer_tls", "purged", b"purged", "removed_channels", b"removed_channels", "restored_given_up", b"restored_given_up", "server_certificate", b"server_certificate", "servers", b"servers", "session", b"session", "source", b"source", "source_config", b"source_config", "source_uuids", b"source_uuids", "users", b"users", "version", b"version", "visible_index", b"visible_index", "visible_packets", b"visible_packets", "visible_position", b"visible_position", "whole_version", b"whole_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RelayState: _TypeAlias = RelayState  # noqa: Y015
+
+@_typing.final
+class NameRun(_message.Message):
+    """Consecutive files of one epoch, whose served names differ only in a number that rises by one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FIRST_FIELD_NUMBER: _builtins.int
+    LENGTH_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    first: _builtins.str
+    length: _builtins.int
+    epoch: _builtins.int
+    def __init__(
+        self,
+        *,
+        first: _builtins.str = ...,
+        length: _builtins.int = ...,
+        epoch: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "first", b"first", "length", b"length"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NameRun: _TypeAlias = NameRun  # noqa: Y015
 
 @_typing.final
 class RemovedChannels(_message.Message):

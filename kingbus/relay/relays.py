@@ -363,7 +363,7 @@ class Relays:
         which are checked.
         """
         states = [channel.state for channel in self.channels.values()]
-        files = sum(len(state.names_used) for state in states)
+        files = sum(state.names_used.count for state in states)
         if files != self._start_bytes[0]:
             intervals = max(state.executed.interval_count for state in states)
             lists = len(self.state.users) * USER_WEIGHT

@@ -26,7 +26,7 @@ import trio
 from kingbus import log, metrics
 from kingbus.beat import next_beat
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import Command, Purge
+from kingbus.pb.command_pb2 import Command, PackNames, Purge
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.relay.proposals import Node, propose_and_apply
@@ -41,6 +41,7 @@ from kingbus.retention.replica_tracker import (
     ReplicaTracker,
 )
 from kingbus.state.changes import VisibleEnd
+from kingbus.state.command import NAME_RUNS_VERSION
 from kingbus.state.recoveries import needs_of_recoveries
 from kingbus.state.retention import (
     Calendar,
@@ -246,12 +247,24 @@ class Purger:
             seen = self._seen()
             try:
                 await self._purge_by_policy()
+                await self._pack_names()
             except KingbusError as error:
                 _log.info("purge postponed", reason=error.explain())
             due = next_beat(POLL_SECONDS)
             await trio.sleep(PAUSE_SECONDS)
             with trio.move_on_at(due):
                 await self._wait_beyond(seen)
+
+    async def _pack_names(self) -> None:
+        """Have channels with many files store their names as runs, once all members can do so."""
+        members = self._relay.state.members
+        for channel in self._all():
+            if channel.state.should_pack_names and all(
+                each in members and members[each].command_version >= NAME_RUNS_VERSION
+                for each in self._others()
+            ):
+                command = Command(pack_names=PackNames(channel=channel.number))
+                await propose_and_apply(self._node, command)
 
     # -- what the members tell each other ---------------------------------------------------
 

@@ -13,6 +13,7 @@
 | `suspects` | why a server's rows may differ from the source's |
 | `gaps` | where accepted gaps lie among the files |
 | `identity`, `instances` | the name and the recorded role of each database server |
+| `used_names` | the served names of all files ever held |
 | `rising_names` | the names of the files for connectors |
 | `by_position` | what a relay received before it changed to GTIDs |
 | `configuration`, `accounts` | members, listeners, users, channels and keys |

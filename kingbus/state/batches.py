@@ -65,7 +65,7 @@ def apply_skip(state: RelayContents, changes: Changes, skip: SourceSkip) -> str:
 
 
 def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> None:
-    ordinal = len(state.names_used) + 1
+    ordinal = state.names_used.count + 1
     if state.files:
         state.files[-1].closed = True
         changes.file_rows.append(state.files[-1])  # no copy: the row of a closed file never changes
@@ -77,7 +77,7 @@ def _start_file(state: RelayContents, changes: Changes, meta: EventBatch) -> Non
     served_name = state.free_name(
         state.epoch, meta.file_name, after=ordinal - 1, prefixed=state.gap_keeps_files
     )
-    state.names_used[served_name] = state.epoch
+    state.names_used.add(served_name, state.epoch)
     state.ordinals[served_name] = ordinal
     row = FileRow(
         ordinal=ordinal,

@@ -37,6 +37,8 @@ CANDIDATES_VERSION: Final = 16
 """The first version with approved addresses, and with priorities and `awaits_opening`."""
 SUSPECTS_VERSION: Final = 16
 """The first version that records why a server's rows may differ from the source's."""
+NAME_RUNS_VERSION: Final = 16
+"""The first version that stores the names of all files ever held as runs."""
 INSTANCES_VERSION: Final = 15
 """The first version that records the database servers, and maintenance."""
 COPY_VERSION: Final = 15
@@ -112,6 +114,8 @@ def _version_of_kind(command: Command) -> int:
             return version_of_choice(command.source_choice)
         case "source_skip":
             return SKIP_VERSION
+        case "pack_names":
+            return NAME_RUNS_VERSION
         case "drawn_identity":
             return IDENTITY_VERSION
         case "journal":
@@ -259,6 +263,8 @@ def channel_of(command: Command) -> int:
             return command.source_choice.channel
         case "source_skip":
             return command.source_skip.channel
+        case "pack_names":
+            return command.pack_names.channel
         case _:
             return 0
 

@@ -3,8 +3,7 @@
 Nothing is decided here: `relay_state.py` says which module applies which command.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeVar
 
 from google.protobuf.message import Message
@@ -39,12 +38,16 @@ from kingbus.state.divergence import DifferingSources
 from kingbus.state.packed_sets import PackedSets
 from kingbus.state.rising_names import RisingNames
 from kingbus.state.start_lists import ListChanges
+from kingbus.state.used_names import EpochFiles, UsedNames
 
 FIRST_POSITION: Final = 4  # after the magic number of a binlog file
 LISTED_FREE: Final = 256
 """Up to this total of file names, users and GTID intervals, a checkpoint is written for each new
 file and each change of users. With more, checkpoints are written less often in proportion, because
 each contains all of them."""
+PLAIN_NAMES_MAX: Final = 1000
+"""Up to this many files, the state lists each name, which older versions can read. Beyond that it
+lists runs of names, as soon as every member understands them."""
 
 
 class RelayContents:
@@ -109,8 +112,9 @@ class RelayContents:
         self.first_file = 0
         self.packed_sets = PackedSets()
         self.list_changes = ListChanges()
-        # Served name and epoch of each file ever held, in order: one for each ordinal.
-        self.names_used: dict[str, int] = {}
+        self.names_used = UsedNames()
+        self.packs_names = False
+        """Whether records of the state list `names_used` as runs, instead of name by name."""
         self.ordinals: dict[str, int] = {}  # of the files that are held, by served name
         self._rising_names = RisingNames(self.names_used)
 
@@ -119,7 +123,7 @@ class RelayContents:
     @property
     def is_empty(self) -> bool:
         """Whether there has never been a file. There may still be a start set."""
-        return not self.names_used
+        return not self.names_used.count
 
     @property
     def has_identity(self) -> bool:
@@ -254,8 +258,7 @@ class RelayContents:
         If it is to be `prefixed`, the source's own name counts as taken.
         """
         served, number = (f"e{epoch}-{name}", 2) if prefixed else (name, 1)
-        names = self.names_used
-        while served in names and served in islice(names, after):
+        while 0 < self.names_used.ordinal(served) <= after:
             served = f"e{epoch}-{name}" if number == 1 else f"e{epoch}-{number}-{name}"
             number += 1
         return served
@@ -297,6 +300,7 @@ class RelayContents:
         by_position = row is not None and not (gtid_mode and may_repeat(row))
         last = self.last_transaction if by_position else None
         position = self.visible.position if row is not None else 0
+        created = {each.name: each.start.created for each in self.files if each.epoch == self.epoch}
         return ResumePoint(
             channel=self.channel,
             epoch=self.epoch,
@@ -315,22 +319,18 @@ class RelayContents:
             # With a choice in the log, a member that is too old can only be a removed one.
             may_fall=self.choice is not None
             or self.lowest_version(self.members) >= FALLING_VERSION,
-            held_files={
-                **dict.fromkeys(self._names_of_epoch(), 0),
-                **{row.name: row.start.created for row in self.files if row.epoch == self.epoch},
-            },
+            held_files=EpochFiles(self.names_used, self.epoch, created),
         )
 
-    def _names_of_epoch(self) -> Iterator[str]:
-        """The source's names of all files that began in this epoch, also of purged ones."""
-        prefix = f"e{self.epoch}-"
-        for served, epoch in self.names_used.items():
-            if epoch == self.epoch:
-                yield served.removeprefix(prefix)
+    @property
+    def should_pack_names(self) -> bool:
+        """Whether records still list each file's name, although there are too many of them."""
+        return not self.packs_names and self.names_used.count > PLAIN_NAMES_MAX
 
     @property
     def is_checkpoint_due(self) -> bool:
-        listed = len(self.names_used) + len(self.users) + self.executed.interval_count
+        names = len(self.names_used.runs) if self.packs_names else self.names_used.count
+        listed = names + len(self.users) + self.executed.interval_count
         return self.index % (1 + listed // LISTED_FREE) == 0
 
     # -- invariants ------------------------------------------------------------------------

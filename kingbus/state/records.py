@@ -29,6 +29,7 @@ from kingbus.state.command import (
     FALLING_VERSION,
     IDENTITY_VERSION,
     KEPT_FILES_VERSION,
+    NAME_RUNS_VERSION,
     version_needed,
     version_of_choice,
     version_of_lines,
@@ -38,6 +39,7 @@ from kingbus.state.contents import RelayContents, copy_of
 from kingbus.state.divergence import DifferingSources
 from kingbus.state.packed_sets import row_bytes
 from kingbus.state.start_lists import ListChanges, leave_out_lists
+from kingbus.state.used_names import NameRun, UsedNames
 
 STATE_VERSION: Final = 16
 """The highest version that this program reads. A record has the lowest version that describes its
@@ -78,8 +80,7 @@ def record_of(state: RelayContents) -> StateRecord:
     record.visible_packets = state.visible.packets
     record.visible_position = state.visible.position
     record.first_file = state.first_file
-    record.names_used.extend(state.names_used)
-    record.name_epochs.extend(state.names_used.values())
+    _list_names(record, state, before=state.names_used.count + 1)
     record.list_changes.extend(state.list_changes)
     if state.last_transaction is not None:
         record.last_transaction.CopyFrom(state.last_transaction)
@@ -88,6 +89,31 @@ def record_of(state: RelayContents) -> StateRecord:
     if state.files:
         record.file.CopyFrom(state.files[-1])
     return record
+
+
+def _list_names(record: StateRecord, state: RelayContents, *, before: int) -> None:
+    """Add the names of the files before an ordinal to a record.
+
+    A record of an earlier index gets runs too once the state packs its names, because every member
+    can read runs by then.
+    """
+    runs = state.names_used.runs_before(before)
+    if state.packs_names:
+        record.version = max(record.version, NAME_RUNS_VERSION)
+        for run in runs:
+            record.name_runs.add(first=run.first, length=run.length, epoch=run.epoch)
+        return
+    for run in runs:
+        record.names_used.extend(run.names())
+        record.name_epochs.extend([run.epoch] * run.length)
+
+
+def _names_in(record: StateRecord) -> UsedNames:
+    if record.name_runs:
+        runs = (NameRun(run.first, run.length, run.epoch) for run in record.name_runs)
+        return UsedNames.from_runs(runs)
+    epochs = record.name_epochs or [0] * len(record.names_used)
+    return UsedNames(zip(record.names_used, epochs, strict=True))
 
 
 def _record_of_start(state: RelayContents) -> StateRecord:
@@ -111,6 +137,7 @@ def _record_of_start(state: RelayContents) -> StateRecord:
         peer_tls=state.peer_tls,
         open_transaction=state.open_transaction,
         source_uuids=state.source_uuids,
+        packs_names=state.packs_names,
         ends_in_event=state.ends_in_event,
         last_event_time=state.last_event_time,
         last_gtid=state.last_gtid_run,
@@ -156,6 +183,8 @@ def _version_needed(state: RelayContents) -> int:
         needed.append(version_of_choice(state.choice))
     if state.restored_given_up:
         needed.append(CHOICE_VERSION)
+    if state.packs_names:
+        needed.append(NAME_RUNS_VERSION)
     if state.fallen:
         needed.append(FALLING_VERSION)
     if state.drawn_identity:
@@ -195,7 +224,7 @@ def start_before(state: RelayContents, index: int) -> tuple[int, StateRecord]:
     assert not state.ends_in_event
     record = _record_of_start(state)
     record.index = index
-    record.first_file = len(state.names_used) + 1
+    record.first_file = state.names_used.count + 1
     leave_out_lists(record)
     state.list_changes.begin_file()
     return record.first_file, record
@@ -223,9 +252,7 @@ def at_start(state: RelayContents, start: StateRecord) -> StateRecord:
         backups={note.name: note for note in _notes(state)},
     )
     whole.executed = whole.purged = first.previous_gtids
-    before = first.ordinal - 1
-    whole.names_used.extend(list(state.names_used)[:before])
-    whole.name_epochs.extend(list(state.names_used.values())[:before])
+    _list_names(whole, state, before=first.ordinal)
     return whole
 
 
@@ -291,8 +318,8 @@ def restore(state: RelayContents, record: StateRecord, files: Iterable[FileRow])
     state.list_changes = ListChanges(record.list_changes)
     state.ends_in_event = record.ends_in_event
     state.first_file = record.first_file
-    epochs = record.name_epochs or [0] * len(record.names_used)
-    state.names_used = dict(zip(record.names_used, epochs, strict=True))
+    state.names_used = _names_in(record)
+    state.packs_names = record.packs_names
     state.last_gtid_run = copy_of(record.last_gtid) if record.HasField("last_gtid") else None
     if record.HasField("last_transaction"):
         state.last_transaction = copy_of(record.last_transaction)

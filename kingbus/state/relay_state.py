@@ -90,6 +90,9 @@ class RelayState(RelayContents):
                 reason = apply_source_choice(self, changes, command.source_choice)
             case "purge":
                 reason = apply_purge(self, changes, command.purge)
+            case "pack_names" if command.pack_names.channel == self.channel:
+                self.packs_names = True
+                reason = ""
             case "server_config" if command.server_config.channel == self.channel:
                 apply_server(self, command.server_config)
                 reason = ""

@@ -11,11 +11,10 @@ in their checkpoints: the rule must never change.
 """
 
 from bisect import bisect_left
-from collections.abc import Mapping
-from itertools import islice
 from typing import Final, NamedTuple
 
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.state.used_names import UsedNames
 
 BLOCK: Final = 1_000_000
 """The numbers that are set aside for an epoch. A source with higher ones takes several blocks."""
@@ -36,30 +35,26 @@ _NO_RUN: Final = _Run(0, 0, "")
 
 
 class RisingNames:
-    """The rising names for `used`: each file's served name and epoch, in order. It may grow."""
+    """The rising names of the files in `used`, to which more files may be added."""
 
-    def __init__(self, used: Mapping[str, int]) -> None:
+    def __init__(self, used: UsedNames) -> None:
         self.used = used
-        # By ordinal, which starts at 1.
-        self._runs = [_NO_RUN]
-        self._numbers = [0]
+        self._starts: list[tuple[_Run, int]] = []
+        """For each run of served names: the run and the rising number of its first file."""
 
     def of(self, file: FileRow) -> str:
         """The name of a file that is or was held."""
-        self._catch_up()
-        return _name_in(self._runs[file.ordinal], file.served_name)
+        return _name_in(self._at(file.ordinal)[0], file.served_name)
 
     def after(self, file: FileRow, served_name: str) -> str:
         """The name of the file that the ROTATE at the end of `file` announces."""
-        self._catch_up()
         return _name_in(self._run_after(file.ordinal, file.epoch, served_name), served_name)
 
     def at_source(self, epoch: int, name: str) -> str:
         """The name that a file of the present source has, or gets when it arrives in `epoch`."""
-        self._catch_up()
-        run = self._runs[-1]
-        if run.epoch != epoch or _split(name)[1] + run.offset > self._numbers[-1]:
-            run = self._run_after(len(self.used), epoch, name)
+        run, last = self._at(self.used.count)
+        if run.epoch != epoch or _split(name)[1] + run.offset > last:
+            run = self._run_after(self.used.count, epoch, name)
         return _name_in(run, name)
 
     def ordinal(self, name: str) -> int:
@@ -67,40 +62,45 @@ class RisingNames:
         stem, number = _split(name)
         if number < FIRST_BLOCK * BLOCK:
             return 0
-        self._catch_up()
-        at = min(bisect_left(self._numbers, number), len(self.used))
-        run = self._runs[at]
-        return at if run.offset and (run.stem, self._numbers[at]) == (stem, number) else 0
+        at = bisect_left(range(self.used.count), number, key=lambda each: self._at(each)[1])
+        run, found = self._at(at)
+        return at if run.offset and (run.stem, found) == (stem, number) else 0
 
     def served_name(self, name: str) -> str:
         """The served name of the file that a client with rising names calls `name`."""
         ordinal = self.ordinal(name)
-        return next(islice(self.used, ordinal - 1, None)) if ordinal else name
+        return self.used.name(ordinal) if ordinal else name
 
     def is_ambiguous(self, file: FileRow) -> bool:
         """Whether its served name is also that of a first source's file that never arrived."""
-        self._catch_up()
-        run, (stem, number) = self._runs[file.ordinal], _split(file.served_name)
+        run, (stem, number) = self._at(file.ordinal)[0], _split(file.served_name)
         if not run.offset or stem != run.stem:
             return False
-        first_renamed = bisect_left(self._runs, 1, key=lambda each: each.offset)
-        return number > self._numbers[first_renamed - 1]
+        ordinals = range(file.ordinal)
+        first_renamed = bisect_left(ordinals, 1, key=lambda each: self._at(each)[0].offset)
+        return number > self._at(first_renamed - 1)[1]
 
-    def _catch_up(self) -> None:
-        known = len(self._runs) - 1
-        if known == len(self.used):
-            return
-        for name, epoch in islice(self.used.items(), known, None):
-            if epoch:
-                run = self._run_after(len(self._runs) - 1, epoch, name)
-                number = run.offset + _split(name)[1]
-            else:  # a restore has guessed this name
-                run, number = self._runs[-1], self._numbers[-1]
-            self._runs.append(run)
-            self._numbers.append(number)
+    def _at(self, ordinal: int) -> tuple[_Run, int]:
+        """Return the run and the rising number of a file. Ordinal 0 is before the first file."""
+        if not ordinal:
+            return _NO_RUN, 0
+        index, offset = self.used.locate(ordinal)
+        while len(self._starts) <= index:
+            self._starts.append(self._start_of(len(self._starts)))
+        run, number = self._starts[index]
+        return run, number + offset if self.used.runs[index].epoch else number
+
+    def _start_of(self, index: int) -> tuple[_Run, int]:
+        """Compute the run and the rising number of the first file in a run of served names."""
+        name, _, epoch = self.used.runs[index]
+        before = self.used.first_ordinals[index] - 1
+        if not epoch:  # a restore has guessed these names
+            return self._at(before)
+        run = self._run_after(before, epoch, name)
+        return run, run.offset + _split(name)[1]
 
     def _run_after(self, ordinal: int, epoch: int, name: str) -> _Run:
-        run, last = self._runs[ordinal], self._numbers[ordinal]
+        run, last = self._at(ordinal)
         stem, number = _split(name)
         if run == _NO_RUN:
             return _Run(epoch, 0, stem)

@@ -11,6 +11,8 @@ from kingbus.pb.command_pb2 import Command, LogEnd, MemberAttributes, User, User
 from kingbus.retention.departures import Departure
 from kingbus.retention.purger import UnknownFileError
 from kingbus.retention.replica_tracker import AttachedError, UnknownReplicaError
+from kingbus.state.command import NAME_RUNS_VERSION
+from kingbus.state.contents import PLAIN_NAMES_MAX
 from kingbus.state.retention import Policy
 from tests.support.relay.purger import (
     Answer,
@@ -37,6 +39,25 @@ async def test_the_leader_purges_what_does_not_fit(autojump_clock) -> None:
         rig.disk.reserve = 1 << 30  # the log has not been cut here
         await look()
         assert len(rig.node.held.log.entries) == before
+
+
+async def test_many_names_are_packed_once_every_member_can_read_them(autojump_clock) -> None:
+    """A member that is older, or has not announced its version, would stop at the command."""
+    rig = Rig(others=(SECOND,))
+    rig.members.says(SECOND)
+    for number in range(PLAIN_NAMES_MAX):
+        rig.node.state.names_used.add(f"other.{number:06}", 1)
+    async with running(rig):
+        for version in (NAME_RUNS_VERSION - 1, NAME_RUNS_VERSION):
+            await look()
+            assert not rig.node.state.packs_names
+            attributes = MemberAttributes(member_id=SECOND, command_version=version)
+            rig.node.held.command(Command(member_attributes=attributes))
+        await look()
+        assert rig.node.state.packs_names
+        entries = len(rig.node.held.log.entries)
+        await look()
+        assert len(rig.node.held.log.entries) == entries
 
 
 async def test_only_a_leader_purges(autojump_clock) -> None:

@@ -20,7 +20,7 @@ def relay(executed: str) -> RelayState:
     """One that has received this from UUID."""
     state = RelayState()
     state.executed = GtidSet.parse(executed)
-    state.names_used = {"binlog.000001": 1}
+    state.names_used.add("binlog.000001", 1)
     state.source = ReceiverSession(source_uuid=UUID)
     return state
 

@@ -1,15 +1,22 @@
 """Rising names, by every order that connectors use."""
 
+from collections.abc import Mapping
+
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.contents import RelayContents
 from kingbus.state.rising_names import RisingNames
+from kingbus.state.used_names import UsedNames
 
 
-def names_of(used: dict[str, int]) -> list[str]:
-    names = RisingNames(used)
+def rising_names(used: Mapping[str, int]) -> RisingNames:
+    return RisingNames(UsedNames(used.items()))
+
+
+def names_of(used: Mapping[str, int]) -> list[str]:
+    names = rising_names(used)
     return [names.of(FileRow(ordinal=at, served_name=name)) for at, name in enumerate(used, 1)]
 
 
@@ -19,7 +26,7 @@ def test_the_rule_that_checkpoints_rely_on() -> None:
 
 
 def test_a_file_that_never_arrived_is_not_taken_for_another() -> None:
-    names = RisingNames({"a.000001": 1, "e2-a.000001": 2, "a.000002": 3})
+    names = rising_names({"a.000001": 1, "e2-a.000001": 2, "a.000002": 3})
     for name in ("a.102000002", "b.102000001", "a.999000001", "a.²", "", "a." + "9" * 5000):
         assert names.ordinal(name) == 0
 
@@ -27,7 +34,7 @@ def test_a_file_that_never_arrived_is_not_taken_for_another() -> None:
 def test_a_name_that_the_first_source_could_have_reached_is_ambiguous() -> None:
     used = {"a.000002": 1, "a.000001": 2, "e2-a.000002": 2, "a.000003": 2, "b.000009": 3}
     files = [FileRow(ordinal=at, served_name=name) for at, name in enumerate(used, 1)]
-    ambiguous = filter(RisingNames(used).is_ambiguous, files)
+    ambiguous = filter(rising_names(used).is_ambiguous, files)
     assert [file.served_name for file in ambiguous] == ["a.000003"]
 
 
@@ -53,7 +60,7 @@ def test_names_rise_and_are_known_in_advance(sources: list[tuple[str, int, int]]
         for name, rising in zip(files, promised, strict=True):
             served = state.free_name(epoch, name, after=len(seen))
             assert row is None or names.after(row, served) == rising
-            state.names_used[served] = epoch
+            state.names_used.add(served, epoch)
             seen.append(rising)
             row = FileRow(ordinal=len(seen), epoch=epoch, served_name=served)
             assert names.of(row) == rising

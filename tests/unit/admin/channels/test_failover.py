@@ -384,7 +384,7 @@ async def test_without_gtids_another_server_is_refused_at_once(pair: Pair) -> No
 def hold(pair: Pair, executed: str) -> None:
     """As if the relay had received that."""
     pair.shared.state.executed = GtidSet.parse(executed)
-    pair.shared.state.names_used = {"binlog.000001": 1}
+    pair.shared.state.names_used.add("binlog.000001", 1)
 
 
 async def test_exactly_the_gap_is_accepted(pair: Pair) -> None:

@@ -22,7 +22,7 @@ async def test_what_a_source_lost_is_given_up_once_it_has_passed_it() -> None:
     lost = GtidSet.parse(f"{A}:6-9")
     told = HistoryDiffers(source_uuid=A, source_address=FIRST, lost=lost.encode())
     apply(Command(history_differs=told))
-    shared.state.names_used["bin.000001"] = 1
+    shared.state.names_used.add("bin.000001", 1)
     shared.state.executed = GtidSet.parse(f"{A}:1-9")
     info = replace(pair.n1.receiver.info, server_uuid=A, gtid_purged=GtidSet())
 

@@ -279,7 +279,7 @@ async def test_a_source_without_gtids_and_over_a_compressed_connection(pair: Pai
     config = pair.shared.state.source_config
     assert config is not None
     assert (config.mode, config.compression) == ("position", "")
-    pair.shared.state.names_used["bin.000004"] = 1
+    pair.shared.state.names_used.add("bin.000004", 1)
     pair.shared.state.source = ReceiverSession(mode="position")
     found = await browser.refused("PUT", "/binlog/syncer/start", {**SOURCE, "mode": "gtid"})
     assert found == (

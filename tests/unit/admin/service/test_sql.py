@@ -163,7 +163,7 @@ async def test_a_source_behind_a_forgotten_one_is_of_the_relays_kind(
     both."""
     rig.state.source_config = SourceConfig(addresses=["a:1"], user="u", flavor=flavor, mode=mode)
     rig.state.source = ReceiverSession(flavor=flavor, mode=mode, source_uuid=FORGOTTEN)
-    rig.state.names_used = {"binlog.000001": 1}
+    rig.state.names_used.add("binlog.000001", 1)
     await rig.follower.forget_source()
     await rig.follower.change_source(FULL)
     assert (rig.source.flavor, rig.source.mode) == (flavor, mode)

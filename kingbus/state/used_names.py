@@ -1,0 +1,150 @@
+"""The served names of all files that a relay has ever held, kept as runs of consecutive numbers.
+
+No name may be served twice, so a name is remembered after its file is purged. A source numbers its
+files consecutively, so one run describes any number of files, and only a change of source begins
+new runs.
+"""
+
+import re
+from bisect import bisect_right, insort
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final, NamedTuple, Self
+
+_NUMBERED: Final = re.compile(r"(.*\.)([0-9]{1,18})")
+
+
+class NameRun(NamedTuple):
+    """Consecutive files of one epoch, whose names differ only in a number that rises by one."""
+
+    first: str
+    length: int
+    epoch: int
+
+    def name(self, offset: int) -> str:
+        """Return the name of the file that is `offset` files after the run's first."""
+        (stem, digits), number = _split(self.first)
+        return f"{stem}{number + offset:0{digits}}" if digits else stem
+
+    def names(self) -> list[str]:
+        """Return the names of all files of the run."""
+        (stem, digits), first = _split(self.first)
+        numbers = range(first, first + self.length)
+        return [stem + str(number).zfill(digits) for number in numbers] if digits else [stem]
+
+
+class UsedNames(Mapping[str, int]):
+    """The epoch of each file by its served name, in the order of the files' ordinals."""
+
+    def __init__(self, names: Iterable[tuple[str, int]] = ()) -> None:
+        self.runs: list[NameRun] = []
+        self.count = 0
+        """The number of names, which is the ordinal of the newest file."""
+        self.first_ordinals: list[int] = []
+        """The ordinal of the first file of each run."""
+        self._by_pattern: dict[tuple[str, int], list[tuple[int, int]]] = {}
+        """For each stem and number of digits: each run's first number and index, sorted."""
+        self._next_in_run: tuple[tuple[str, int], int] | None = None
+        """The parts of the name that would continue the last run."""
+        for name, epoch in names:
+            self.add(name, epoch)
+
+    @classmethod
+    def from_runs(cls, runs: Iterable[NameRun]) -> Self:
+        """Return the names that the `runs` of another instance describe."""
+        names = cls()
+        for run in runs:
+            names._begin_run(run)
+        return names
+
+    def add(self, name: str, epoch: int) -> None:
+        """Record the name of the next file. The name must not have been used."""
+        pattern, number = _split(name)
+        if (pattern, number) != self._next_in_run or epoch != self.runs[-1].epoch:
+            self._begin_run(NameRun(name, 1, epoch))
+            return
+        last = self.runs[-1]
+        self.runs[-1] = NameRun(last.first, last.length + 1, epoch)
+        self.count += 1
+        self._next_in_run = pattern, number + 1
+
+    def _begin_run(self, run: NameRun) -> None:
+        pattern, number = _split(run.first)
+        insort(self._by_pattern.setdefault(pattern, []), (number, len(self.runs)))
+        self.runs.append(run)
+        self.first_ordinals.append(self.count + 1)
+        self.count += run.length
+        self._next_in_run = pattern, number + run.length
+
+    def ordinal(self, name: str) -> int:
+        """Return the ordinal of the file with this served name, or 0 if the name is unused."""
+        pattern, number = _split(name)
+        starts = self._by_pattern.get(pattern, ())
+        following = bisect_right(starts, (number, len(self.runs)))
+        if not following:
+            return 0
+        first_number, index = starts[following - 1]
+        offset = number - first_number
+        return self.first_ordinals[index] + offset if offset < self.runs[index].length else 0
+
+    def locate(self, ordinal: int) -> tuple[int, int]:
+        """Return the index of a file's run, and the number of files before the file in that run."""
+        assert 0 < ordinal <= self.count, (ordinal, self.count)
+        index = bisect_right(self.first_ordinals, ordinal) - 1
+        return index, ordinal - self.first_ordinals[index]
+
+    def name(self, ordinal: int) -> str:
+        """Return the served name of the file with this ordinal."""
+        index, offset = self.locate(ordinal)
+        return self.runs[index].name(offset)
+
+    def runs_before(self, ordinal: int) -> list[NameRun]:
+        """Return the runs of all files before the file with this ordinal."""
+        if ordinal <= 1:
+            return []
+        index, offset = self.locate(ordinal - 1)
+        return [*self.runs[:index], self.runs[index]._replace(length=offset + 1)]
+
+    def __getitem__(self, name: str) -> int:
+        if not (ordinal := self.ordinal(name)):
+            raise KeyError(name)
+        return self.runs[self.locate(ordinal)[0]].epoch
+
+    def __iter__(self) -> Iterator[str]:
+        return (name for run in self.runs for name in run.names())
+
+    def __len__(self) -> int:
+        return self.count
+
+
+class EpochFiles(Mapping[str, int]):
+    """The source's names of the files that began in an epoch, as in `ResumePoint.held_files`.
+
+    `created` has the creation times of the files that are still held. Purged files have the time
+    0, and are looked up in a copy of the runs, because there may be millions of them.
+    """
+
+    def __init__(self, used: UsedNames, epoch: int, created: Mapping[str, int]) -> None:
+        self._prefix = f"e{epoch}-"
+        self._served = UsedNames.from_runs(run for run in used.runs if run.epoch == epoch)
+        self._created = created
+
+    def __getitem__(self, name: str) -> int:
+        if name in self._created:
+            return self._created[name]
+        is_plain = name in self._served and not name.startswith(self._prefix)
+        if is_plain or self._prefix + name in self._served:
+            return 0
+        raise KeyError(name)
+
+    def __iter__(self) -> Iterator[str]:
+        names = (served.removeprefix(self._prefix) for served in self._served)
+        return iter(dict.fromkeys([*names, *self._created]))
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+def _split(name: str) -> tuple[tuple[str, int], int]:
+    """Return a name's stem and number of digits, and its number. Other names have no digits."""
+    found = _NUMBERED.fullmatch(name)
+    return ((name, 0), 0) if found is None else ((found[1], len(found[2])), int(found[2]))
