@@ -14,7 +14,7 @@ configuration files or Raft.
 | `piece_writer`, `pieces` | copying the open file |
 | `file_stream`, `extended_log` | archived files as batches, before those of the node's own log |
 | `dumper`, `reads` | dumps from both, and the files that are being read |
-| `cleanup`, `keep_policy` | deleting old files |
+| `cleanup`, `keep_policy`, `over_limit` | deleting old files, and why some stay beyond the limit |
 | `backup_lists`, `backup_mirror` | backups and filtered replicas, copied to the archive |
 | `verify`, `checks` | checks of an archive |
 | `imports/` | an archive made from files |

@@ -6,9 +6,11 @@ matter which leader deleted the entry. `keep_policy` decides which files go. Mus
 of store, or how the leader is determined.
 """
 
+import math
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
-from itertools import islice
+from functools import partial
 from typing import Final
 
 import trio
@@ -19,7 +21,7 @@ from kingbus.archive.archiver import REFRESH_SECONDS
 from kingbus.archive.backup_lists import UNKNOWN, UNKNOWN_TEXT
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.chunks import SUFFIXES
-from kingbus.archive.keep_policy import Keep, kept_for, outdated
+from kingbus.archive.keep_policy import Excess, Keep, Reason, excess, outdated
 from kingbus.archive.pieces import PIECES, find_pieces
 from kingbus.log import get_logger
 from kingbus.node.machine import Runner
@@ -31,6 +33,10 @@ from kingbus.state.retention import Calendar
 POLL_SECONDS: Final = 5.0
 OBJECTS_AFTER_SECONDS: Final = 2 * REFRESH_SECONDS + 5
 """Between the deletion of an entry and that of its objects, so that all members have noticed it."""
+SWEEP_PAUSE_SECONDS: Final = REFRESH_SECONDS
+"""The shortest pause between two searches for objects to delete; each lists the whole store."""
+EXCESS_SECONDS: Final = 60.0
+"""An archive that has been held over its limit for this long is reported."""
 ENTRIES_AT_ONCE: Final = 100
 """Entries deleted between two checks of the readers."""
 ABANDONED_SECONDS: Final = 2 * 86400.0
@@ -39,6 +45,30 @@ TIDY_SECONDS: Final = 86400.0
 """Between two searches for leftover uploads and objects."""
 
 _log = get_logger("archive")
+
+
+class _GracePeriods:
+    """Knows which files have been without an entry for `OBJECTS_AFTER_SECONDS`.
+
+    Entries are deleted oldest first, so it is enough to remember when the oldest entry changed.
+    A later deletion never extends the grace period of an earlier one.
+    """
+
+    def __init__(self) -> None:
+        self.over_before = 0
+        """The grace period is over for all files before this ordinal."""
+        self._running: deque[tuple[float, int]] = deque()
+        """The end of each running period, with the ordinal before which it covers the files."""
+
+    def note(self, oldest: int, now: float) -> None:
+        """Note the ordinal of the oldest file that has an entry now."""
+        while self._running and self._running[-1][1] > oldest:  # an older entry has appeared
+            self._running.pop()
+        while self._running and self._running[0][0] <= now:
+            _, self.over_before = self._running.popleft()
+        self.over_before = min(self.over_before, oldest)
+        if oldest > (self._running[-1][1] if self._running else self.over_before):
+            self._running.append((now + OBJECTS_AFTER_SECONDS, oldest))
 
 
 class Housekeeping:
@@ -73,12 +103,22 @@ class Housekeeping:
         self._keep = keep
         self._clock = clock
         self._calendar = Calendar()
-        self._kept_for = ""
-        """The registered backup that was last reported to keep old files."""
+        self._has_warned_of_unknown = False
+        self._excess: Excess | None = None
+        self._excess_since = 0.0
         self._next_poll_at = 0.0
         self._next_abort_at = 0.0
-        self._next_sweep_at: float | None = None
-        """When objects without an entry will be deleted; None while another node leads."""
+        self._grace = _GracePeriods()
+        self._swept_before = 0
+        """The objects of files before this ordinal have been deleted since this node leads."""
+        self._swept_at = -math.inf
+
+    @property
+    def lasting_excess(self) -> Excess | None:
+        """What has kept the archive over its limit for `EXCESS_SECONDS`; only on the leader."""
+        if self._excess is None or not self._leads():
+            return None
+        return self._excess if trio.current_time() >= self._excess_since + EXCESS_SECONDS else None
 
     async def poll(self) -> None:
         """`step`, but not more often than necessary."""
@@ -90,28 +130,39 @@ class Housekeeping:
     async def step(self) -> bool:
         """Delete what is due; returns whether a reader prevents it. Raises ArchiveErrors."""
         now = self._calendar.now(self._clock(), trio.current_time())
-        if not self._leads() or self._catalogue.read_at is None or not self._log.state.files:
-            self._next_sweep_at = None
+        is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
+        if is_known and not self._keep.is_all:
+            self._note_oldest()  # on followers too, so that a change of leader postpones nothing
+        if not is_known or not self._leads():
+            self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
             return False
         await self._abort_uploads()
-        if self._keep.is_all or self._catalogue.locked:
-            return False  # deleting the files after locked ones would leave a gap
-        if UNKNOWN in self._log.state.backups:
-            if self._kept_for != UNKNOWN:
-                _log.warning(UNKNOWN_TEXT)
-            self._kept_for = UNKNOWN
+        if self._keep.is_all:
             return False
-        if self._next_sweep_at is None:
-            self._next_sweep_at = trio.current_time() + OBJECTS_AFTER_SECONDS
+        has_unknown_backups = UNKNOWN in self._log.state.backups
+        if has_unknown_backups and not self._has_warned_of_unknown:
+            _log.warning(UNKNOWN_TEXT)
+        self._has_warned_of_unknown = has_unknown_backups
+        if has_unknown_backups:
+            self._excess = None  # the status has a problem of its own for that
+            return False
+        if self._catalogue.locked:  # deleting the files after locked ones would leave a gap
+            await self._note_excess(now, ())
+            return False
         is_held_up = False
+        names: Collection[str] | None = ()
         if await self._outdated(now):
             await self._require_own()
             await self._refresh()  # an earlier leader may have done so meanwhile
             names = await self._names_read()
             files = await self._outdated(now, names) if names is not None else []
             await self._delete_entries(files)
+            self._note_oldest()
             is_held_up = not files
-        if trio.current_time() >= self._next_sweep_at:
+        await self._note_excess(now, names)
+        is_due = self._grace.over_before > self._swept_before
+        pause = SWEEP_PAUSE_SECONDS if is_due else TIDY_SECONDS
+        if self._grace.over_before and trio.current_time() >= self._swept_at + pause:
             await self._sweep()
         return is_held_up
 
@@ -134,37 +185,50 @@ class Housekeeping:
 
     async def _outdated(self, now: float, read: Collection[str] = ()) -> list[ArchivedFile]:
         state, files = self._log.state, self._catalogue.entries()
-        first_held, backups, given_up = state.files[0].ordinal, dict(state.backups), state.given_up
-        if any(needs_of_recoveries(state.users, [each.row for each in files[:1]], 0)):
+        if self._needing_recovery(files):
             return []
+        decide = partial(
+            outdated,
+            files,
+            self._keep,
+            first_held=state.files[0].ordinal,
+            read=read,
+            backups=list(state.backups.values()),
+            given_up=state.given_up,
+            now=now,
+        )
+        return await self._runner(decide)
 
-        def decide() -> tuple[list[ArchivedFile], str]:
-            found = outdated(
-                files,
-                self._keep,
-                first_held=first_held,
-                read=read,
-                backups=backups.values(),
-                given_up=given_up,
-                now=now,
-            )
-            if found:
-                return found, ""
-            return found, kept_for(
-                files,
-                self._keep,
-                first_held=first_held,
-                backups=backups,
-                given_up=given_up,
-                now=now,
-            )
+    def _needing_recovery(self, files: list[ArchivedFile]) -> str:
+        """Return the name of a recovery that needs the oldest file; "" if there is none."""
+        needs = needs_of_recoveries(self._log.state.users, [each.row for each in files[:1]], 0)
+        return next((need.replica for need in needs), "")
 
-        found, backup = await self._runner(decide)
-        if backup != self._kept_for and backup:
-            # The backup may have been forgotten, while the archive grows.
-            _log.info("old archived files stay for a registered backup", backup=backup)
-        self._kept_for = backup
-        return found
+    async def _note_excess(self, now: float, read: Collection[str] | None) -> None:
+        """Find out what keeps the archive over its limit. `read` is as from `_names_read`."""
+        state, files = self._log.state, self._catalogue.entries()
+        obstacle: tuple[Reason, str] | None = None
+        if self._catalogue.locked:
+            obstacle = "key", ""
+        elif recovery := self._needing_recovery(files):
+            obstacle = "recovery", recovery
+        elif read is None:
+            obstacle = "member", ""
+        decide = partial(
+            excess,
+            files,
+            self._keep,
+            first_held=state.files[0].ordinal,
+            read=read or (),
+            backups=state.backups,
+            given_up=state.given_up,
+            obstacle=obstacle,
+            now=now,
+        )
+        found = await self._runner(decide)
+        if self._excess is None:
+            self._excess_since = trio.current_time()
+        self._excess = found
 
     async def _delete_entries(self, files: list[ArchivedFile]) -> None:
         for file in files[:ENTRIES_AT_ONCE]:
@@ -172,11 +236,16 @@ class Housekeeping:
                 return
             await self._runner(self._store.delete, file.entry_key)
             self._catalogue.take([(file.entry_key, None)])
-            self._next_sweep_at = trio.current_time() + OBJECTS_AFTER_SECONDS
             metrics.ARCHIVE_DELETED_FILES.inc()
             _log.info("deleted a file from the archive", file=file.row.served_name)
 
     # -- objects without an entry -----------------------------------------------------------
+
+    def _note_oldest(self) -> None:
+        """Begin the grace period of the files that have lost their entries since the last call."""
+        files = self._catalogue.entries()
+        oldest = min(files[0].row.ordinal, self._log.state.files[0].ordinal) if files else 0
+        self._grace.note(oldest, trio.current_time())
 
     async def _sweep(self) -> None:
         await self._require_own()
@@ -184,16 +253,18 @@ class Housekeeping:
         names = await self._names_read()
         if names is None:
             return
-        pause = TIDY_SECONDS
-        for key, row in self._left_behind(await self._runner(self._objects)):
+        objects = await self._runner(self._objects)
+        self._note_oldest()
+        swept_before = self._grace.over_before
+        for key, row in self._left_behind(objects):
             if not self._leads():
                 return
             if row.served_name in names:
-                pause = OBJECTS_AFTER_SECONDS
+                swept_before = min(swept_before, row.ordinal)
             # An entry may be of a later version, or missing in an incomplete list.
             elif await self._runner(self._store.size, entry_key(row)) is None:
                 await self._runner(self._store.delete, key)
-        self._next_sweep_at = trio.current_time() + pause
+        self._swept_before, self._swept_at = swept_before, trio.current_time()
 
     def _objects(self) -> dict[str, str]:
         """The keys of all files and pieces, with the files' names."""
@@ -203,18 +274,14 @@ class Housekeeping:
         return found
 
     def _left_behind(self, objects: Mapping[str, str]) -> Iterator[tuple[str, FileRow]]:
-        """Objects of files before the oldest known entry, with the name and number of each file.
+        """Yield the objects whose grace period is over, with the name and number of each file.
 
         Only names of this relay's own files count.
         """
-        files, state = self._catalogue.entries(), self._log.state
-        if not files:
-            return
-        end = min(files[0].row.ordinal, state.files[0].ordinal)
-        earlier = {name: at for at, name in enumerate(islice(state.names_used, end - 1), start=1)}
         for key, name in objects.items():
-            if name in earlier:
-                yield key, FileRow(ordinal=earlier[name], served_name=name)
+            ordinal = self._log.state.names_used.ordinal(name)
+            if 0 < ordinal < self._grace.over_before:
+                yield key, FileRow(ordinal=ordinal, served_name=name)
 
 
 def _name_of(read: str) -> str:

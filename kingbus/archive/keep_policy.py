@@ -7,9 +7,11 @@
   registered backup lacks its transactions. So do all files after it, and always the newest one.
 """
 
+import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from typing import Literal, TypeAlias
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.binlog.gtid import GtidSet
@@ -17,6 +19,10 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.binlog.mariadb_order import passed_domains, position_of
 from kingbus.state.backups import Backup
 from kingbus.state.retention import received_by
+
+Reason: TypeAlias = Literal["log", "backup", "reader", "recovery", "member", "key"]
+"""Why files stay: the log holds them, a backup, reader or recovery needs them, a member does not
+say what it reads, or the key of older entries is missing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,22 +68,56 @@ def outdated(
     return found
 
 
-def kept_for(
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Excess:
+    """The files that are beyond the archive's limit, and why some of them have to stay."""
+
+    files: int
+    first_within: str
+    """The name of the oldest file that is within the limit."""
+    reason: Reason
+    name: str
+    """The name of the backup or recovery, or else of the oldest file that has to stay."""
+
+
+def excess(
     files: Sequence[ArchivedFile],
     keep: Keep,
     *,
     first_held: int,
+    read: Collection[str] = (),
     backups: Mapping[str, Backup],
     given_up: GtidSet | None = None,
+    obstacle: tuple[Reason, str] | None = None,
     now: float,
-) -> str:
-    """The name of a backup without which the oldest file could be deleted; "" if there is none."""
-    free = outdated(files, keep, first_held=first_held, now=now) if backups else []
-    if not free:
-        return ""
-    oldest = free[0], next(file for file in files if file.row.ordinal > free[0].row.ordinal)
-    needing = (name for name, each in backups.items() if not _is_in_all(*oldest, [each], given_up))
-    return next(needing, "")
+) -> Excess | None:
+    """Return what keeps the archive over its limit; None if deleting files can meet the limit.
+
+    `obstacle` is a reason, with its name, for which no file at all may be deleted. The other
+    arguments are those of `outdated`.
+    """
+    beyond = outdated(files, keep, first_held=sys.maxsize, now=now)
+    closed = [file for file in files if file.row.closed]
+
+    def first_obstacle() -> tuple[Reason, str] | None:
+        for file, following in zip(beyond, closed[1:], strict=False):
+            if file.row.ordinal >= first_held:
+                return "log", file.row.served_name
+            for name, backup in backups.items():
+                if not _is_in_all(file, following, [backup], given_up):
+                    return "backup", name
+            if file.row.served_name in read:
+                return "reader", file.row.served_name
+        return None
+
+    if not beyond or (found := obstacle or first_obstacle()) is None:
+        return None
+    return Excess(
+        files=len(beyond),
+        first_within=closed[len(beyond)].row.served_name,
+        reason=found[0],
+        name=found[1],
+    )
 
 
 def stored_bytes(file: ArchivedFile) -> int:

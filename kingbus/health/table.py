@@ -694,6 +694,13 @@ _ARCHIVE: Final = {
         "before the gap are deleted (archive.keep)",
         cause="they were purged before they were archived",
     ),
+    "archive-over-limit": Kind(
+        "warning",
+        Alert("KingbusArchiveOverLimit", "1h"),
+        "the archive stays over archive.keep or archive.keep-size, since its old files are needed",
+        "release the files as the problem says, or raise the limit",
+        cause="the log, a registered backup, a recovery or a reader still needs the oldest files",
+    ),
     "archive-damaged": Kind(
         "degraded",
         _INCOMPLETE,

@@ -18,6 +18,7 @@ from kingbus.archive.dumper import ArchiveDumper
 from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.keep_policy import Keep
 from kingbus.archive.key_watch import KeyWatch
+from kingbus.archive.over_limit import over_limit
 from kingbus.archive.reads import ArchiveReads, NotedStore
 from kingbus.archive.store import Store
 from kingbus.config import ArchiveSection
@@ -118,7 +119,7 @@ class Archiving:
         )
         self.archiver.also["backups"] = self.backups.refresh
         runner = Threads(KEEPING_THREADS, abandoned=True)
-        housekeeping = Housekeeping(
+        self._housekeeping = Housekeeping(
             log=relay,
             catalogue=self._catalogue,
             runner=runner,
@@ -128,7 +129,7 @@ class Archiving:
             require_own=self.backups.require_own,
             keep=self._keep,
         )
-        self.archiver.also["housekeeping"] = housekeeping.poll
+        self.archiver.also["housekeeping"] = self._housekeeping.poll
         self.checks = ArchiveChecks(
             log=relay,
             catalogue=self._catalogue,
@@ -153,6 +154,8 @@ class Archiving:
             yield Problem(code="archive-clear", text=obstacle, action=action, advice=action)
         if self.archiver.key_error:
             yield Problem(code="archive-key", text=self.archiver.key_error)
+        if (excess := self._housekeeping.lasting_excess) is not None:
+            yield over_limit(excess)
         if UNKNOWN in self._relay.state.backups and not self._keep.is_all:
             action = "register the backups again with kingbus backup note"
             yield Problem(code=OTHER, text=UNKNOWN_TEXT, action=action)

@@ -1,4 +1,4 @@
-"""Drills: an archive that cannot be written, lacks files or its key, or is damaged."""
+"""Drills: an archive that cannot be written, lacks files or its key, is damaged or too large."""
 
 import json
 import re
@@ -87,6 +87,39 @@ def test_an_archive(world: World, modern: Installation) -> None:
     follow(replica, node)
     replica.wait_for_gtids(source.gtid_executed())
     assert replica.checksums() == source.checksums()
+
+
+@drills("archive-over-limit")
+def test_an_archive_stays_over_its_limit(world: World, modern: Installation) -> None:
+    """First the log holds the old files, and then a forgotten backup needs them."""
+    (archive := world.directory / "archive").mkdir()
+    source = world.server(modern, "source", server_id=1)
+    workload.make_tables(source)
+    cluster = world.cluster(count=1, archive={"to": str(archive), "keep-size": 1})
+    cluster.start_receiver(source)
+    cluster.start_listeners()
+    (node,) = cluster.nodes
+    operator = Operator(node)
+    old = source.gtid_executed()
+    for _ in range(3):
+        workload.small_transactions(source, 5)
+        source.execute("FLUSH BINARY LOGS")
+    workload.small_transactions(source, 1)
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    wait_archived(cluster, len(source.binlog_files()) - 1)
+    operator.follows(f"kingbus backup note old --gtids {old}")
+
+    seen = operator.sees("archive-over-limit", seconds=150)
+    assert "the log still holds" in seen.text
+    operator.follows(seen.choice("kingbus binlog purge"))
+    wait_for(lambda: "backup old" in str(operator.problems()), what="the next reason", seconds=60)
+    operator.follows(operator.sees("archive-over-limit").choice("kingbus backup forget"))
+    operator.is_ok()
+    wait_for(
+        lambda: len(list((archive / "files").iterdir())) == 1,
+        what="all files but the newest to be deleted",
+        seconds=200,
+    )
 
 
 @drills("archive-clear", "archive-key")

@@ -13,15 +13,16 @@ DAY = 86400.0
 NOW = 1_000 * DAY
 
 
-async def archive(count: int = 6) -> tuple[ArchivedNode, list[ArchivedFile]]:
+async def archive(count: int = 6, *, held: int = 2) -> tuple[ArchivedNode, list[ArchivedFile]]:
     """Files that were received a day after one another, the last one ten days ago. The log holds
-    the last two, of which one is open; each has five transactions.
+    the last `held`, of which one is open; each has five transactions.
     """
     node, _ = archived(count)
     for at, row in enumerate(node.node.relay.state.files):
         row.first_received = row.last_received = int(NOW - (9 + count - at) * DAY)
     await node.archive_all()
-    node.purge(count - 2)
+    if held < count:
+        node.purge(count - held)
     return node, node.catalogue.files()
 
 

@@ -7,13 +7,20 @@ import trio
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.archiver import REFRESH_SECONDS
-from kingbus.archive.cleanup import OBJECTS_AFTER_SECONDS
+from kingbus.archive.cleanup import (
+    EXCESS_SECONDS,
+    OBJECTS_AFTER_SECONDS,
+    POLL_SECONDS,
+    SWEEP_PAUSE_SECONDS,
+)
 from kingbus.archive.errors import StoreError
-from kingbus.archive.keep_policy import Keep, kept_for, outdated, stored_bytes
+from kingbus.archive.keep_policy import Keep, excess, outdated, stored_bytes
+from kingbus.archive.over_limit import over_limit
 from kingbus.pb.command_pb2 import BackupNote, Command, LogEnd, User, UserChanges
 from kingbus.state.backups import Backup
 from tests.support.archive.retention import DAY, NOW, Kept, archive, kept_archive
 from tests.support.archived_node import ArchivedNode
+from tests.support.printed_commands import assert_complete
 from tests.support.relay_logs import gtids
 from tests.support.relay_node import by_gtid
 
@@ -73,11 +80,80 @@ async def test_the_backup_that_keeps_the_oldest_file_is_named() -> None:
     """Such as one of a server that is gone, which nobody remembers."""
     _, files = await archive()
     backups = {name: Backup(gtids(had), 1) for name, had in (("new", "a:1-30"), ("old", "b:1-9"))}
-    for days, name in ((1, "old"), (100, "")):
-        keep = Keep(seconds=days * DAY)
-        assert kept_for(files, keep, first_held=9, backups=backups, now=NOW) == name
+    found = excess(files, Keep(seconds=DAY), first_held=9, backups=backups, now=NOW)
+    assert found is not None and (found.reason, found.name) == ("backup", "old")
+    assert excess(files, Keep(seconds=100 * DAY), first_held=9, backups=backups, now=NOW) is None
     del backups["old"]
-    assert kept_for(files, Keep(seconds=DAY), first_held=9, backups=backups, now=NOW) == ""
+    assert excess(files, Keep(seconds=DAY), first_held=9, backups=backups, now=NOW) is None
+
+
+@pytest.mark.parametrize("changes_leader", [False, True])
+async def test_further_deletions_do_not_postpone_freeing_a_file(
+    autojump_clock: object, changes_leader: bool
+) -> None:
+    """A file is purged every 10 s. Each object stays for its own grace period, and little more."""
+    node, _ = await archive(40, held=40)
+    await node.archiver.refresh()
+    kept = Kept(node, Keep(size=1))
+    unlisted_at: dict[str, float] = {}
+    stayed: dict[str, float] = {}
+    for poll in range(72):
+        if poll % 2:
+            node.purge(1)
+        node.leads = not changes_leader or poll % 4 < 3
+        await kept.keeper.step()
+        for name in (f"binlog.{at:06}" for at in range(1, node.archiver.files()[0].row.ordinal)):
+            since = unlisted_at.setdefault(name, trio.current_time())
+            if f"files/{name}" not in node.store.objects:
+                stayed.setdefault(name, trio.current_time() - since)
+        await trio.sleep(POLL_SECONDS)
+    assert len(stayed) > 20
+    assert min(stayed.values()) >= OBJECTS_AFTER_SECONDS
+    assert max(stayed.values()) <= OBJECTS_AFTER_SECONDS + SWEEP_PAUSE_SECONDS + POLL_SECONDS
+
+
+@pytest.mark.parametrize(
+    ("reason", "words"),
+    [
+        ("log", "`kingbus binlog purge --to binlog.000005`"),
+        ("backup", "`kingbus backup forget one`"),
+        ("recovery", "`kingbus recover remove r`"),
+        ("reader", "binlog.000002 is being read"),
+        ("member", "a member does not say"),
+    ],
+)
+@pytest.mark.parametrize("keep", [Keep(size=1), Keep(seconds=DAY)])
+async def test_an_archive_that_stays_over_its_limit_is_reported(
+    autojump_clock: object, keep: Keep, reason: str, words: str
+) -> None:
+    node, _ = await archive(held=4 if reason == "log" else 2)
+    await node.archiver.refresh()
+    kept = Kept(node, keep)
+    if reason == "backup":
+        note = BackupNote(name="one", gtids=gtids("a:1-5").encode(), time=1)
+        node.node.command(Command(backup_note=note))
+    if reason == "recovery":
+        user = User(name="r", end=LogEnd(file=1))
+        node.node.command(Command(user_changes=UserChanges(users=[user])))
+    kept.read = {"reader": {"binlog.000002"}, "member": None}.get(reason, set())
+    await kept.keeper.step()
+    assert not kept.keeper.lasting_excess, "it may pass"
+    await trio.sleep(EXCESS_SECONDS)
+    await kept.keeper.step()
+    found = kept.keeper.lasting_excess
+    assert found is not None and found.reason == reason
+    problem = over_limit(found)
+    assert words in f"{problem.text} {problem.advice}"
+    assert_complete(problem.action, problem.advice)
+
+    kept.read = set()
+    node.node.command(Command(backup_note=BackupNote(name="one", forgotten=True)))
+    node.node.command(Command(user_changes=UserChanges(dropped=["r"])))
+    if reason == "log":
+        node.purge(2)
+    await kept.keeper.step()
+    assert kept.keeper.lasting_excess is None
+    assert kept.left()[0] == 1, "the newest file always stays, which is no problem"
 
 
 async def test_an_entry_goes_before_its_file(autojump_clock: object) -> None:

@@ -1,0 +1,65 @@
+"""The problem of an archive that stays over its limit, with the advice for each reason. Pure."""
+
+from typing import Final
+
+from kingbus.archive.keep_policy import Excess
+from kingbus.problems import Problem
+from kingbus.texts import counted, shell_word
+
+_OR_RAISE: Final = (
+    "To keep the files instead, raise archive.keep or archive.keep-size on every member, and "
+    "restart one at a time"
+)
+
+
+def over_limit(excess: Excess) -> Problem:
+    """Return the problem that says why old files are not deleted, and how to release them."""
+    cause, action, advice = _explain(excess)
+    return Problem(
+        code="archive-over-limit",
+        text=f"the archive is {counted(excess.files, 'file')} over its limit, because {cause}",
+        action=action,
+        advice=f"{advice or action}. {_OR_RAISE}",
+    )
+
+
+def _explain(excess: Excess) -> tuple[str, str, str]:
+    """Return the cause, the action, and a longer form of the action if there is one."""
+    name = excess.name
+    match excess.reason:
+        case "log":
+            purge = f"kingbus binlog purge --to {shell_word(excess.first_within)}"
+            action = "set a shorter retain.for on every member, and restart one at a time"
+            advice = (
+                "set retain.for on every member so that the log holds less than the archive may, "
+                f"and restart one at a time. To release the files once: `{purge}`"
+            )
+            return f"the log still holds {name}", action, advice
+        case "backup":
+            forget = f"kingbus backup forget {shell_word(name)}"
+            return (
+                f"backup {name} cannot be rolled forward without them",
+                f"register a newer backup if there is none, then run `{forget}`",
+                "",
+            )
+        case "recovery":
+            remove = f"kingbus recover remove {shell_word(name)}"
+            return (
+                f"recovery {name} needs them",
+                f"finish the recovery, or run `{remove}` if it is abandoned",
+                "",
+            )
+        case "reader":
+            return f"{name} is being read", "wait until the reader has finished, or stop it", ""
+        case "member":
+            return (
+                "a member does not say which files it reads",
+                "start or reconnect the member that `kingbus status` shows as unreachable",
+                "",
+            )
+        case "key":
+            return (
+                "older entries are encrypted with a key that this member lacks",
+                "copy the file in archive.encrypt.key-file from a member that has the key",
+                "",
+            )
