@@ -265,6 +265,7 @@ class Purger:
             ):
                 command = Command(pack_names=PackNames(channel=channel.number))
                 await propose_and_apply(self._node, command)
+                _log.info("the names of files are now stored as runs", channel=channel.name)
 
     # -- what the members tell each other ---------------------------------------------------
 
