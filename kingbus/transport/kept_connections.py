@@ -8,6 +8,7 @@ sent. Must not know how a connection is opened.
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import chain
 from typing import Final
 
 import trio
@@ -20,6 +21,8 @@ IDLE_SECONDS_MAX: Final = 15.0
 """Idle members call each other every few seconds."""
 ANSWERING_SECONDS_MAX: Final = 60.0
 """The other side waits longer for the next call, so it rarely closes while one is sent."""
+CONNECTIONS_MAX: Final = 16
+"""The most connections that are kept to one member: one for each read that a copy has in flight."""
 
 
 @dataclass(slots=True, eq=False)
@@ -30,27 +33,31 @@ class _Kept:
 
 
 class KeptConnections:
-    """At most one for each member, closed when idle or when the member closes it.
+    """Holds the unused connections to each member, until they are idle or the member closes them.
 
-    They run in `nursery`; without one, none is kept.
+    A call takes the connection that was used last, so that surplus connections become idle. They
+    are watched in `nursery`; without one, none is kept.
     """
 
     def __init__(self) -> None:
         self.nursery: trio.Nursery | None = None
-        self._kept: dict[int, _Kept] = {}
+        self._kept: dict[int, list[_Kept]] = {}
         self._renewals = 0
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return sum(map(len, self._kept.values()))
 
     def keep_for(self, member_id: int) -> Callable[[Connection], bool]:
         """Accepts a connection that is opened from now on; returns False if it is not needed."""
         return partial(self._keep, member_id, self._renewals)
 
     def _keep(self, member_id: int, renewals: int, connection: Connection) -> bool:
-        if self.nursery is None or renewals != self._renewals or member_id in self._kept:
+        if self.nursery is None or renewals != self._renewals:
             return False
-        self._kept[member_id] = kept = _Kept(connection)
+        if len(self._kept.get(member_id, ())) >= CONNECTIONS_MAX:
+            return False
+        kept = _Kept(connection)
+        self._kept.setdefault(member_id, []).append(kept)
         self.nursery.start_soon(self._watch, member_id, kept)
         return True
 
@@ -61,9 +68,10 @@ class KeptConnections:
 
         Raises PeerUnreachableError if no answer comes in time.
         """
-        kept = self._kept.pop(member_id, None)
-        if kept is None:
+        if member_id not in self._kept:
             return None
+        kept = self._kept[member_id][-1]
+        self._forget(member_id, kept)
         kept.is_taken, is_kept = True, False
         kept.scope.cancel()
         keep = self.keep_for(member_id)
@@ -84,9 +92,15 @@ class KeptConnections:
     def renew(self) -> None:
         """Close all connections, busy ones after their call, to authenticate both sides again."""
         self._renewals += 1
-        for kept in self._kept.values():
+        for kept in chain.from_iterable(self._kept.values()):
             kept.scope.cancel()
         self._kept.clear()
+
+    def _forget(self, member_id: int, kept: _Kept) -> None:
+        if kept in self._kept.get(member_id, ()):
+            self._kept[member_id].remove(kept)
+            if not self._kept[member_id]:
+                del self._kept[member_id]
 
     async def _watch(self, member_id: int, kept: _Kept) -> None:
         """Close the connection when it was idle for long, or as soon as unexpected data arrives."""
@@ -97,6 +111,5 @@ class KeptConnections:
                 await kept.connection.wait_readable()
         finally:
             if not kept.is_taken:
-                if self._kept.get(member_id) is kept:
-                    del self._kept[member_id]
+                self._forget(member_id, kept)
                 await kept.connection.aclose()

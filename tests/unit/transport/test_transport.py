@@ -39,6 +39,7 @@ from kingbus.transport.errors import (
     PeerUnreachableError,
 )
 from kingbus.transport.hello import Lane, Refusal, Verdict, judge
+from kingbus.transport.kept_connections import CONNECTIONS_MAX
 from kingbus.transport.peer import Timings
 from kingbus.transport.queues import LaneQueue, coalesce, lane_of, message_bytes
 from kingbus.transport.transport import Transport
@@ -520,7 +521,36 @@ async def test_repeated_calls_share_a_connection():
             for _ in range(3):
                 nursery.start_soon(partial(a.transport.call, idb, "echo", repeatable=True))
         assert len(dialled) == 4
-        assert len(a.transport._kept) == 1
+        assert len(a.transport._kept) == 3
+
+
+async def test_concurrent_calls_reuse_a_limited_number_of_connections():
+    """The reads of a copy would otherwise pay for a handshake and TCP's slow start each time."""
+    async with members("a", "b") as (cluster, a, b):
+        idb, waiting = cluster.named("b").id, []
+
+        async def wait_for_release(_caller, _body):
+            waiting.append(release := trio.Event())
+            await release.wait()
+            return b""
+
+        async def call_at_once(count):
+            async with trio.open_nursery() as nursery:
+                for _ in range(count):
+                    nursery.start_soon(partial(a.transport.call, idb, "wait", repeatable=True))
+                await eventually(lambda: len(waiting) == count)
+                while waiting:
+                    waiting.pop().set()
+
+        b.transport.register("wait", wait_for_release)
+        await eventually(lambda: a.transport.facts(idb).connected)
+        dialled = count_dials(a.transport)
+        await call_at_once(CONNECTIONS_MAX + 2)
+        assert len(a.transport._kept) == CONNECTIONS_MAX
+        await call_at_once(CONNECTIONS_MAX)
+        assert len(dialled) == CONNECTIONS_MAX + 2
+        a.transport.renew()
+        assert not a.transport._kept
 
 
 async def test_a_member_of_an_earlier_version_takes_one_call(monkeypatch):
