@@ -6,6 +6,7 @@ keep a node reopening for ever.
 
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -28,10 +29,45 @@ _log = log.get_logger("daemon")
 
 POLL_SECONDS: Final = 0.5
 COPIES_MAX: Final = 4
-"""A member that has not caught up after so many copies replays the rest."""
+"""A member that has not caught up after so many installed copies replays the rest."""
+FAILURES_MAX: Final = 4
+"""A member also replays the rest after it was reopened so often for a copy without any gain."""
 DAMAGES_MAX: Final = 3
 DAMAGES_SECONDS: Final = 600.0
 """A database is replaced at most DAMAGES_MAX times in this period."""
+
+
+@dataclass(slots=True)
+class CopyCount:
+    """Counts the reopenings for copies since the member last caught up, and limits them. Pure."""
+
+    installed: int = 0
+    failures: int = 0
+    is_trimmed: bool = False
+    """Whether the index was dropped to make room for a copy that has not been installed yet."""
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether the member has to stop copying, and replay the rest."""
+        return self.installed >= COPIES_MAX or self.failures >= FAILURES_MAX
+
+    def note_installed(self) -> None:
+        """Count a copy that has become the member's log and index."""
+        self.installed += 1
+        self.is_trimmed = False
+
+    def note_trimmed(self) -> None:
+        """Count a trim as a failure only if the previous trim did not lead to a copy.
+
+        The first trim drops the index, so it must never use up the copy that replaces the index.
+        """
+        if self.is_trimmed:
+            self.failures += 1
+        self.is_trimmed = True
+
+    def note_failed(self) -> None:
+        """Count a trim or an installation that was refused."""
+        self.failures += 1
 
 
 class Reopening:
@@ -47,7 +83,7 @@ class Reopening:
         self._staged: Staged | None = None
         self._is_damaged = False
         self._donor = ""
-        self._copies = 0
+        self._copies = CopyCount()
         self._damaged_at: deque[float] = deque(maxlen=DAMAGES_MAX)
 
     def note_opened(self, opened: OpenedNode) -> None:
@@ -73,7 +109,7 @@ class Reopening:
         """Wait for damage that any reader finds. `record` adds an event."""
         while self._keeps_damage or not self.for_damage(database):
             if node.lag.now().has_caught_up and not self._keeps_damage:
-                self._copies = 0
+                self._copies = CopyCount()
                 if self.damage:
                     how = f"a copy from {self._donor}" if self._donor else "one built from its log"
                     record(f"repaired its damaged index: replaced it by {how}")
@@ -82,7 +118,7 @@ class Reopening:
 
     async def watch_lag(self, recipient: Recipient) -> None:
         """Wait for a staged copy."""
-        while self._copies >= COPIES_MAX:  # noqa: ASYNC110  # `watch_index` polls for it as well
+        while self._copies.is_exhausted:  # noqa: ASYNC110  # `watch_index` polls for it as well
             await trio.sleep_until(next_beat(POLL_SECONDS))
         self._staged = await recipient.run()
         self.wanted.set()
@@ -93,9 +129,8 @@ class Reopening:
             put_database_aside(self._data_dir, self.damage)
             remove_damaged_states(self._data_dir)
         if self._staged is not None:
-            self._copies += 1
             self._install(self._staged)
-            if self._copies >= COPIES_MAX:
+            if self._copies.is_exhausted:
                 discard(self._data_dir)
         self._staged, self._is_damaged = None, False
         self.wanted = trio.Event()
@@ -105,10 +140,13 @@ class Reopening:
             try:
                 if staged.needs_trim:
                     trim(directory, staged.offer)
+                    self._copies.note_trimmed()
                     _log.info("dropped purged history to make room for a copy")
                 else:
                     install(directory, staged.offer)
+                    self._copies.note_installed()
                     _log.info("copy installed", donor=staged.donor, index=staged.offer.applied)
                     self._donor = staged.donor
             except (StaleOfferError, UnfitOfferError, NoRoomError) as error:
+                self._copies.note_failed()
                 _log.warning("the copy was not installed", reason=str(error))
