@@ -57,6 +57,24 @@ def test_only_what_is_missing_is_fetched(members: Members) -> None:
     assert new > away > no_index == 0
 
 
+def test_the_upcoming_files_are_those_that_are_wanted_next(members: Members) -> None:
+    machine = members.clone("new")
+    with (
+        running(members.clone("donor")) as node,
+        node.offer() as donor,
+        running(machine) as new,
+        closing(Staging(machine.path, donor.offer, new.log)) as staging,
+    ):
+        announced = [staging.wanted(), *staging.upcoming(1000)]
+        assert staging.upcoming(2) == announced[1:3]
+        fetched = []
+        while (wanted := staging.wanted()) is not None:
+            fetched.append(wanted)
+            staging.write(wanted.name, 0, donor.read(wanted.name, 0, wanted.length))
+
+    assert fetched == [each for each in announced if each and each.length]
+
+
 @pytest.mark.parametrize("second", ["donor", "other"])
 def test_a_copy_resumes(members: Members, second: str) -> None:
     """With the same donor at the next byte, with another one at the next segment."""

@@ -6,5 +6,6 @@
 | `calls` | the peer methods and their bodies |
 | `donating` | the donor's side |
 | `download` | one offer, from the donor into the staging directory |
+| `read_ahead` | how many reads of a download are in flight |
 | `recipient` | when a member copies, and when it gives up |
 """

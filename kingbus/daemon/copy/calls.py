@@ -25,4 +25,9 @@ STALE_STATUS: Final = 410
 """The offer has ended, but the donor may make another."""
 
 CHUNK_BYTES: Final = (1 << 20) - 4096
-"""The size of one read: as many whole pages as fit into a reply."""
+"""The largest read that a donor answers: as many whole pages as fit into a reply."""
+BUSY_CHUNK_BYTES: Final = 256 << 10
+"""The largest read that a busy donor answers: it holds the event loop for less than a commit takes.
+
+A recipient always asks for this size, so that the reads in flight leave no gaps between them.
+"""

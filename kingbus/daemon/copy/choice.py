@@ -11,6 +11,8 @@ Replaying so many takes about 3 s, several times as long as reopening the node.
 """
 INDEX_TIMES: Final = 20
 """Replaying one entry costs at least as much as copying the index rows of this many."""
+DISTANCE_SECONDS: Final = 0.03
+"""Round trips that differ by less count as equal, since load alone causes such differences."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,12 +37,21 @@ def pays(peer: Standing, *, applied: int, entries_min: int) -> bool:
     return lacking >= entries_min + held // INDEX_TIMES
 
 
-def ranked(peers: Mapping[int, Standing], *, entries_min: int) -> list[int]:
-    """The willing peers, the best first: up to date, not the leader, not busy with another copy."""
+def ranked(
+    peers: Mapping[int, Standing], round_trips: Mapping[int, float], *, entries_min: int
+) -> list[int]:
+    """Return the willing peers, the best donor first. `round_trips` are in seconds.
+
+    The best donor is up to date, then near, then not the leader, then not busy with another copy.
+    """
     newest = max((each.applied for each in peers.values()), default=0)
+    willing = [member_id for member_id, peer in peers.items() if not peer.refusal]
+    nearest = min((round_trips[each] for each in willing), default=0.0)
 
     def cost(member_id: int) -> tuple[int, ...]:
         peer = peers[member_id]
-        return (newest - peer.applied) // entries_min, peer.leads, peer.recipients, member_id
+        lag = (newest - peer.applied) // entries_min
+        distance = int((round_trips[member_id] - nearest) / DISTANCE_SECONDS)
+        return lag, distance, peer.leads, peer.recipients, member_id
 
-    return sorted((each for each, peer in peers.items() if not peer.refusal), key=cost)
+    return sorted(willing, key=cost)

@@ -38,8 +38,6 @@ It is long because a recipient is silent while it verifies a file or the index.
 """
 BUSY_SECONDS: Final = 0.25
 """The node counts as busy for this long after a commit."""
-BUSY_CHUNK_BYTES: Final = 256 << 10
-"""The size of a read on a busy node: it holds the event loop for less than a commit takes."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -158,7 +156,7 @@ class Donating:
         if self._node.applied != self._seen_applied:
             self._seen_applied, self._busy_until = self._node.applied, now + BUSY_SECONDS
         is_busy = now < self._busy_until and self._are_commits_waiting()
-        length = min(asked["length"], BUSY_CHUNK_BYTES if is_busy else calls.CHUNK_BYTES)
+        length = min(asked["length"], calls.BUSY_CHUNK_BYTES if is_busy else calls.CHUNK_BYTES)
         with _as_refusal():
             data = await self._runner(donor.read, asked["name"], asked["offset"], length)
         return (calls.BUSY if is_busy else calls.QUIET) + data

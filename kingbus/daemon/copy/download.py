@@ -12,12 +12,14 @@ import trio
 from kingbus import log
 from kingbus.admin.api.replies import CopyData
 from kingbus.daemon.copy import calls
+from kingbus.daemon.copy.read_ahead import HELD_READS_MAX, ReadAhead
 from kingbus.health.summary import copy_text
 from kingbus.node.machine import Runner
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.copy.errors import DamagedCopyError, StaleOfferError, UnfitOfferError
 from kingbus.storage.copy.offer import Offer
-from kingbus.storage.copy.staging import Staging
+from kingbus.storage.copy.staging import Staging, Wanted
+from kingbus.storage.errors import StorageError
 from kingbus.storage.log import LogStore
 from kingbus.transport.errors import PeerUnreachableError, TransportError
 from kingbus.transport.transport import Transport
@@ -28,9 +30,6 @@ OFFER_SECONDS_MAX: Final = 30.0
 READ_SECONDS_MAX: Final = 10.0
 END_SECONDS_MAX: Final = 1.0
 REPORT_SECONDS: Final = 5.0
-REST_TIMES: Final = 1.0
-"""During semi-sync commits, a read is followed by a rest of this many times its duration."""
-REST_SECONDS_MAX: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +55,7 @@ class Download:
         token: int,
         transport: Transport,
         runner: Runner,
+        round_trip_seconds: float,
         chunk_bytes: int,
     ) -> None:
         self._donor_id = donor_id
@@ -63,6 +63,7 @@ class Download:
         self._token = token
         self._transport = transport
         self._runner = runner
+        self._round_trip_seconds = round_trip_seconds
         self._chunk_bytes = chunk_bytes
         self._began = self._report_at = trio.current_time()
         self._fetched = 0
@@ -95,26 +96,38 @@ class Download:
     async def _fill(self, staging: Staging) -> None:
         self._began = trio.current_time()
         self._note_progress(staging)
+        failure = None
+        async with trio.open_nursery() as nursery:
+            reads = ReadAhead(
+                nursery,
+                self._read,
+                round_trip_seconds=self._round_trip_seconds,
+                chunk_bytes=self._chunk_bytes,
+            )
+            try:
+                await self._store_files(staging, reads)
+            except (StorageError, TransportError) as error:
+                failure = error  # raised below, because the nursery would wrap it in a group
+                nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+
+    async def _store_files(self, staging: Staging, reads: ReadAhead) -> None:
         while (wanted := await self._runner(staging.wanted)) is not None:
             self._note_progress(staging)  # a part of this file may have been staged before
+            reads.plan([wanted, *await self._runner(staging.upcoming, HELD_READS_MAX)])
             offset, end = wanted.offset, wanted.offset + wanted.length
             while offset < end:
-                offset += await self._fetch(staging, wanted.name, offset, end - offset)
+                data = await reads.take()
+                await self._runner(staging.write, wanted.name, offset, data)
+                offset += len(data)
+                self._fetched += len(data)
                 self._note_progress(staging)
 
-    async def _fetch(self, staging: Staging, name: str, offset: int, length: int) -> int:
-        began, length = trio.current_time(), min(length, self._chunk_bytes)
-        reply = await self._call(
-            calls.READ, READ_SECONDS_MAX, name=name, offset=offset, length=length
+    async def _read(self, part: Wanted) -> bytes:
+        return await self._call(
+            calls.READ, READ_SECONDS_MAX, name=part.name, offset=part.offset, length=part.length
         )
-        data = reply[1:]
-        if not 0 < len(data) <= length:
-            raise UnfitOfferError(f"{len(data)} bytes of {name} came instead of {length}")
-        await self._runner(staging.write, name, offset, data)
-        self._fetched += len(data)
-        if reply.startswith(calls.BUSY):
-            await trio.sleep(min(REST_TIMES * (trio.current_time() - began), REST_SECONDS_MAX))
-        return len(data)
 
     def _note_progress(self, staging: Staging) -> None:
         now, done, total = trio.current_time(), staging.done_bytes, staging.total_bytes

@@ -6,6 +6,7 @@ can close the node.
 
 import json
 from collections import Counter
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import fields
 from pathlib import Path
@@ -36,6 +37,11 @@ _log = log.get_logger("copy")
 
 POLL_SECONDS: Final = 1.0
 ASK_SECONDS_MAX: Final = 2.0
+SURVEY_ROUNDS: Final = 4
+"""Each peer is asked this often, and its quickest answer gives the round trip.
+
+The first call may have to open a connection, and any call may find the peer busy.
+"""
 RETRY_SECONDS: Final = 0.25
 PATIENCE_SECONDS: Final = 5.0
 """How long a leader's appends are declined while no donor answers."""
@@ -62,7 +68,7 @@ class Recipient:
         keys: Keyring | None = None,
         needs_index: bool = False,
         entries_min: int = ENTRIES_MIN,
-        chunk_bytes: int = calls.CHUNK_BYTES,
+        chunk_bytes: int = calls.BUSY_CHUNK_BYTES,
     ) -> None:
         self._data_dir = data_dir
         self._node = node
@@ -75,6 +81,7 @@ class Recipient:
         self._entries_min = entries_min
         self._chunk_bytes = chunk_bytes
         self._token = 0
+        self._round_trips: dict[int, float] = {}
         self._download: Download | None = None
         self._may_have_staged = True
 
@@ -163,19 +170,33 @@ class Recipient:
         applied, entries_min = self._node.applied, self._entries_min
         return [
             each
-            for each in ranked(peers, entries_min=entries_min)
+            for each in ranked(peers, self._round_trips, entries_min=entries_min)
             if self._needs_index or pays(peers[each], applied=applied, entries_min=entries_min)
         ]
 
     async def _survey(self) -> dict[int, Standing]:
-        """The peers that answer. The applied membership may be too old to name them."""
+        """Return the peers that answer, and measure the round trip to each of them.
+
+        The transport names the peers, because the applied membership may be too old for that.
+        """
+        self._round_trips = {}
+        found = await self._ask_peers(self._transport.peer_names())
+        if self._donors(found):
+            for _ in range(SURVEY_ROUNDS - 1):
+                found = await self._ask_peers(found)
+        return found
+
+    async def _ask_peers(self, member_ids: Iterable[int]) -> dict[int, Standing]:
         found = {}
 
         async def ask(member_id: int) -> None:
             with suppress(TransportError):
+                began = trio.current_time()
                 reply = await self._transport.call(
                     member_id, calls.STANDING, b"", ASK_SECONDS_MAX, repeatable=True
                 )
+                took = trio.current_time() - began
+                self._round_trips[member_id] = min(took, self._round_trips.get(member_id, took))
                 if reply.status == 200:
                     said = json.loads(reply.body)
                     found[member_id] = Standing(**{f.name: said[f.name] for f in fields(Standing)})
@@ -183,7 +204,7 @@ class Recipient:
                     found[member_id] = Standing(refusal="a member runs an older version")
 
         async with trio.open_nursery() as nursery:
-            for member_id in self._transport.peer_names():
+            for member_id in member_ids:
                 nursery.start_soon(ask, member_id)
         return found
 
@@ -197,6 +218,7 @@ class Recipient:
             token=self._token,
             transport=self._transport,
             runner=self._runner,
+            round_trip_seconds=self._round_trips[donor_id],
             chunk_bytes=self._chunk_bytes,
         )
         with self._gate.copying():

@@ -7,6 +7,7 @@ the bytes travel, or how fast.
 
 from collections import deque
 from dataclasses import dataclass
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import Final
 
@@ -193,6 +194,16 @@ class Staging:
                 write_new(self._files, self._staged.complete, self._offer.encode())
                 self._is_complete = True
         return None
+
+    def upcoming(self, files_max: int) -> list[Wanted]:
+        """Return the files that follow the one that `wanted` has named, for fetching them ahead.
+
+        The list ends before a partly staged file, whose offset is only known once it is opened.
+        """
+        following = islice(self._missing, 1, 1 + files_max)
+        with storage_errors("store the copy"):
+            untouched = takewhile(lambda file: not self._part(file).exists(), following)
+            return [Wanted(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
         """Store the next bytes of what `wanted` has named. Raises NoRoomError on a full disk."""

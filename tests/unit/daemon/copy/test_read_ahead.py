@@ -1,0 +1,148 @@
+"""How many reads a copy keeps in flight, and that their data comes out in order."""
+
+import random
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from kingbus.daemon.copy import calls
+from kingbus.daemon.copy.download import READ_SECONDS_MAX
+from kingbus.daemon.copy.read_ahead import HELD_READS_MAX, QUIET_READS_MIN, READS_MAX, ReadAhead
+from kingbus.storage.copy.errors import StaleOfferError, UnfitOfferError
+from kingbus.storage.copy.staging import Wanted
+
+CHUNK_BYTES = 100
+NEAR, FAR = 0.0005, 0.16
+
+
+class LinkedFiles:
+    """Answers reads of some files after a round trip, and records the reads."""
+
+    def __init__(self, round_trip: float, *, count: int = 1, size: int = 20_000) -> None:
+        self.random = random.Random(1)
+        self.files = {f"file-{each}": self.random.randbytes(size) for each in range(count)}
+        self.round_trip = round_trip
+        self.state = calls.BUSY
+        self.reply_bytes_max = CHUNK_BYTES
+        self.seconds_per_reply = 0.0
+        """How long each reply occupies the link."""
+        self.asked: list[Wanted] = []
+        self.in_flight = self.most_in_flight = 0
+        self._link = trio.Lock()
+
+    def ranges(self) -> list[Wanted]:
+        return [Wanted(name, 0, len(data)) for name, data in self.files.items()]
+
+    def reader(self, nursery: trio.Nursery) -> ReadAhead:
+        return ReadAhead(
+            nursery, self.ask, round_trip_seconds=self.round_trip, chunk_bytes=CHUNK_BYTES
+        )
+
+    async def ask(self, part: Wanted) -> bytes:
+        self.asked.append(part)
+        self.in_flight += 1
+        self.most_in_flight = max(self.most_in_flight, self.in_flight)
+        with trio.fail_after(READ_SECONDS_MAX):
+            await trio.sleep(self.round_trip * self.random.uniform(1, 1.2))  # replies overtake
+            async with self._link:
+                await trio.sleep(self.seconds_per_reply)
+        self.in_flight -= 1
+        if part.name not in self.files:
+            raise StaleOfferError(f"the donor no longer has {part.name}")
+        length = min(part.length, self.reply_bytes_max)
+        return self.state + self.files[part.name][part.offset : part.offset + length]
+
+    async def copy(self) -> dict[str, bytes]:
+        """Fetch all files, with a new plan for each file, as a download does."""
+        copied, ranges = dict.fromkeys(self.files, b""), self.ranges()
+        async with trio.open_nursery() as nursery:
+            reads = self.reader(nursery)
+            for at, wanted in enumerate(ranges):
+                reads.plan(ranges[at : at + 1 + HELD_READS_MAX])
+                while len(copied[wanted.name]) < wanted.length:
+                    copied[wanted.name] += await reads.take()
+        return copied
+
+
+@pytest.mark.parametrize(
+    ("round_trip", "state", "expected"),
+    [
+        pytest.param(FAR, calls.BUSY, READS_MAX, id="far, with commits"),
+        pytest.param(FAR, calls.QUIET, READS_MAX, id="far, without commits"),
+        pytest.param(0.009, calls.BUSY, 4, id="in the next town, with commits"),
+        pytest.param(NEAR, calls.BUSY, 1, id="near, with commits"),
+        pytest.param(NEAR, calls.QUIET, QUIET_READS_MIN, id="near, without commits"),
+    ],
+)
+async def test_the_reads_in_flight_depend_on_distance_and_commits(
+    autojump_clock: MockClock, round_trip: float, state: bytes, expected: int
+) -> None:
+    donor = LinkedFiles(round_trip)
+    donor.state = state
+    assert await donor.copy() == donor.files
+    assert donor.most_in_flight == expected
+
+
+async def test_small_files_are_fetched_together_and_only_once(autojump_clock: MockClock) -> None:
+    donor = LinkedFiles(FAR, count=200, size=CHUNK_BYTES - 1)
+    assert await donor.copy() == donor.files
+    assert donor.most_in_flight == READS_MAX
+    assert len(donor.asked) == len(donor.files)
+
+
+async def test_short_replies_leave_no_gaps(autojump_clock: MockClock) -> None:
+    donor = LinkedFiles(FAR, count=3, size=1234)
+    donor.reply_bytes_max = 33
+    assert await donor.copy() == donor.files
+
+
+@pytest.mark.parametrize("seconds_per_reply", [0.3, 1.0, 2.4])
+async def test_reads_on_a_narrow_link_do_not_time_out(
+    autojump_clock: MockClock, seconds_per_reply: float
+) -> None:
+    donor = LinkedFiles(FAR)
+    donor.seconds_per_reply = seconds_per_reply
+    assert await donor.copy() == donor.files
+
+
+async def test_a_stalled_disk_stops_the_reads(autojump_clock: MockClock) -> None:
+    donor = LinkedFiles(FAR)
+    async with trio.open_nursery() as nursery:
+        reads = donor.reader(nursery)
+        reads.plan(donor.ranges())
+        taken = len(await reads.take()) // CHUNK_BYTES
+    assert len(donor.asked) == taken + HELD_READS_MAX
+
+
+async def test_a_file_that_is_wanted_again_replaces_what_was_read_ahead(
+    autojump_clock: MockClock,
+) -> None:
+    donor = LinkedFiles(FAR, count=2, size=CHUNK_BYTES)
+    async with trio.open_nursery() as nursery:
+        reads = donor.reader(nursery)
+        for _ in range(2):
+            reads.plan(donor.ranges())
+            assert await reads.take() == donor.files["file-0"]
+
+
+async def test_an_error_is_raised_after_the_data_that_precedes_it(
+    autojump_clock: MockClock,
+) -> None:
+    donor = LinkedFiles(FAR, size=CHUNK_BYTES)
+    async with trio.open_nursery() as nursery:
+        reads = donor.reader(nursery)
+        reads.plan([*donor.ranges(), Wanted("purged", 0, 1)])
+        assert await reads.take() == donor.files["file-0"]
+        with pytest.raises(StaleOfferError, match="purged"):
+            await reads.take()
+
+
+async def test_an_empty_reply_makes_the_offer_unfit(autojump_clock: MockClock) -> None:
+    donor = LinkedFiles(NEAR)
+    donor.reply_bytes_max = 0
+    async with trio.open_nursery() as nursery:
+        reads = donor.reader(nursery)
+        reads.plan(donor.ranges())
+        with pytest.raises(UnfitOfferError, match="0 bytes of file-0"):
+            await reads.take()
