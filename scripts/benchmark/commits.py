@@ -69,7 +69,7 @@ class WaitingSource:
         """One slice. Fails if the source did not wait, because that would look fast."""
         status = partial(semi_sync_status, self.server)
         yes, no = status("yes_tx"), status("no_tx")
-        times = _commit(self.sockets[:clients], seconds)
+        times = time_commits(self.sockets[:clients], seconds)
         if status("yes_tx") == yes or status("no_tx") != no:
             raise AssertionError("the source did not wait for acknowledgements")
         return times
@@ -192,7 +192,7 @@ def _put(client: etcd.Client) -> list[float]:
     return times
 
 
-def _commit(sockets: Sequence[socket.socket], seconds: float) -> list[float]:
+def time_commits(sockets: Sequence[socket.socket], seconds: float) -> list[float]:
     """Each client commits one row after another for a slice; the seconds of each commit.
 
     One loop over bare sockets: threads with a driver would mostly wait for the interpreter lock.

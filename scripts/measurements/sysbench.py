@@ -13,9 +13,6 @@ counters show that its commits waited for acknowledgements, or that none did wit
 """
 
 import argparse
-import re
-import shutil
-import subprocess
 import sys
 import tempfile
 from collections import defaultdict
@@ -25,23 +22,15 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from scripts.benchmark import oltp
 from scripts.benchmark.figures import spread
 from scripts.benchmark.large_row import SEMI_SYNC, semi_sync_status, start_waiting, wait_for_relay
 from scripts.benchmark.runs import in_turn, is_in_memory, say
 from scripts.benchmark.tables import aligned
 from scripts.runner import environment
 from tests.support.cluster import KingbusCluster
-from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer, modern
+from tests.support.servers import MySQLServer, modern
 
-_THREADS = (1, 16)
-_SERVER = (
-    "sync_binlog=1",
-    "innodb_flush_log_at_trx_commit=1",
-    "innodb_buffer_pool_size=128M",
-    "innodb_redo_log_capacity=100M",
-    "replica_parallel_workers=4",
-)
-"""MySQL's defaults, which the servers of the tests do not have."""
 _REPLICA = ("plugin_load_add=semisync_replica.so", "loose_rpl_semi_sync_replica_enabled=ON")
 _NODE = {"segment-size": "64MB", "reserve-data-size": "8GB"}
 _WAIT_SECONDS = 300
@@ -54,40 +43,17 @@ class _Setup:
     """Waits for the replica or the nodes to catch up; None without semi-sync."""
 
 
-def _sysbench(source: MySQLServer, command: str, *, threads: int = 1, seconds: int = 0) -> str:
-    options = {
-        "db-driver": "mysql",
-        "mysql-host": source.host,
-        "mysql-port": source.port,
-        "mysql-user": ADMIN_USER,
-        "mysql-password": ADMIN_PASSWORD,
-        "table-size": 20_000,
-        # The default distribution would measure waits for the locks of a few rows.
-        "rand-type": "uniform",
-        "threads": threads,
-        "time": seconds,
-    }
-    flags = [f"--{name}={value}" for name, value in options.items()]
-    words = ["sysbench", "oltp_write_only", *flags, command]
-    done = subprocess.run(
-        words, capture_output=True, text=True, check=False, timeout=seconds + _WAIT_SECONDS
-    )
-    assert done.returncode == 0, f"sysbench {command} failed:\n{done.stdout}{done.stderr}"
-    return done.stdout
-
-
 def _source(stack: ExitStack, directory: Path) -> MySQLServer:
     source = stack.enter_context(
-        MySQLServer(modern(), directory / "source", server_id=1, extra=(*_SERVER, *SEMI_SYNC))
+        MySQLServer(modern(), directory / "source", server_id=1, extra=(*oltp.DURABLE, *SEMI_SYNC))
     )
-    source.execute("CREATE DATABASE sbtest")
-    _sysbench(source, "prepare")
+    oltp.prepare(source)
     return source
 
 
 def _with_replica(stack: ExitStack, directory: Path, *settings: str) -> _Setup:
     source = _source(stack, directory)
-    extra = (*_SERVER, *_REPLICA, *settings)
+    extra = (*oltp.DURABLE, *_REPLICA, *settings)
     replica = stack.enter_context(
         MySQLServer(modern(), directory / "replica", server_id=2, extra=extra)
     )
@@ -111,10 +77,8 @@ def _rate(setup: _Setup, threads: int, seconds: int) -> float:
     """Run sysbench once, and return its transactions a second."""
     status = partial(semi_sync_status, setup.source)
     before = status("yes_tx")
-    report = _sysbench(setup.source, "run", threads=threads, seconds=seconds)
-    found = re.search(r"transactions: +(\d+) +\(([\d.]+) per sec", report)
-    assert found is not None, f"sysbench reported no rate:\n{report}"
-    commits, waits = int(found[1]), status("yes_tx") - before
+    commits, rate = oltp.run(setup.source, threads=threads, seconds=seconds)
+    waits = status("yes_tx") - before
     if setup.wait_for_gtids is None:
         assert waits == 0, "the source used semi-sync"
     else:
@@ -123,7 +87,7 @@ def _rate(setup: _Setup, threads: int, seconds: int) -> float:
         assert status("no_tx") == 0, "the source committed without an acknowledgement"
         # A backlog must not take cores and disk from the next run.
         setup.wait_for_gtids(setup.source.gtid_executed())
-    return float(found[2])
+    return rate
 
 
 def measure(directory: Path, *, turns: int, seconds: int) -> list[list[str]]:
@@ -139,12 +103,12 @@ def measure(directory: Path, *, turns: int, seconds: int) -> list[list[str]]:
             "three nodes": _with_nodes(stack, directory / "nodes"),
         }
         for turn in range(turns):
-            for threads in _THREADS:
+            for threads in oltp.THREADS:
                 for name in in_turn(list(setups), turn):
                     rate = _rate(setups[name], threads, seconds)
                     say(f"sysbench: turn {turn + 1}, {threads} at once, {name}: {rate:.0f}")
                     rates[name, threads].append(rate)
-    return [[name, *(_cell(rates[name, threads]) for threads in _THREADS)] for name in setups]
+    return [[name, *(_cell(rates[name, threads]) for threads in oltp.THREADS)] for name in setups]
 
 
 def _cell(rates: Sequence[float]) -> str:
@@ -165,12 +129,15 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         parser.error(f"{parent} is not a directory")
     if is_in_memory(parent):
         parser.error(f"{parent} is in memory, where syncs are free: give a --directory on a disk")
-    if shutil.which("sysbench") is None:
-        say("sysbench is not on PATH. On Debian or Ubuntu: apt-get install sysbench")
+    if not oltp.is_installed():
+        say(oltp.HOW_TO_INSTALL)
         return 1
     environment.fetch("modern")
     with tempfile.TemporaryDirectory(prefix="kingbus-sysbench-", dir=parent) as directory:
         rows = measure(Path(directory), turns=given.turns, seconds=given.seconds)
-    heading = ["the source waits for", *(f"transactions/s, {each} at once" for each in _THREADS)]
+    heading = [
+        "the source waits for",
+        *(f"transactions/s, {each} at once" for each in oltp.THREADS),
+    ]
     sys.stdout.write("\n".join(aligned([heading, *rows])) + "\n")
     return 0

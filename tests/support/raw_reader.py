@@ -94,34 +94,23 @@ class RawReader:
         replica_uuid: str | None = None,
         non_blocking: bool = False,
         heartbeat_seconds: float = 0.5,
+        as_mysql_57: bool = False,
     ) -> None:
         """Log in and ask for the dump; `gtid_set` None asks by file and position.
 
         Each reader is a replica of its own; with `replica_uuid` it is that one, with "" it never
-        says who it is.
+        says who it is. `as_mysql_57` sends only statements that a replica of that version sends.
         """
         self.seen = Seen()
         self._is_by_gtid = gtid_set is not None
         self._transaction = _Transaction()
         self._checksum = False
         self._closing = False
-        self._connection: Any = _log_in(host, port, user, password)
+        self._connection: Any = _log_in(host, port, user, password, as_mysql_57=as_mysql_57)
         self.thread_id = int(self._connection.thread_id())
-        with self._connection.cursor() as cursor:
-            nanoseconds = int(heartbeat_seconds * 1e9)
-            cursor.execute(
-                f"SET @master_heartbeat_period = {nanoseconds},"
-                f" @source_heartbeat_period = {nanoseconds}"
-            )
-            cursor.execute(
-                "SET @master_binlog_checksum = @@global.binlog_checksum,"
-                " @source_binlog_checksum = @@global.binlog_checksum"
-            )
-            replica = replica_uuid
-            if replica is None:
-                replica = str(uuid.uuid5(uuid.NAMESPACE_OID, f"reader-{server_id}-{id(self)}"))
-            if replica:
-                cursor.execute(f"SET @slave_uuid = '{replica}', @replica_uuid = '{replica}'")
+        if replica_uuid is None:
+            replica_uuid = str(uuid.uuid5(uuid.NAMESPACE_OID, f"reader-{server_id}-{id(self)}"))
+        _set_variables(self._connection, heartbeat_seconds, replica_uuid, as_mysql_57=as_mysql_57)
         flags = _NON_BLOCKING if non_blocking else 0
         name = file.encode()
         if gtid_set is None:
@@ -367,7 +356,9 @@ def open_dump(
         raise
 
 
-def _log_in(host: str, port: int, user: str, password: str, *, tls: bool = False) -> Any:
+def _log_in(
+    host: str, port: int, user: str, password: str, *, tls: bool = False, as_mysql_57: bool = False
+) -> Any:
     connection: Any = pymysql.connect(
         host=host,
         port=port,
@@ -376,9 +367,28 @@ def _log_in(host: str, port: int, user: str, password: str, *, tls: bool = False
         connect_timeout=10,
         # PyMySQL takes TLS wherever it is offered; the raw socket is to be read here.
         ssl_disabled=not tls,
+        autocommit=None if as_mysql_57 else False,
     )
     assert isinstance(connection._sock, ssl.SSLSocket) == tls, f"port {port} offers no TLS"
     return connection
+
+
+def _set_variables(
+    connection: Any, heartbeat_seconds: float | None, replica_uuid: str, *, as_mysql_57: bool
+) -> None:
+    """Set the variables by which a replica asks for heartbeats and checksums, and names itself."""
+    variables = []
+    if heartbeat_seconds is not None:
+        nanoseconds = str(int(heartbeat_seconds * 1e9))
+        variables.append(("master_heartbeat_period", "source_heartbeat_period", nanoseconds))
+    checksum = "@@global.binlog_checksum"
+    variables.append(("master_binlog_checksum", "source_binlog_checksum", checksum))
+    if replica_uuid:
+        variables.append(("slave_uuid", "replica_uuid", f"'{replica_uuid}'"))
+    with connection.cursor() as cursor:
+        for old_name, new_name, value in variables:
+            names = [old_name] if as_mysql_57 else [old_name, new_name]
+            cursor.execute("SET " + ", ".join(f"@{name} = {value}" for name in names))
 
 
 def _exactly(stream: Any, size: int) -> bytes:
@@ -424,32 +434,26 @@ def drain(
     ready: Callable[[], object] = lambda: None,
     tls: bool = False,
     quiet_seconds: float = _QUIET_SECONDS,
+    as_mysql_57: bool = False,
 ) -> Drained:
     """Read a whole dump by GTID as fast as bytes come, looking at none but the last.
 
     For measuring: the reader must not be what limits the speed. What is in `gtid_set` it has
     already. The dump ends by itself, unless `at_least` is given: then it is what a replica asks
     for, with heartbeats and without an end, and is over when that many bytes have come and no more
-    follow. `ready` is called before it begins.
+    follow. `ready` is called before it begins. `as_mysql_57` is as for `RawReader`, and needs
+    `at_least`.
     """
     is_endless = at_least is not None
-    connection = _log_in(host, port, user, password, tls=tls)
+    connection = _log_in(host, port, user, password, tls=tls, as_mysql_57=as_mysql_57)
     try:
-        connection.autocommit(True)  # its flag tells the EOF packet from an XID
-        with connection.cursor() as cursor:
-            if is_endless:
-                period = _HEARTBEAT_SECONDS * 10**9
-                cursor.execute(
-                    f"SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}"
-                )
-            cursor.execute(
-                "SET @master_binlog_checksum = @@global.binlog_checksum,"
-                " @source_binlog_checksum = @@global.binlog_checksum"
-            )
-            # A second dump of the same replica, or of the same server id without a uuid, would
-            # replace the first: several may read at once.
-            replica = uuid.uuid4()
-            cursor.execute(f"SET @slave_uuid = '{replica}', @replica_uuid = '{replica}'")
+        if not as_mysql_57:
+            connection.autocommit(True)  # its flag tells the EOF packet from an XID
+        # A second dump of the same replica, or of the same server id without a uuid, would
+        # replace the first: several may read at once.
+        replica = uuid.uuid4()
+        heartbeat_seconds = _HEARTBEAT_SECONDS if is_endless else None
+        _set_variables(connection, heartbeat_seconds, str(replica), as_mysql_57=as_mysql_57)
         encoded = encode_gtid_set(gtid_set)
         flags = 0 if is_endless else _NON_BLOCKING
         server_id = 10_000 + replica.int % 1_000_000

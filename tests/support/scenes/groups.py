@@ -1,5 +1,7 @@
 """A real replication group, and a relay that follows it."""
 
+from collections.abc import Sequence
+
 from tests.support import processes, workload
 from tests.support.cluster import KingbusNode
 from tests.support.installations import Installation
@@ -11,12 +13,21 @@ GROUP = "aaaaaaaa-aaaa-4aaa-8aaa-aaaaaaaaaaaa"
 
 
 def group(
-    world: World, installation: Installation, count: int, *, plugin: str = ""
+    world: World,
+    installation: Installation,
+    count: int,
+    *,
+    plugin: str = "",
+    settings: Sequence[str] = (),
+    is_lean: bool = True,
 ) -> list[MySQLServer]:
-    """Its members, which load another `plugin` too; the first is the primary."""
+    """Start a group and return its members, of which the first is the primary.
+
+    Each member also loads `plugin`, and has `settings` as further lines of [mysqld].
+    """
     ports = [processes.free_port() for _ in range(count)]
     seeds = ",".join(f"127.0.0.1:{port}" for port in ports)
-    members = []
+    members: list[MySQLServer] = []
     for number, port in enumerate(ports):
         extra = [
             f"plugin_load_add=group_replication.so;{plugin}".rstrip(";"),
@@ -27,8 +38,11 @@ def group(
             "loose-group_replication_recovery_get_public_key=ON",
             "report_host=127.0.0.1",
             "super_read_only=ON",  # until it has joined
+            *settings,
         ]
-        member = world.server(installation, f"member{number}", server_id=number + 1, extra=extra)
+        member = world.server(
+            installation, f"member{number}", server_id=number + 1, extra=extra, is_lean=is_lean
+        )
         member.execute(f"SET GLOBAL group_replication_bootstrap_group = {int(not members)}")
         member.execute(
             f"CHANGE REPLICATION SOURCE TO SOURCE_USER='{REPLICATION_USER}', "

@@ -1,0 +1,266 @@
+"""Compares kingbus, with semi-sync and a guard, to Group Replication.
+
+Each side has three durable MySQL servers, keeps every confirmed commit on a majority, and replaces
+a dead primary by itself. `scripts/bench peers --help` describes the method.
+"""
+
+import contextlib
+import itertools
+import os
+import resource
+import shutil
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import pymysql
+from pymysql.constants import ER
+
+from scripts.benchmark import oltp
+from scripts.benchmark.large_row import semi_sync_status
+from scripts.benchmark.peer_table import KINGBUS, PeerTable
+from scripts.benchmark.readers import login_of
+from scripts.benchmark.runs import in_turn, say, settle
+from scripts.benchmark.watching import exact_cpu_seconds
+from tests.support import processes
+from tests.support.cluster import KingbusCluster, run_kingbus
+from tests.support.scenes import groups
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer, modern
+from tests.support.waiting import wait_for
+from tests.support.workload import WritingThread
+from tests.support.world import World
+
+GROUP = "group"
+SIDES = (GROUP, KINGBUS)
+_FAULTS = {"kill -9": signal.SIGKILL, "a freeze": signal.SIGSTOP}
+_APPLICATION = {"user": "shop", "password": "shop-secret"}
+_WAIT_SECONDS = 300
+_WARM_UP_SECONDS = 1
+_WRITE_INTERVAL_SECONDS = 0.02
+_COMMITS_BEFORE_FAULT = 100
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Side:
+    """Three MySQL servers, and on the side of kingbus also the nodes and the guard."""
+
+    name: str
+    primary: MySQLServer
+    replicas: list[MySQLServer]
+    cluster: KingbusCluster | None = None
+    guard_pid: int = 0
+
+    def pids(self) -> dict[str, list[int]]:
+        """Return the process ids by the kind of process."""
+        pids = {"primary": [self.primary.pid], "two replicas": [each.pid for each in self.replicas]}
+        if self.cluster is not None:
+            pids["leader node"] = [self.cluster.leader().pid]
+            pids["two follower nodes"] = [node.pid for node in self.cluster.followers()]
+            pids["guard"] = [self.guard_pid]
+        return pids
+
+    def wait_for_replicas(self) -> None:
+        """Wait until the replicas have applied everything. The servers wait, so nothing polls."""
+        gtids = self.primary.gtid_executed()
+        for replica in self.replicas:
+            late = replica.value("SELECT WAIT_FOR_EXECUTED_GTID_SET(%s, %s)", gtids, _WAIT_SECONDS)
+            assert not late, f"{self.name}: a replica is behind: {replica.replica_errors()}"
+
+
+def measure(
+    table: PeerTable, directory: Path, *, rounds: int, seconds: int, rates: bool, failovers: bool
+) -> None:
+    """Add sysbench's `rates` and the `failovers` to the table. Each fault needs new servers."""
+    faults = list(_FAULTS) if failovers else []
+    with _started_sides(directory) as sides:
+        if rates:
+            _measure_rates(table, sides, rounds=rounds, seconds=seconds)
+        if faults:
+            _measure_failovers(table, sides, faults[0])
+    for fault in faults[1:]:
+        with _started_sides(directory) as sides:
+            _measure_failovers(table, sides[::-1], fault)
+
+
+@contextlib.contextmanager
+def _started_sides(directory: Path) -> Iterator[list[_Side]]:
+    say("peers: starting a group of three, and three servers with three nodes and a guard")
+    with ExitStack() as stack:
+        world = World(directory=directory, started=[])
+        stack.callback(world.end)
+        sides = [_start_group(world), _start_kingbus(world, stack)]
+        for side in sides:
+            side.wait_for_replicas()
+        settle()
+        yield sides
+    shutil.rmtree(directory)
+
+
+def _start_group(world: World) -> _Side:
+    settings = (*oltp.DURABLE, "loose-group_replication_communication_stack=XCOM")
+    primary, *replicas = groups.group(world, modern(), 3, settings=settings, is_lean=False)
+    _create_tables(primary)
+    return _Side(name=GROUP, primary=primary, replicas=replicas)
+
+
+def _start_kingbus(world: World, stack: ExitStack) -> _Side:
+    extra = (*oltp.DURABLE, "plugin_load_add=semisync_source.so")
+    primary, *replicas = servers = [
+        world.server(modern(), f"db{number}", server_id=number, extra=extra, is_lean=False)
+        for number in (1, 2, 3)
+    ]
+    _create_tables(primary)
+    cluster = world.cluster()
+    cluster.start_receiver(primary)
+    cluster.start_listeners()
+    for replica, node in zip(replicas, cluster.followers(), strict=True):
+        replica.execute("SET PERSIST super_read_only = ON")
+        port, user, password = login_of(node)
+        replica.change_source(host=node.host, port=port, user=user, password=password)
+        replica.start_replica()
+    cluster.wait_for_gtids(primary.gtid_executed(), primary)
+
+    environment = {
+        "KINGBUS_ADMIN": cluster.leader().admin_url,
+        "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
+    }
+    done = run_kingbus("source", "semi-sync", "on", "--as", ADMIN_USER, environment=environment)
+    assert done.returncode == 0, done.stderr
+    words = ["source", "guard", "--as", ADMIN_USER]
+    for server in servers:
+        words += ["--candidate", f"{server.host}:{server.port}"]
+    log = world.directory / "guard.log"
+    guard = processes.start_kingbus(words, log=log, environment=environment)
+    stack.callback(processes.kill, guard)
+    wait_for(
+        lambda: cluster.leader().receiver_status()["failover"]["candidate"],
+        what="the guard to have a candidate",
+        seconds=90,
+        explain=lambda: processes.tail(log),
+    )
+    return _Side(
+        name=KINGBUS, primary=primary, replicas=replicas, cluster=cluster, guard_pid=guard.pid
+    )
+
+
+def _create_tables(primary: MySQLServer) -> None:
+    oltp.prepare(primary)
+    primary.execute("CREATE TABLE sbtest.orders (id INT PRIMARY KEY)")
+    primary.execute("CREATE USER %s IDENTIFIED BY %s", *_APPLICATION.values())
+    primary.execute("GRANT SELECT, INSERT ON sbtest.* TO %s", _APPLICATION["user"])
+
+
+def _measure_rates(table: PeerTable, sides: list[_Side], *, rounds: int, seconds: int) -> None:
+    for side in sides:
+        oltp.run(side.primary, threads=max(oltp.THREADS), seconds=_WARM_UP_SECONDS)
+        side.wait_for_replicas()
+    for number in range(rounds):
+        for threads in oltp.THREADS:
+            # kingbus comes first in the first round, because it has all rows and so orders them.
+            for side in in_turn(sides, number + 1):
+                _run_sysbench(table, side, threads=threads, seconds=seconds)
+    for side in sides:
+        _check_replicas(side.primary, side.replicas)
+
+
+def _run_sysbench(table: PeerTable, side: _Side, *, threads: int, seconds: int) -> None:
+    """Record one run. CPU time counts until the replicas have applied all of its commits."""
+    pids = side.pids()
+    waits = semi_sync_status(side.primary, "yes_tx") if side.cluster else 0
+    before = _cpu_seconds(pids)
+    commits, rate = oltp.run(side.primary, threads=threads, seconds=seconds)
+    ended = time.perf_counter()
+    side.wait_for_replicas()
+    behind = time.perf_counter() - ended
+    used = {kind: after - before[kind] for kind, after in _cpu_seconds(pids).items()}
+    assert side.pids() == pids, "the nodes elected another leader during the run"
+    if side.cluster:
+        waits = semi_sync_status(side.primary, "yes_tx") - waits
+        # A group commit may count once, and has at most one transaction of each thread.
+        assert waits * threads >= commits, f"only {waits} acknowledgements for {commits} commits"
+        assert not semi_sync_status(side.primary, "no_tx"), "a commit was not acknowledged"
+    else:
+        assert groups.online(side.primary) == 3, "the group lost a member during the run"
+
+    load = f"{threads} at once"
+    table.add(side.name, f"{load}: transactions/s", rate)
+    table.add(side.name, f"{load}: replicas catch up afterwards, s", behind)
+    for kind, cpu in {"all": sum(used.values()), **used}.items():
+        table.add(side.name, f"{load}: CPU ms a commit, {kind}", 1000 * cpu / commits)
+
+
+def _cpu_seconds(pids: dict[str, list[int]]) -> dict[str, float]:
+    """Return the CPU time so far by kind of process. Only sysbench ends during a measurement."""
+    ended = resource.getrusage(resource.RUSAGE_CHILDREN)
+    running = {kind: sum(map(exact_cpu_seconds, each)) for kind, each in pids.items()}
+    return {**running, "sysbench": ended.ru_utime + ended.ru_stime}
+
+
+def _check_replicas(primary: MySQLServer, replicas: list[MySQLServer]) -> None:
+    for replica in replicas:
+        replica.wait_for_gtids(primary.gtid_executed(), seconds=_WAIT_SECONDS)
+        assert replica.checksums() == primary.checksums(), f"{replica.directory} has other data"
+
+
+class _Application(WritingThread):
+    """Keeps trying to insert at one server. One for each server acts like an ideal router."""
+
+    def __init__(self, server: MySQLServer, ids: Iterator[int]) -> None:
+        super().__init__()
+        self.server = server
+        self.confirmed: dict[int, float] = {}
+        """When each row's commit was confirmed, by the row's id."""
+        self._ids = ids
+
+    def _write(self) -> None:
+        while not self._stop.wait(_WRITE_INTERVAL_SECONDS):
+            with (
+                contextlib.suppress(pymysql.err.Error, OSError),
+                self.server.connect(**_APPLICATION, read_timeout=_WAIT_SECONDS) as connection,
+            ):
+                while not self._stop.wait(_WRITE_INTERVAL_SECONDS):
+                    row_id = next(self._ids)
+                    try:
+                        connection.cursor().execute("INSERT INTO sbtest.orders VALUES (%s)", row_id)
+                    except pymysql.err.OperationalError as error:
+                        # A read-only server keeps the connection, because logins cost CPU time.
+                        if error.args[0] != ER.OPTION_PREVENTS_STATEMENT:
+                            raise
+                    else:
+                        self.confirmed[row_id] = time.monotonic()
+
+
+def _measure_failovers(table: PeerTable, sides: list[_Side], fault: str) -> None:
+    for side in sides:
+        table.add(side.name, f"s without commits after {fault}", _fail_over(side, _FAULTS[fault]))
+
+
+def _fail_over(side: _Side, fault: signal.Signals) -> float:
+    """Send the signal to the primary, and return the seconds until another server commits."""
+    ids = itertools.count(1)
+    at_primary, *at_replicas = applications = [
+        _Application(server, ids) for server in (side.primary, *side.replicas)
+    ]
+    with ExitStack() as stack:
+        for application in applications:
+            stack.enter_context(application)
+        stack.callback(side.primary.kill9)  # a frozen server would hold its application for ever
+        wait_for(lambda: len(at_primary.confirmed) >= _COMMITS_BEFORE_FAULT, what="commits")
+        began = time.monotonic()
+        os.kill(side.primary.pid, fault)
+        wait_for(
+            lambda: any(each.confirmed for each in at_replicas),
+            what=f"{side.name} to fail over",
+            seconds=120,
+        )
+    promoted = [each for each in at_replicas if each.confirmed]
+    assert len(promoted) == 1, f"{side.name}: two servers accepted writes"
+    primary = promoted[0].server
+    held = {row_id for (row_id,) in primary.execute("SELECT id FROM sbtest.orders")}
+    lost = {row_id for each in applications for row_id in each.confirmed} - held
+    assert not lost, f"{side.name} lost confirmed rows: {sorted(lost)}"
+    _check_replicas(primary, [each for each in side.replicas if each is not primary])
+    return min(promoted[0].confirmed.values()) - began

@@ -1,0 +1,118 @@
+"""Compare kingbus with what a user would run instead: Group Replication, and other relays.
+
+    scripts/bench peers                              everything; needs sysbench on PATH
+    scripts/bench peers --only sysbench --rounds 5   only the commit rates beside the group
+    scripts/bench peers --only group                 those rates, and the failovers
+    GO_KINGBUS=/opt/kingbus scripts/bench peers --only relays
+
+Beside Group Replication, each side has three MySQL servers that sync at each commit. The group has
+its default settings. kingbus has three nodes, semi-sync and a guard, and a replica at each
+follower. sysbench's oltp_write_only runs with 1 and 16 threads. CPU time counts until the replicas
+have applied the run. Then each primary is killed, and with new servers frozen, once each.
+
+Beside other relays, the source is MySQL 5.7 and syncs nothing, and nobody uses TLS. The peers are
+an intermediate primary, `mysqlbinlog --raw`, and the Go kingbus if $GO_KINGBUS names its binary. In
+each round a new relay pulls a backlog, serves it to ten readers, relays a steady load, and
+acknowledges semi-sync commits. In the last round, clusters also lose their majority and leader.
+
+The sides alternate. A figure is the median of the rounds, followed by their range, and a ratio is
+taken within each round. The run fails if a replica's table checksums differ from its source's, or
+if a source did not wait for acknowledgements. Being slower than a peer is no failure.
+docs/benchmark.md explains each row.
+"""
+
+import argparse
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from scripts.benchmark import beside_group, beside_relays, disks, oltp
+from scripts.benchmark.peer_table import KINGBUS, PeerTable
+from scripts.benchmark.relays import GO_KINGBUS_VARIABLE, relay_kinds
+from scripts.benchmark.runs import is_in_memory, say
+from scripts.runner import environment
+from tests.support.installations import MYSQL_57
+
+_PARTS = {
+    "group": {"sysbench", "failover"},
+    "sysbench": {"sysbench"},
+    "failover": {"failover"},
+    "relays": {"relays"},
+}
+
+
+def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
+    """Measure, and print each comparison's table as soon as it is complete."""
+    given = _parse(parser, words)
+    parts = {part for name in given.only or _PARTS for part in _PARTS[name]}
+    has_group = bool(parts & _PARTS["group"])
+    if has_group and not oltp.is_installed():
+        say(oltp.HOW_TO_INSTALL)
+        return 1
+    go_kingbus = _find_go_kingbus(parser) if "relays" in parts else None
+    environment.fetch("modern", *([MYSQL_57] if "relays" in parts else []))
+
+    began, load = time.monotonic(), os.getloadavg()[0]
+    print(f"Disk: {disks.describe(given.directory)}. Cores: {len(os.sched_getaffinity(0))}.")
+    with tempfile.TemporaryDirectory(prefix="kingbus-peers-", dir=given.directory) as directory:
+        if has_group:
+            table = PeerTable(beside_group.SIDES, ratio_to=[beside_group.GROUP])
+            beside_group.measure(
+                table,
+                Path(directory, "group"),
+                rounds=given.rounds,
+                seconds=given.seconds,
+                rates="sysbench" in parts,
+                failovers="failover" in parts,
+            )
+            print(f"\nBeside Group Replication\n{table.text()}", flush=True)
+        if "relays" in parts:
+            kinds = relay_kinds(go_kingbus)
+            table = PeerTable(list(kinds), ratio_to=[name for name in kinds if name != KINGBUS])
+            beside_relays.measure(
+                table,
+                Path(directory, "relays"),
+                kinds,
+                rounds=given.rounds,
+                seconds=given.seconds,
+                backlog=given.backlog,
+            )
+            print(f"\nBeside other relays\n{table.text()}", flush=True)
+    print("\nThe table checksums of all replicas equal those of their sources.")
+    print(f"The run took {time.monotonic() - began:.0f} s. The load before it was {load:.1f}.")
+    return 0
+
+
+def _parse(parser: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
+    parser.add_argument("--only", action="append", choices=_PARTS, help="may be repeated")
+    parser.add_argument("--rounds", type=int, default=3, help="runs of each side (%(default)s)")
+    parser.add_argument("--seconds", type=int, default=4, help="length of a run (%(default)s)")
+    parser.add_argument(
+        "--backlog", type=int, default=100_000, help="transactions to pull (%(default)s)"
+    )
+    parser.add_argument(
+        "--directory", type=Path, default=tempfile.gettempdir(), help="for data (%(default)s)"
+    )
+    given = parser.parse_args(words)
+    given.directory = parent = given.directory.resolve()
+    if min(given.rounds, given.seconds, given.backlog) < 1:
+        parser.error("--rounds, --seconds and --backlog must be at least 1")
+    if not parent.is_dir():
+        parser.error(f"{parent} is not a directory")
+    if is_in_memory(parent):
+        parser.error(f"{parent} is in memory, where syncs are free: give a --directory on a disk")
+    return given
+
+
+def _find_go_kingbus(parser: argparse.ArgumentParser) -> Path | None:
+    name = os.environ.get(GO_KINGBUS_VARIABLE)
+    if not name:
+        say(f"peers: the Go kingbus is left out, because ${GO_KINGBUS_VARIABLE} is not set")
+        return None
+    found = shutil.which(name)
+    if found is None:
+        parser.error(f"${GO_KINGBUS_VARIABLE} is {name}, which is not an executable file")
+    return Path(found).resolve()

@@ -1,0 +1,57 @@
+"""The table of `scripts/bench peers`, its description of the disk, and its refusals."""
+
+import argparse
+import re
+from pathlib import Path
+
+import pytest
+
+from scripts.benchmark import disks
+from scripts.benchmark.peer_table import KINGBUS, PeerTable
+from scripts.measurements import peers
+
+
+def cells(table: PeerTable) -> list[list[str]]:
+    return [re.split(r" {2,}", line.strip()) for line in table.text().splitlines()]
+
+
+def test_the_ratio_is_taken_within_each_round_and_not_between_the_medians():
+    table = PeerTable(["group", KINGBUS], ratio_to=["group"])
+    for group, kingbus in ((100.0, 200.0), (200.0, 100.0), (400.0, 300.0)):
+        table.add("group", "rate", group)
+        table.add(KINGBUS, "rate", kingbus)
+
+    assert cells(table) == [
+        ["group", "kingbus", "kingbus / group"],
+        ["rate", "200 (100 to 400)", "200 (100 to 300)", "0.75 (0.50 to 2.00)"],
+    ]
+
+
+def test_a_row_has_no_ratio_if_the_peer_has_no_value_or_zero():
+    table = PeerTable(["group", KINGBUS], ratio_to=["group"])
+    table.add(KINGBUS, "guard", 0.25)
+    table.add("group", "commits", 0)
+    table.add(KINGBUS, "commits", 3)
+
+    assert cells(table)[1:] == [["guard", "0.25"], ["commits", "0", "3"]]
+
+
+@pytest.mark.process
+def test_a_file_system_without_a_disk_is_described_as_such():
+    assert disks.describe(Path("/dev/shm")) == "tmpfs in memory"
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        (["--rounds", "0"], "must be at least 1"),
+        (["--directory", "/dev/null"], "is not a directory"),
+        (["--directory", "/dev/shm"], "where syncs are free"),
+    ],
+)
+def test_options_that_would_give_no_valid_figures_are_refused(words, reason, capsys):
+    with pytest.raises(SystemExit):
+        peers.main(argparse.ArgumentParser(), words)
+
+    assert reason in capsys.readouterr().err
