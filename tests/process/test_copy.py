@@ -12,6 +12,7 @@ from kingbus.raft.types import Entry, EntryType
 from kingbus.storage.log import LogStore, LogWrite
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.processes import Program
+from tests.support.proxy import Proxy
 from tests.support.waiting import wait_for
 
 SMALL = {"reserve-data-size": "64MB", "segment-size": "4MB"}
@@ -110,3 +111,23 @@ def test_a_copy_survives_kills_and_heals_an_index(tmp_path: Path) -> None:
         wait_serving(donor)
         wait_serving(cluster.nodes[-1])
         cluster.wait_equal()
+
+
+def test_a_newcomer_copies_from_the_near_leader_and_not_from_a_far_follower(tmp_path: Path) -> None:
+    with KingbusCluster(tmp_path, count=1, settings=SMALL) as cluster:
+        leader = cluster.leader()
+        wait_serving(leader)
+        lengthen_log(leader)
+        far = cluster.newcomer("n2")
+        far.start(via=leader.admin_url, learner=True)
+        wait_serving(far)
+        with Proxy(far.host, int(far.peer_url.rpartition(":")[2])) as link:
+            link.delay_seconds = 0.3
+            url = f"http://{link.host}:{link.port}"
+            moved = leader.command("member", "update", far.name, "--peer-url", url)
+            assert moved.returncode == 0, moved.stderr
+            new = cluster.newcomer("n3")
+            new.start(via=leader.admin_url, learner=True)
+            wait_serving(new)
+            assert '"copy installed" donor=n1' in new.output()
+            assert "offering files" not in far.output()

@@ -22,6 +22,8 @@ class Proxy:
         self.rate = rate
         self.upload_rate: float | None = None
         """The same limit towards the server."""
+        self.delay_seconds = 0.0
+        """How long each piece from the server is held back, as on a distant link."""
         self.greeting = b""
         """A version to name in place of the server's, as SQL proxies do."""
         self.passed = 0
@@ -128,6 +130,8 @@ class Proxy:
             while data := one.recv(_BLOCK_BYTES):
                 if limited:
                     self._flowing.wait()
+                    if self.delay_seconds:
+                        time.sleep(self.delay_seconds)
                     if self.capture is not None:
                         self.capture += data
                 elif is_dump and self.drops_acknowledgements:
