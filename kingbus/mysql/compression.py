@@ -16,6 +16,7 @@ from typing import Final, Protocol
 import zstandard
 from isal import isal_zlib
 
+from kingbus import zstd
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, Capability
 from kingbus.mysql.errors import MalformedPacketError, PacketsOutOfOrderError
 
@@ -74,26 +75,14 @@ class ZlibCodec:
         return plain
 
 
-_FREE_COMPRESSORS: Final[dict[int, list[zstandard.ZstdCompressor]]] = {}
-"""Idle compressors by level. Each uses 0.8 to 2 MB, so connections share them."""
-
-
 class ZstdCodec:
     """zstd, for CLIENT_ZSTD_COMPRESSION_ALGORITHM."""
 
     def __init__(self, level: int = ZSTD_LEVEL_DEFAULT) -> None:
         self._level = level
-        self._free = _FREE_COMPRESSORS.setdefault(level, [])
-        self._decompressor = zstandard.ZstdDecompressor()
 
     def compress(self, data: BytesLike) -> bytes:
-        try:
-            compressor = self._free.pop()
-        except IndexError:
-            compressor = zstandard.ZstdCompressor(level=self._level)
-        compressed = compressor.compress(data)
-        self._free.append(compressor)
-        return compressed
+        return zstd.compress(data, self._level)
 
     def decompress(self, data: bytes, size: int) -> bytes:
         try:
@@ -101,9 +90,7 @@ class ZstdCodec:
             said = zstandard.frame_content_size(data)
             if said not in {-1, size}:
                 raise _wrong_size(size)
-            plain = self._decompressor.decompress(
-                data, max_output_size=size, allow_extra_data=False
-            )
+            plain = zstd.decompress(data, bytes_max=size, allow_extra_data=False)
         except zstandard.ZstdError as error:
             raise MalformedPacketError(f"a compressed packet: {error}") from None
         if len(plain) != size:

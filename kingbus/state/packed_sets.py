@@ -9,8 +9,7 @@ closed file never changes. Must not know what a set means, or which files are he
 from hashlib import sha256
 from typing import Final
 
-from zstandard import ZstdCompressor, ZstdDecompressor
-
+from kingbus import zstd
 from kingbus.pb.record_pb2 import FileRow
 
 PACKED_FROM_BYTES: Final = 64 << 10
@@ -19,13 +18,11 @@ _LEVEL: Final = 1  # the start of a file waits for it, and similar intervals com
 
 
 class PackedSets:
-    """The sets and hashes, by the ordinal of the file."""
+    """The sets and hashes, by the ordinal of the file. Any thread may read the sets."""
 
     def __init__(self) -> None:
         self._sets: dict[int, tuple[bytes, bytes | None]] = {}
         self._digests: dict[int, bytes] = {}
-        self._pack = ZstdCompressor(level=_LEVEL).compress
-        self._unpack = ZstdDecompressor().decompress
 
     def pack(self, row: FileRow) -> FileRow:
         """The row without its sets, which are kept here; the same row if they are small.
@@ -38,8 +35,9 @@ class PackedSets:
         before, announced = row.previous_gtids, row.start.previous_gtids
         if max(len(before), len(announced)) < PACKED_FROM_BYTES:
             return row
-        packed = self._pack(before)
-        self._sets[row.ordinal] = packed, None if announced == before else self._pack(announced)
+        packed = zstd.compress(before, _LEVEL)
+        other = None if announced == before else zstd.compress(announced, _LEVEL)
+        self._sets[row.ordinal] = packed, other
         bare = FileRow()
         bare.CopyFrom(row)
         bare.ClearField("previous_gtids")
@@ -54,9 +52,9 @@ class PackedSets:
         whole = FileRow()
         whole.CopyFrom(row)
         before, announced = packed
-        whole.previous_gtids = self._unpack(before)
+        whole.previous_gtids = zstd.decompress(before)
         whole.start.previous_gtids = (
-            whole.previous_gtids if announced is None else self._unpack(announced)
+            whole.previous_gtids if announced is None else zstd.decompress(announced)
         )
         return whole
 
@@ -65,7 +63,7 @@ class PackedSets:
         packed = self._sets.get(row.ordinal)
         if packed is None or row.previous_gtids:
             return row.previous_gtids
-        return self._unpack(packed[0])
+        return zstd.decompress(packed[0])
 
     def digest(self, row: FileRow) -> bytes:
         """The SHA-256 of a closed file's whole row."""

@@ -24,7 +24,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
-from threading import Lock, local
+from threading import Lock
 from typing import Final, Self
 
 import zstandard
@@ -33,6 +33,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from kingbus import zstd
 from kingbus.crc import crc32
 from kingbus.security.secrets import KEY_BYTES, NONCE_BYTES, ClusterSecret
 from kingbus.storage.errors import SealedLogError
@@ -218,7 +219,7 @@ class Packer:
     """
 
     def __init__(self, at_rest: AtRest, keys: Keyring, random: Callable[[int], bytes]) -> None:
-        self._compressor = zstandard.ZstdCompressor(level=at_rest.level) if at_rest.level else None
+        self._level = at_rest.level
         self._key_id = at_rest.key_id
         self._keys = keys
         self._random = random
@@ -231,8 +232,8 @@ class Packer:
         began = time.thread_time()
         length = len(data)
         body, flags = data, 0
-        if self._compressor is not None and length >= COMPRESS_BYTES_MIN:
-            frame = self._compressor.compress(data)
+        if self._level and length >= COMPRESS_BYTES_MIN:
+            frame = zstd.compress(data, self._level)
             if len(frame) <= length - length // SAVED_PART_MIN:
                 body, flags = frame, COMPRESSED
         if self._key_id:
@@ -305,21 +306,11 @@ def open_body(
     return data, crc
 
 
-class _Contexts(local):
-    """One for each thread: making a context takes longer than decompressing a small entry."""
-
-    def __init__(self) -> None:
-        self.decompressor = zstandard.ZstdDecompressor()
-
-
-_contexts = _Contexts()
-
-
 def decompressed(frame: memoryview, length: int) -> bytes:
     """Raise ValueError unless the frame has that many bytes. Call it before memory is allocated."""
     try:
         if zstandard.frame_content_size(frame) != length:
             raise ValueError("its zstd frame has another length than recorded")
-        return _contexts.decompressor.decompress(frame)
+        return zstd.decompress(frame)
     except zstandard.ZstdError as error:
         raise ValueError(f"its zstd frame cannot be decompressed: {error}") from None

@@ -127,7 +127,10 @@ class Batch:
 
 
 class Database:
-    """An open database. Any thread may read, one at a time may write."""
+    """An open database. Any thread may read, one at a time may write.
+
+    RocksDB's handle is used only inside `_use`, and an iterator belongs to the call that made it.
+    """
 
     def __init__(
         self,
@@ -182,6 +185,8 @@ class Database:
         with self._gate:
             if self._lost:
                 raise StorageError(self._lost)
+            if self._closed:
+                raise StorageError("it is closed")
             self._users += 1
         try:
             yield self._db
@@ -200,6 +205,8 @@ class Database:
             _log.error("the disk is full: the reserved space was released for the database")
             with self._gate:
                 self._gate.wait_for(lambda: not self._users)
+                if self._closed:  # by another thread, so it must not be reopened
+                    raise self._failure(operation, error) from error
                 self._regain(self._ballast, operation, change)
 
     def _regain(self, ballast: Ballast, operation: str, change: Callable[[], None]) -> None:
@@ -339,9 +346,16 @@ class Database:
         return directory_bytes(self.path)
 
     def close(self) -> None:
-        """Close it and release the lock; may be called twice."""
-        if not self._closed:
+        """Close the database and release its lock; may be called twice. Blocks.
+
+        Calls that other threads have begun end first, and later ones fail. Otherwise another
+        thread's iterator would keep the lock, and its sync would make the binding refuse to close.
+        """
+        with self._gate:
+            if self._closed:
+                return
             self._closed = True
+            self._gate.wait_for(lambda: not self._users)
             try:
                 self._db.close()
             except Exception as error:
@@ -397,4 +411,7 @@ def _check_end(db: Rdict, last: bytes, *, backwards: bool) -> None:
         iterator.seek(last)
         if iterator.valid() and iterator.key() == last:
             iterator.next()
-    iterator.status()
+    try:
+        iterator.status()
+    finally:
+        del iterator  # the error's traceback would keep it, and with it the database's lock

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -204,3 +205,24 @@ def test_a_synced_write_returns_after_the_sync(tmp_path: Path) -> None:
         step for line in done.stderr.splitlines() for step in steps if re.match(steps[step], line)
     ]
     assert " ".join(seen).endswith("write return write sync directory return write sync return")
+
+
+def test_a_database_can_be_reopened_although_threads_read_while_it_closed(path: Path) -> None:
+    """An iterator that outlived `close` would keep the database's lock."""
+
+    def read(database: Database, has_read: threading.Event) -> None:
+        while True:
+            assert len(database.scan(b"", b"9", limit=KEYS)) == KEYS
+            has_read.set()
+
+    for _ in range(10):
+        database, events = Database(path), [threading.Event() for _ in range(3)]
+        with ThreadPoolExecutor(len(events)) as threads:
+            readers = [threads.submit(read, database, each) for each in events]
+            have_read = all(each.wait(60) for each in events)
+            database.close()
+            Database(path).close()
+        assert have_read
+        for reader in readers:
+            with pytest.raises(StorageError, match="it is closed"):
+                reader.result()
