@@ -36,6 +36,8 @@ _USER_VAR_BYTES_MIN: Final = HEADER_BYTES + 6
 _GTID_BYTES: Final = HEADER_BYTES + 19
 """The length of a GTID event without a commit id, which BEGIN fits exactly."""
 _TIME_ZONE: Final = 5
+_TIME_ZONE_BYTES_MAX: Final = 2 + 255
+"""The code, one byte for the length, and the name. The longest XID needs much less."""
 _DUMMY_VARIABLE: Final = b"!dummyvar"
 
 
@@ -79,7 +81,7 @@ def _begin(event: BytesLike, *, crc: bool) -> bytes:
     """A QUERY with BEGIN, of the same length."""
     changed = _changed(event, EventType.QUERY, crc=crc)
     more = len(changed) - _GTID_BYTES
-    if more < 0 or more == 1:
+    if more < 0 or more == 1 or more > _TIME_ZONE_BYTES_MAX:
         raise MalformedEventError(f"a GTID event of {len(event)} bytes")
     # With a commit id the event is longer; a time zone fills the rest.
     status = bytes((_TIME_ZONE, more - 2)) + bytes(more - 2) if more else b""

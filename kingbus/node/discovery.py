@@ -111,7 +111,7 @@ class ClusterAnswer:
                     for each, (term, index) in found.get("acknowledged", {}).items()
                 },
             )
-        except (KeyError, TypeError, ValueError, AttributeError) as error:
+        except (KeyError, TypeError, ValueError, AttributeError, RecursionError) as error:
             raise ValueError(f"not a description of a cluster: {unreadable(error)}") from None
 
 

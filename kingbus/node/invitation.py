@@ -56,7 +56,7 @@ class Invitation:
                 sender=check_name(found["sender"]),
                 sender_url=normalize_url(found["sender_url"]),
             )
-        except (ValueError, KeyError, TypeError, AttributeError, MembershipError):
+        except (ValueError, KeyError, TypeError, AttributeError, RecursionError, MembershipError):
             raise CallRefusedError(400, "not an invitation") from None
 
     @property

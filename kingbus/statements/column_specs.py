@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, StatementReader
+from kingbus.statements.reader import NO_BACKSLASH_ESCAPES, StatementReader, unreadable
 
 _SYNONYMS: Final = {
     **dict.fromkeys(("bool", "boolean", "int1"), "tinyint"),
@@ -23,6 +23,8 @@ _CONSTANT: Final = re.compile(
     r"(?i)NULL|TRUE|FALSE|[-+]? ?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|0[xb][\da-f]+|[xb]'[\da-f]*'"
 )
 _NOW: Final = re.compile(r"(\(*)(?:CURRENT_TIMESTAMP|NOW|LOCALTIME(?:STAMP)?)(?:\((\d?)\))?\)*")
+_SIZE_DIGITS_MAX: Final = 20
+"""No server accepts a longer size, and `int` fails for thousands of digits."""
 _EMPTY_JSON: Final = {"JSON_OBJECT": "'{}'", "JSON_ARRAY": "'[]'"}
 _INTRODUCERS: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4", "_LATIN1", "_ASCII")
 _DATE: Final = re.compile(r"'?(?:\d{1,8}|\d+[-/.]\d+[-/.]\d+(?: [0:]+)?)'?")
@@ -125,13 +127,21 @@ def _read_type(reader: StatementReader, name: str) -> ColumnSpec:
     has_more = bool(reader.take("("))
     while has_more:
         if reader.key().isdecimal():
-            spec.sizes.append(int(reader.advance()))
+            spec.sizes.append(_take_size(reader))
         else:
             member = _take_string(reader)
             spec.members.append(member and member.rstrip(" "))
         list(clause_keys(reader))
         has_more = reader.advance() == ","
     return spec
+
+
+def _take_size(reader: StatementReader) -> int:
+    """Take the digits of a length or a precision. Raises RefusedStatementError for too many."""
+    digits = reader.advance().lstrip("0") or "0"
+    if len(digits) > _SIZE_DIGITS_MAX:
+        raise unreadable()
+    return int(digits)
 
 
 def _read_default(reader: StatementReader, spec: ColumnSpec) -> None:

@@ -20,6 +20,8 @@ _BUILT_IN: Final = frozenset(
     | {"TRIM", "LENGTH", "NOW", "UUID", "ROUND", "ABS", "CURRENT_TIMESTAMP", "UTC_TIMESTAMP"}
 )
 _CHANGE: Final = re.compile(r"(?i)(?<!KEY )\b(?:INSERT|UPDATE|DELETE|REPLACE)\b")
+_CHANGES_MAX: Final = 20
+"""The most words such as UPDATE in one statement of a body. The statement is read once for each."""
 _OF_SEQUENCE: Final = re.compile(r"(?i)\bNEXT\s+VALUE\b|\b(?:NEXTVAL|SETVAL)\b")
 _QUOTES: Final = frozenset("'\"")
 _WITHOUT_QUOTING: Final = str.maketrans(dict.fromkeys("'\"`[#/*-", "+"))
@@ -54,7 +56,7 @@ def tables_used(body: str | None, schema: str) -> set[Table] | None:
     for piece in code.split(";"):
         starts = [found.start() for found in _CHANGE.finditer(piece)]
         head = piece[: starts[0]] if starts else piece
-        if head and may_write(head):
+        if len(starts) > _CHANGES_MAX or (head and may_write(head)):
             return None
         for start in starts:  # each, since the first may be a word in a string
             statement = read_statement(piece[start:], schema)

@@ -148,7 +148,7 @@ def load() -> Logins:
                 for each in found
             )
         )
-    except (ValueError, TypeError, LookupError, AttributeError):
+    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
         raise UsageError(
             f"{file} was not written by `kingbus login`", hint="remove it and log in again"
         ) from None

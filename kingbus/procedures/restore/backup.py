@@ -64,13 +64,13 @@ _DUMPED_TABLE: Final = re.compile(r"(?m)^(?:CREATE|INSERT|REPLACE) ")
 _DUMPED_POSITION: Final = re.compile(
     r"(?im)^[ \t]*(?:--[ \t]*)?CHANGE (?:MASTER|REPLICATION SOURCE)[^;\n]{0,200} TO[^;]{0,500}?"
     rf"(?:MASTER|SOURCE)_LOG_FILE[ \t]*=[ \t]*'({_FILE})',"
-    r"\s*(?:MASTER|SOURCE)_LOG_POS[ \t]*=[ \t]*(\d+)"
+    r"\s*(?:MASTER|SOURCE)_LOG_POS[ \t]*=[ \t]*(\d{1,20})(?!\d)"
 )
 _XTRABACKUP_INFO: Final = re.compile(
-    rf"(?m)^binlog_pos[ \t]*=[ \t]*filename '({_FILE})', position '(\d+)'"
+    rf"(?m)^binlog_pos[ \t]*=[ \t]*filename '({_FILE})', position '(\d{{1,20}})'"
     r"(?:, GTID of the last change '([^']*)')?"
 )
-_BINLOG_INFO: Final = re.compile(rf"\s*({_FILE})\s+(\d+)(?:\s+(\S[^\0]*))?\s*")
+_BINLOG_INFO: Final = re.compile(rf"\s*({_FILE})\s+(\d{{1,20}})(?:\s+(\S[^\0]*))?\s*")
 _MYDUMPER: Final = re.compile(
     r"(?im)^(?:\[(?:source|master)\][ \t]*$|SHOW (?:MASTER|BINARY LOG|BINLOG) STATUS:)"
     r"(.*?)(?=^\[|^SHOW |^Finished|\Z)",
@@ -92,7 +92,7 @@ _MYDUMPER_FILE: Final = re.compile(
     rf"(?im)^[ \t#]*(?:SOURCE_LOG_FILE[ \t]*=|File[ \t]*=|Log:)[ \t]*\"?({_FILE})\"?"
 )
 _MYDUMPER_POSITION: Final = re.compile(
-    r"(?im)^[ \t#]*(?:SOURCE_LOG_POS[ \t]*=|Position[ \t]*=|Pos:)[ \t]*(\d+)"
+    r"(?im)^[ \t#]*(?:SOURCE_LOG_POS[ \t]*=|Position[ \t]*=|Pos:)[ \t]*(\d{1,20})(?!\d)"
 )
 
 _UNLOCKED: Final = (

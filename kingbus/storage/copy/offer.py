@@ -4,8 +4,9 @@ import json
 import re
 import struct
 import zlib
-from dataclasses import asdict, dataclass
-from typing import Any, Final, Self
+from dataclasses import asdict, dataclass, is_dataclass
+from functools import cache
+from typing import Any, Final, Self, get_origin, get_type_hints
 
 from google.protobuf.message import DecodeError
 
@@ -16,6 +17,11 @@ from kingbus.storage.segment import SegmentHeader, segment_name
 INDEX_NAME: Final = re.compile(r"CURRENT|MANIFEST-[0-9]+|[0-9]+\.(sst|log)")
 """The files of a checkpoint that are copied. The recipient has its own options."""
 DECODED_BYTES_MAX: Final = 32 << 20
+_NUMBERS: Final = range(1 << 64)
+_UNREADABLE: Final = (
+    *(ValueError, TypeError, KeyError, RecursionError),
+    *(zlib.error, struct.error, DecodeError),
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,13 +103,42 @@ class Offer:
                 "index_files": tuple(IndexFile(**each) for each in fields["index_files"]),
             }
             offer = cls(**fields)
+            headers = [each.header for each in offer.segments]
+            for each in (offer, *offer.segments, *headers, *offer.index_files):
+                _check_fields(each)
+            for header in headers:
+                header.pack()  # fails now, and not when the segment is written
             if not all(INDEX_NAME.fullmatch(each.name) for each in offer.index_files):
                 raise ValueError("it names a file that is not part of a database")
-        except (ValueError, TypeError, KeyError, zlib.error, struct.error, DecodeError) as error:
+        except _UNREADABLE as error:
             raise UnfitOfferError(f"the donor's offer cannot be read: {error}") from None
         return offer
 
 
 def _piece(header: dict[str, Any], stop: int, size: int) -> Piece:
     header["segment_id"] = bytes.fromhex(header["segment_id"])
-    return Piece(header=SegmentHeader(**header), stop=int(stop), size=int(size))
+    return Piece(header=SegmentHeader(**header), stop=stop, size=size)
+
+
+def _check_fields(record: object) -> None:
+    """Raise ValueError unless each field that JSON has filled has its declared type.
+
+    A dataclass accepts anything, so a wrong value would otherwise fail in the middle of the copy.
+    """
+    record_type: type = type(record)
+    for name, kind in _plain_fields(record_type).items():
+        value = getattr(record, name)
+        is_misfit_number = type(value) is int and value not in _NUMBERS
+        is_misfit_flag = isinstance(value, bool) and kind is not bool
+        if not isinstance(value, kind) or is_misfit_number or is_misfit_flag:
+            raise ValueError(f"its field {name} is not valid")
+
+
+@cache
+def _plain_fields(record_type: type) -> dict[str, Any]:
+    """Return the types of a dataclass's fields, except for tuples and other dataclasses."""
+    return {
+        name: kind
+        for name, kind in get_type_hints(record_type).items()
+        if get_origin(kind) is not tuple and not is_dataclass(kind)
+    }

@@ -508,3 +508,11 @@ def test_the_flavor_is_that_of_the_first_file():
     session.flavor = "mariadb"
     assert empty.apply(2, Command(receiver_session=session)).accepted
     assert empty.flavor == ""
+
+
+def test_a_gtid_event_that_is_too_long_for_a_begin_is_malformed():
+    longest = GTID_CAPTURED[:38] + bytes(257)
+    begin = replacement(longest, 0, crc=False)
+    assert begin is not None and len(begin) == len(longest)
+    with pytest.raises(MalformedEventError):
+        replacement(longest + b"\0", 0, crc=False)

@@ -85,3 +85,8 @@ def test_what_follows_the_columns() -> None:
 def test_changed_defaults_are_listed() -> None:
     clauses = "ALTER A SET DEFAULT 1, ALTER COLUMN b DROP DEFAULT, ALTER c SET INVISIBLE"
     assert read(f"ALTER TABLE t {clauses}, ALTER INDEX d VISIBLE").defaults == {"a", "b"}
+
+
+def test_a_size_of_thousands_of_digits_is_unreadable_unless_they_are_leading_zeros() -> None:
+    assert read(f"ALTER TABLE t ADD x CHAR({'9' * 5000})").doubt
+    assert added(f"CHAR({'0' * 5000}7)").sizes == [7]

@@ -24,3 +24,9 @@ def test_writes_that_are_easily_missed() -> None:
     assert may_write("SET NEW.no = NEXT VALUE FOR s") and may_write("SET NEW.no = s.nextval")
     hidden = "BEGIN INSERT INTO a VALUES ('it's -- x'); INSERT INTO b VALUES (1); END"
     assert tables_used(hidden, "s") is None
+
+
+def test_a_statement_with_thousands_of_verbs_is_not_read_once_for_each():
+    assert tables_used("UPDATE a SET b = '" + "UPDATE a " * 5000 + "'", "s") is None
+    assert tables_used("UPDATE a " * 5000, "s") is None
+    assert tables_used("UPDATE a SET b = 1; " * 100, "s")

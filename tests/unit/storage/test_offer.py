@@ -1,0 +1,69 @@
+"""A donor's offer is refused at once unless every field has its type."""
+
+import json
+import zlib
+from typing import Any
+
+import pytest
+
+from kingbus.storage.copy.errors import UnfitOfferError
+from kingbus.storage.copy.offer import IndexFile, Offer, Piece
+from kingbus.storage.record import LogStart
+from kingbus.storage.segment import SegmentHeader
+
+HEADER = SegmentHeader(
+    sequence=1,
+    first_index=9,
+    previous_sequence=0,
+    previous_term=1,
+    previous_end=0,
+    segment_id=bytes(16),
+    transforms=True,
+    key_id="11" * 8,
+    chain_start=7,
+)
+OFFER = Offer(
+    cluster_id=(1 << 64) - 1,
+    term=2,
+    applied=17,
+    applied_term=2,
+    start=LogStart(index=8, term=1),
+    start_file=b"",
+    segments=(Piece(header=HEADER, stop=18, size=4096),),
+    index_files=(IndexFile(name="CURRENT", size=16, digest="ab"),),
+)
+
+
+def test_an_offer_is_read_as_it_was_written() -> None:
+    assert Offer.decode(OFFER.encode()) == OFFER
+
+
+@pytest.mark.parametrize(
+    ("path", "value"),
+    [
+        (("term",), "2"),
+        (("applied",), -1),
+        (("applied_term",), True),
+        (("cluster_id",), 1 << 64),
+        (("segments", 0, "size"), float("inf")),
+        (("segments", 0, "header", "sequence"), None),
+        (("segments", 0, "header", "packed"), 1),
+        (("segments", 0, "header", "key_id"), "no digits"),
+        (("segments", 0, "header", "chain_start"), 1 << 32),
+        (("index_files", 0, "size"), None),
+        (("index_files", 0, "digest"), []),
+    ],
+)
+def test_a_field_of_another_type_is_refused(path: tuple[str | int, ...], value: object) -> None:
+    fields = json.loads(zlib.decompress(OFFER.encode()))
+    parent: Any = fields
+    for step in path[:-1]:
+        parent = parent[step]
+    parent[path[-1]] = value
+    with pytest.raises(UnfitOfferError, match="cannot be read"):
+        Offer.decode(zlib.compress(json.dumps(fields).encode()))
+
+
+def test_deeply_nested_json_is_refused() -> None:
+    with pytest.raises(UnfitOfferError, match="cannot be read"):
+        Offer.decode(zlib.compress(b"[" * 100_000))
