@@ -310,7 +310,8 @@ class Trust:
             present = secret.chosen(announced.former_id or announced.key_id)
         else:
             present = secret.others[0] if secret.others else None
-        generation = max(announced.generation, 1) if announced is not None else 1
+        # The generation counts for one key. It says nothing about the key that has replaced it.
+        generation = max(announced.generation, 1) if announced and present else 1
         if present is None or present == secret:
             return cls(secret=secret, generation=generation)
         return cls(secret=present, generation=generation, next_secret=secret)

@@ -1,11 +1,12 @@
 """The cluster key in a file of the operator's is replaced, step by step as the manual says."""
 
+import shutil
 from pathlib import Path
 
 import httpx
 
 from kingbus.security.secrets import ClusterSecret
-from tests.support.cluster import KingbusNode
+from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.waiting import wait_for
 
 
@@ -48,3 +49,63 @@ def test_a_configured_key_is_replaced(tmp_path: Path) -> None:
         assert f"is sealed with cluster key {former.key_id}" in node.output()
     finally:
         node.kill9()
+
+
+def test_members_start_after_a_rotation_without_their_index(tmp_path: Path) -> None:
+    """One member is down during the rotation, and has to rebuild its index at each stage."""
+    file = tmp_path / "cluster.key"
+    former, new = ClusterSecret.generate(), ClusterSecret.generate()
+    former.store(file)
+    settings = {"cluster-key-file": str(file), "reserve-data-size": "64MB", "segment-size": "16MB"}
+
+    def start_without_index(node: KingbusNode) -> None:
+        shutil.rmtree(node.data_dir / "state")
+        node.start()
+        cluster.wait_equal()
+
+    def succeeds(path: str) -> bool:
+        return cluster.leader().request("POST", path).status == 200
+
+    def key_status(*, former_key_id: str | None, waits_for: list[str]) -> None:
+        expected = {"key_id": new.key_id, "former_key_id": former_key_id, "waits_for": waits_for}
+        wait_for(
+            lambda: cluster.leader().get("/cluster/key") == expected,
+            what=f"the key status {expected}",
+            explain=cluster.logs,
+        )
+
+    with KingbusCluster(tmp_path / "cluster", settings=settings) as cluster:
+        for node in cluster:
+            wait_for(
+                lambda node=node: node.metric("kingbus_peer_tls_required") == 1,
+                what=f"{node.name} to require certificates",
+                explain=cluster.logs,
+            )
+        wait_for(lambda: succeeds("/cluster/ca/rotate"), what="a second generation")
+
+        former.followed_by(new).store(file)
+        away, *others = cluster.nodes
+        away.ask("POST", "/config/reload", {})
+
+        def only_the_others_lack_the_key() -> bool:
+            refusal = cluster.leader().request("POST", "/cluster/key/rotate").message
+            return refusal.startswith(", ".join(each.name for each in others) + ": key")
+
+        wait_for(only_the_others_lack_the_key, what="the announcement", explain=cluster.logs)
+        assert away.stop() == 0
+        for node in others:
+            node.ask("POST", "/config/reload", {})
+        wait_for(lambda: succeeds("/cluster/key/rotate"), what="the change", explain=cluster.logs)
+        key_status(former_key_id=former.key_id, waits_for=[away.name])
+
+        start_without_index(away)
+        key_status(former_key_id=None, waits_for=[])
+
+        new.store(file)
+        assert away.stop() == 0
+        start_without_index(away)
+        wait_for(
+            lambda: len({node.get("/authority")["fingerprint"] for node in cluster}) == 1,
+            what="the same authority on every member",
+            explain=cluster.logs,
+        )

@@ -5,6 +5,9 @@ if none is announced (or takes the configured one) and keeps it in a file of its
 mode 0600. Members without it request it from the others on the peer connection, check it with the
 announcement, and keep it too. A configured key must be the announced one. Otherwise the node stops,
 so that this is not noticed only at a failover.
+
+A member that joins, or rebuilds its index, applies old announcements first. They may name keys that
+were replaced and removed long ago, so the member ignores them until it has reached a recent one.
 """
 
 from collections.abc import Awaitable, Callable
@@ -61,6 +64,7 @@ class KeyDistribution:
         self._secret: ClusterSecret | None = None
         self._verified: ClusterKey | None = None
         self._known = Broadcast()
+        self._committed_at_start = 0
         self.is_needed = False
         """Whether anything has asked for the key."""
 
@@ -132,6 +136,7 @@ class KeyDistribution:
         SecretError when the file is unusable; WrongKeyError when a configured key is not the one
         that the log announces.
         """
+        self._committed_at_start = self._node.known_commit
         announced = self._state().cluster_key
         if self._configured is None and not self._path.exists():
             return
@@ -195,10 +200,18 @@ class KeyDistribution:
             await self._take(secret, announced)
 
     def _is_former(self, announced: ClusterKey) -> bool:
-        """Whether this node's log has not yet reached the change that introduced its key."""
-        key_id = self._secret.key_id if self._secret is not None else ""
-        is_other = key_id not in {"", announced.key_id, announced.former_id}
-        return is_other and self._node.is_behind_members
+        """Whether this node may have yet to apply the change that introduced its key."""
+        node, secret = self._node, self._secret
+        if secret is None or secret.key_id in {announced.key_id, announced.former_id}:
+            return False
+        if node.is_behind_members:
+            return True
+        # Before a rotation, the file's first key is the next one, which the member has announced.
+        own = self._state().members.get(node.status().member_id)
+        is_next = own is not None and secret.key_id in own.key_ids
+        if is_next and announced.key_id in secret.key_ids:
+            return False
+        return node.applied < self._committed_at_start
 
     async def _other(self, announced: ClusterKey) -> ClusterSecret | None:
         """The announced key, if it was added to the configured file since that was read."""

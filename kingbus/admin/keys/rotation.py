@@ -138,7 +138,7 @@ class Rotation:
         return replies.ClusterKeyData(
             key_id=key.key_id or None,
             former_key_id=key.former_id or None,
-            waits_for=self._without(key.key_id) if key.former_id else [],
+            waits_for=self._not_using(key.key_id) if key.former_id else [],
         )
 
     async def _present_key(self) -> ClusterKey | None:
@@ -187,7 +187,8 @@ class Rotation:
                     f"the first key in cluster-key-file is {key.key_id}, which is in use",
                     hint="add a new one above it, on every member",
                 )
-            if self.keys.is_configured and (lacking := self._without(key.key_id)):
+            lacking = members_without(key.key_id, self._node.cluster, self._relays.state)
+            if self.keys.is_configured and lacking:
                 raise ConflictError(
                     f"{', '.join(lacking)}: key {key.key_id} is not in cluster-key-file there",
                     hint="add it above the present one, then run: kingbus config reload",
@@ -204,7 +205,7 @@ class Rotation:
     def _changed(self, announced: ClusterKey) -> dict[str, Any]:
         return replies.RotatedKeyData(
             key_id=announced.key_id,
-            waits_for=self._without(announced.key_id),
+            waits_for=self._not_using(announced.key_id),
             clients=ended_by_next_change(announced),
         ).model_dump()
 
@@ -329,7 +330,7 @@ class Rotation:
         certificate = self._relays.state.server_certificate
         if certificate is not None and certificate.key.key_id != secret.key_id:
             return  # `ListenerCertificate` will do so soon
-        if self._without(announced.key_id):
+        if self._not_using(announced.key_id):
             return
         # They name the former authority, and somebody with its key could impersonate this cluster.
         await self._revoke_tokens()
@@ -362,7 +363,7 @@ class Rotation:
         announced = self._relays.state.cluster_key
         if announced is None or not announced.former_id:
             return
-        if lacking := self._without(announced.key_id):
+        if lacking := self._not_using(announced.key_id):
             yield Problem(
                 code=OTHER,
                 text=f"{', '.join(lacking)}: no new cluster key yet; "
@@ -382,15 +383,25 @@ class Rotation:
         """The announcement. Raises ConflictError during a change."""
         announced = self._announced()
         if announced.former_id:
-            lacking = ", ".join(self._without(announced.key_id)) or "the leader"
+            lacking = ", ".join(self._not_using(announced.key_id)) or "the leader"
             raise ConflictError(
                 f"the last change of the cluster key is not complete: it waits for {lacking}",
                 hint="start these members, or remove them",
             )
         return announced
 
-    def _without(self, key_id: str) -> list[str]:
-        return members_without(key_id, self._node.cluster, self._relays.state)
+    def _not_using(self, key_id: str) -> list[str]:
+        """Return the names of the members that have not changed to this key.
+
+        A member announces the key that it uses first. Having the key in `cluster-key-file` is not
+        enough: a member that was down during the change still needs the former certificates.
+        """
+        known = self._relays.state.members
+        return sorted(
+            member.name
+            for member in self._node.cluster
+            if member.id not in known or known[member.id].key_ids[:1] != [key_id]
+        )
 
     async def _propose(self, announced: ClusterKey) -> None:
         await propose(self._node, self._relays.state, Command(cluster_key=announced))

@@ -112,6 +112,7 @@ class FakeLag:
 
 class FakeNode:
     is_behind_members = False
+    applied = known_commit = 0
 
     def __init__(self, shared: Shared, name: str) -> None:
         self.shared = shared

@@ -8,6 +8,7 @@ import pytest
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.keys.cluster_key import KeyDistribution
+from kingbus.security.authority import Trust
 from kingbus.security.secrets import ClusterSecret, WrongKeyError
 from kingbus.transport.errors import CallRefusedError, PeerUnreachableError
 from tests.support.admin.fakes import FakeNode, FakeReply, Member1, Pair
@@ -168,3 +169,45 @@ async def test_waiting_for_a_key_that_nobody_has_ends(rig: Rig, autojump_clock: 
     """With an error that says so, in bounded time."""
     with pytest.raises(UnavailableError, match="cluster key"):
         await rig.keeper(rig.pair.n2).wait()
+
+
+@pytest.mark.parametrize("is_configured", [True, False])
+@pytest.mark.parametrize("keeps_former", [True, False])
+async def test_a_member_that_rebuilds_its_index_ignores_former_keys(
+    rig: Rig, tmp_path: Path, is_configured: bool, keeps_former: bool
+) -> None:
+    """The member neither stops nor goes back to a key that the others refuse."""
+    former, present = ClusterSecret.generate(), ClusterSecret.generate()
+    node, file = rig.pair.n2.node, tmp_path / f"{rig.pair.n2.node.id:x}.key"
+    (former.followed_by(present) if keeps_former else present).store(file)
+    rebuilding = rig.keeper(rig.pair.n2, file if is_configured else None)
+    node.applied, node.known_commit = 10, 20
+    await rig.announce(former)
+    for do in (rebuilding.load, rebuilding.step):
+        await do()
+        assert rebuilding.secret is None
+    assert ClusterSecret.load(file) == present
+    rig.pair.shared.state.cluster_key = present.announce()
+    await rebuilding.step()
+    assert rebuilding.secret == present
+
+
+async def test_a_wrong_key_is_refused_once_the_index_is_rebuilt(rig: Rig, tmp_path: Path) -> None:
+    """Later commits do not postpone the refusal."""
+    node, file = rig.pair.n2.node, tmp_path / "wrong"
+    ClusterSecret.generate().store(file)
+    rebuilding = rig.keeper(rig.pair.n2, file)
+    node.applied, node.known_commit = 10, 20
+    await rig.announce(ClusterSecret.generate())
+    await rebuilding.load()
+    node.applied, node.known_commit = 20, 30
+    with pytest.raises(WrongKeyError, match="wrong"):
+        await rebuilding.step()
+
+
+def test_the_generation_of_a_removed_key_does_not_count_for_its_successor() -> None:
+    former, present = ClusterSecret.generate(), ClusterSecret.generate()
+    for announced in (former.announce(), present.announce_after(former, handed=False)):
+        announced.generation = 3
+        assert Trust.of(present, announced) == Trust(secret=present)
+        assert Trust.of(former.followed_by(present), announced).generation == 3
