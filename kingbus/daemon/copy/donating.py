@@ -186,7 +186,7 @@ def _request(body: bytes, **types: type) -> dict[str, Any]:
     """Parse a request; refuse it if one of these fields is missing, mistyped or negative."""
     try:
         fields = dict(json.loads(body))
-    except (ValueError, TypeError):
+    except (ValueError, TypeError, RecursionError):
         fields = {}
     for name, kind in types.items():
         if type(fields.get(name)) is not kind or (kind is int and fields[name] < 0):
