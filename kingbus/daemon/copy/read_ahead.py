@@ -31,6 +31,8 @@ FIRST_READS: Final = 4
 """The limit of reads in flight before the first reply shows how fast the link is."""
 QUIET_READS_MIN: Final = 4
 """Without semi-sync commits, even a near donor gets this many reads, so both sides work at once."""
+NEAR_SECONDS: Final = 0.01
+"""This much of a measured round trip is ignored, so that a loaded donor does not seem distant."""
 ROUND_TRIP_SECONDS_PER_READ: Final = 0.0025
 """One read is in flight for each such part of the round trip, which is enough for 100 MB/s.
 
@@ -96,8 +98,8 @@ class ReadAhead:
     ) -> None:
         self._nursery = nursery
         self._ask = ask
-        self._window = ReadWindow(round_trip_seconds)
-        self._round_trip_seconds = round_trip_seconds
+        self._round_trip_seconds = max(0, round_trip_seconds - NEAR_SECONDS)
+        self._window = ReadWindow(self._round_trip_seconds)
         self._chunk_bytes = chunk_bytes
         self._running = 0
         self._changed = Broadcast()

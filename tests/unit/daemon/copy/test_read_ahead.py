@@ -70,7 +70,8 @@ class LinkedFiles:
     [
         pytest.param(FAR, calls.BUSY, READS_MAX, id="far, with commits"),
         pytest.param(FAR, calls.QUIET, READS_MAX, id="far, without commits"),
-        pytest.param(0.009, calls.BUSY, 4, id="in the next town, with commits"),
+        pytest.param(0.019, calls.BUSY, 4, id="in the next town, with commits"),
+        pytest.param(0.009, calls.BUSY, 1, id="near but loaded, with commits"),
         pytest.param(NEAR, calls.BUSY, 1, id="near, with commits"),
         pytest.param(NEAR, calls.QUIET, QUIET_READS_MIN, id="near, without commits"),
     ],
