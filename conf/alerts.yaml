@@ -752,6 +752,18 @@ groups:
         and no registered backup is from after them{{ end }}{{ if eq $labels.code "archive-damaged" }}an
         entry of the archive is unreadable, or `archive verify` has found a damaged file{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
+  - alert: KingbusArchiveOverLimit
+    expr: |-
+      max by (job, code, severity) (
+        kingbus_problem{code=~"archive-over-limit"} > 0
+        unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
+    for: 1h
+    labels:
+      severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
+    annotations:
+      summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-over-limit" }}the archive stays over
+        archive.keep or archive.keep-size, since its old files are needed{{ end }}'
+      description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusPromotion
     expr: time() - max by (job, channel, by) (kingbus_source_promotion_timestamp_seconds) < 900
     for: 0s
