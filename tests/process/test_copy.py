@@ -18,6 +18,7 @@ from tests.support.waiting import wait_for
 SMALL = {"reserve-data-size": "64MB", "segment-size": "4MB"}
 SLOW_DISK = """
 import os, runpy, sys, time
+from kingbus.daemon.copy.recipient import Recipient
 from kingbus.storage.copy.staging import Staging
 
 hold, write = sys.argv[1], Staging.write
@@ -28,10 +29,14 @@ def held_write(staging, *arguments):
     write(staging, *arguments)
 
 Staging.write = held_write
+Recipient.__init__.__kwdefaults__["chunk_bytes"] = 256
 del sys.argv[: sys.argv.index("kingbus")]
 runpy.run_module("kingbus", run_name="__main__")
 """
-"""Runs a node whose copy gets no further than its first write while a file exists."""
+"""Runs a node whose copy gets no further than its first write while a file exists.
+
+Its reads are tiny, so that the node cannot fetch the whole copy ahead while that write waits.
+"""
 
 
 def lengthen_log(node: KingbusNode) -> None:
