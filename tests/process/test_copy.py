@@ -18,24 +18,26 @@ from tests.support.waiting import wait_for
 SMALL = {"reserve-data-size": "64MB", "segment-size": "4MB"}
 SLOW_DISK = """
 import os, runpy, sys, time
-from kingbus.daemon.copy.recipient import Recipient
+from kingbus.daemon.copy.download import Download
 from kingbus.storage.copy.staging import Staging
 
-hold, write = sys.argv[1], Staging.write
+hold, write, init = sys.argv[1], Staging.write, Download.__init__
 
 def held_write(staging, *arguments):
     while staging.done_bytes and os.path.exists(hold):
         time.sleep(0.01)
     write(staging, *arguments)
 
-Staging.write = held_write
-Recipient.__init__.__kwdefaults__["chunk_bytes"] = 256
+def held_init(*arguments, chunk_bytes, **named):
+    init(*arguments, chunk_bytes=256 if os.path.exists(hold) else chunk_bytes, **named)
+
+Staging.write, Download.__init__ = held_write, held_init
 del sys.argv[: sys.argv.index("kingbus")]
 runpy.run_module("kingbus", run_name="__main__")
 """
 """Runs a node whose copy gets no further than its first write while a file exists.
 
-Its reads are tiny, so that the node cannot fetch the whole copy ahead while that write waits.
+Meanwhile its reads are tiny, so that the node cannot fetch the whole copy ahead of that write.
 """
 
 
