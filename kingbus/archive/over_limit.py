@@ -32,7 +32,9 @@ def _explain(excess: Excess) -> tuple[str, str, str]:
             action = "set a shorter retain.for on every member, and restart one at a time"
             advice = (
                 "set retain.for on every member so that the log holds less than the archive may, "
-                f"and restart one at a time. To release the files once: `{purge}`"
+                "and restart one at a time. The log also keeps retain.files-min files, and the "
+                "files of replicas seen within retain.replicas-for. To release the files once, "
+                f"even those that a disconnected replica still needs: `{purge}`"
             )
             return f"the log still holds {name}", action, advice
         case "backup":

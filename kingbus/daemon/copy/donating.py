@@ -6,7 +6,7 @@ Owns how long an offer lasts, and how much of the event loop a read may take.
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -46,6 +46,8 @@ class _Gift:
     donor: Donor
     used_at: float
     held_bytes: int = 0
+    reading: trio.Lock = field(default_factory=trio.Lock)
+    """A recipient's reads wait here, so that they hold only one of the node's shared threads."""
 
 
 class Donating:
@@ -152,18 +154,20 @@ class Donating:
 
     async def _handle_read(self, caller: int, body: bytes) -> bytes:
         asked = _request(body, token=int, name=str, offset=int, length=int)
-        donor, now = self._donor(caller, asked["token"]), trio.current_time()
+        gift, now = self._gift(caller, asked["token"]), trio.current_time()
         if self._node.applied != self._seen_applied:
             self._seen_applied, self._busy_until = self._node.applied, now + BUSY_SECONDS
         is_busy = now < self._busy_until and self._are_commits_waiting()
         length = min(asked["length"], calls.BUSY_CHUNK_BYTES if is_busy else calls.CHUNK_BYTES)
-        with _as_refusal():
-            data = await self._runner(donor.read, asked["name"], asked["offset"], length)
+        async with gift.reading:
+            donor = self._gift(caller, asked["token"]).donor  # the offer may have ended meanwhile
+            with _as_refusal():
+                data = await self._runner(donor.read, asked["name"], asked["offset"], length)
         return (calls.BUSY if is_busy else calls.QUIET) + data
 
     async def _handle_end(self, caller: int, body: bytes) -> bytes:
         asked = _request(body, token=int)
-        donor = self._donor(caller, asked["token"])
+        donor = self._gift(caller, asked["token"]).donor
         del self._gifts[caller]
         try:
             if isinstance(index := asked.get("damaged"), int):
@@ -174,12 +178,12 @@ class Donating:
                 await self._runner(donor.close)
         return b""
 
-    def _donor(self, caller: int, token: int) -> Donor:
+    def _gift(self, caller: int, token: int) -> _Gift:
         gift = self._gifts.get(caller)
         if gift is None or gift.token != token:
             raise CallRefusedError(calls.STALE_STATUS, "the offer has ended")
         gift.used_at = trio.current_time()
-        return gift.donor
+        return gift
 
 
 def _request(body: bytes, **types: type) -> dict[str, Any]:

@@ -40,6 +40,11 @@ A distant recipient therefore sends the donor no more reads in a second than a n
 """
 SLOW_READ_SECONDS: Final = 2.5
 """A read that takes longer shows that the link is full. It is a quarter of a read's timeout."""
+BUSY_QUEUE_SECONDS: Final = 0.25
+"""During semi-sync commits, a read is already slow if it exceeds the round trip by this much.
+
+Appends and heartbeats may share the link, and would wait in the same queue.
+"""
 REST_TIMES: Final = 2.0
 """During semi-sync commits, a read is followed by a rest of this many times its duration.
 
@@ -53,6 +58,7 @@ class ReadWindow:
 
     def __init__(self, round_trip_seconds: float) -> None:
         self._for_distance = max(1, math.ceil(round_trip_seconds / ROUND_TRIP_SECONDS_PER_READ))
+        self._busy_read_seconds_max = round_trip_seconds + BUSY_QUEUE_SECONDS
         self._for_link = FIRST_READS
         self._is_donor_busy = True
 
@@ -67,7 +73,7 @@ class ReadWindow:
 
         On a narrow link, more reads would only wait for each other until they time out.
         """
-        if seconds > SLOW_READ_SECONDS:
+        if seconds > (self._busy_read_seconds_max if is_donor_busy else SLOW_READ_SECONDS):
             self._for_link = max(1, self.size // 2)
         else:
             self._for_link = min(READS_MAX, self.size + 1)

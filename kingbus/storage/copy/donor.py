@@ -43,7 +43,8 @@ class Donor:
         self._database = database
         self._lock = Lock()
         self._held: dict[str, int] = {}
-        self._reading = ""
+        self._reading: list[str] = []
+        """The segments that were opened for reads, oldest first."""
         self._pieces: dict[str, Piece] = {}
         try:
             with storage_errors("offer a copy"):
@@ -125,9 +126,11 @@ class Donor:
         with self._lock, storage_errors(f"read {name}"):
             if name not in self._held:
                 self._hold(name)
-                if self._reading:
-                    self._files.close_removed(self._held.pop(self._reading))
-                self._reading = name
+                self._reading.append(name)
+                # The previous segment stays open, since a read of this one may have overtaken
+                # its last reads, and the log may have packed or purged it meanwhile.
+                if len(self._reading) > 2:
+                    self._files.close_removed(self._held.pop(self._reading.pop(0)))
             if name not in self._pieces:
                 return self._files.pread(self._held[name], length, offset)
             length = max(0, min(length, self._pieces[name].size - offset))

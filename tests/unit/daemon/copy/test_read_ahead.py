@@ -107,6 +107,16 @@ async def test_reads_on_a_narrow_link_do_not_time_out(
     assert await donor.copy() == donor.files
 
 
+@pytest.mark.parametrize(("state", "allowed"), [(calls.BUSY, 5), (calls.QUIET, READS_MAX)])
+async def test_reads_leave_a_narrow_link_to_semi_sync_commits(
+    autojump_clock: MockClock, state: bytes, allowed: int
+) -> None:
+    donor = LinkedFiles(FAR)
+    donor.state, donor.seconds_per_reply = state, 0.13
+    assert await donor.copy() == donor.files
+    assert allowed - 1 <= donor.most_in_flight <= allowed
+
+
 async def test_a_stalled_disk_stops_the_reads(autojump_clock: MockClock) -> None:
     donor = LinkedFiles(FAR)
     async with trio.open_nursery() as nursery:
