@@ -23,7 +23,7 @@ from scripts.benchmark.commits import time_commits
 from scripts.benchmark.figures import number_of, percentile
 from scripts.benchmark.peer_table import PeerTable
 from scripts.benchmark.readers import arrivals
-from scripts.benchmark.relays import HOST, RawCopier, Relay, RelayKind, mysql_57
+from scripts.benchmark.relays import HOST, Kingbus, RawCopier, Relay, RelayKind, mysql_57
 from scripts.benchmark.runs import in_turn, prepare_to_write, settle
 from scripts.benchmark.watching import exact_cpu_seconds, memory
 from tests.support.raw_reader import RawReader, drain
@@ -238,6 +238,10 @@ def _kill_leader(run: _Run) -> None:
             _wait_for_reader(reader, writer.newest + _RATE_DURING_FAULTS // 2)
         _wait_for_reader(reader, writer.newest)
     numbers = [number_of(gtid) for gtid in reader.seen.transactions]
-    assert numbers == list(range(numbers[0], writer.newest + 1)), "the reader got other GTIDs"
+    expected = range(numbers[0], writer.newest + 1)
+    # Another relay's fault is a result of the comparison, but one of kingbus ends the benchmark.
+    assert numbers == list(expected) or not isinstance(run.relay, Kingbus), "other GTIDs arrived"
+    run.record("leader killed: transactions missing", len(set(expected) - set(numbers)))
+    run.record("leader killed: transactions repeated", len(numbers) - len(set(numbers)))
     pause = max(later - earlier for earlier, later in itertools.pairwise(reader.seen.arrived))
     run.record("leader killed: a reader's pause, s", pause)

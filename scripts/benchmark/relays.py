@@ -62,7 +62,7 @@ RelayKind = Callable[[MySQLServer, Path, ExitStack], Relay]
 
 def relay_kinds(go_kingbus: Path | None) -> dict[str, RelayKind]:
     """Return what starts each relay, by the name of its column."""
-    kinds: dict[str, RelayKind] = {KINGBUS: _Kingbus}
+    kinds: dict[str, RelayKind] = {KINGBUS: Kingbus}
     if go_kingbus is not None:
         kinds["Go kingbus"] = partial(_GoKingbus, go_kingbus)
     return kinds | {"intermediate": _IntermediatePrimary, "mysqlbinlog": RawCopier}
@@ -72,7 +72,7 @@ def _covers(held: str, source: MySQLServer) -> bool:
     return bool(held.strip()) and number_of(held.strip()) >= number_of(source.gtid_executed())
 
 
-class _Kingbus(Relay):
+class Kingbus(Relay):
     """Three nodes with their default settings."""
 
     def __init__(self, source: MySQLServer, directory: Path, stack: ExitStack) -> None:
