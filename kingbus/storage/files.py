@@ -11,7 +11,7 @@ import weakref
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import BoundedSemaphore, Lock
 from typing import Protocol
@@ -48,6 +48,8 @@ CLOSE_LATER_FILES_MAX = 128
 
 _closer = ThreadPoolExecutor(max_workers=1, thread_name_prefix="closer")
 _closer_places = BoundedSemaphore(CLOSE_LATER_FILES_MAX)
+_READ_AHEAD_BYTES = 128 << 10
+"""The kernel's default limit for one request to read ahead. It ignores the rest of a larger one."""
 
 
 def is_no_room(error: OSError) -> bool:
@@ -121,6 +123,14 @@ class FileSystem(Protocol):
 
     def overwrites_in_place(self, directory: Path) -> bool:
         """Return whether a block that was written before is cheaper to sync than a new one."""
+        ...
+
+    def cache_in_small_pages(self, fd: int, offset: int, length: int) -> None:
+        """Bring a range into the page cache as single pages, if the kernel agrees. Never fails.
+
+        A large write would otherwise create large pages. Linux counts such a page as dirty as a
+        whole, so each later small write would seem to write hundreds of kilobytes.
+        """
         ...
 
     def lock(self, path: Path) -> int:
@@ -231,6 +241,12 @@ class LocalFileSystem:
 
     def overwrites_in_place(self, directory: Path) -> bool:
         return mounts.overwrites_in_place(directory)
+
+    def cache_in_small_pages(self, fd: int, offset: int, length: int) -> None:
+        with suppress(OSError):
+            for start in range(offset, offset + length, _READ_AHEAD_BYTES):
+                size = min(_READ_AHEAD_BYTES, offset + length - start)
+                os.posix_fadvise(fd, start, size, os.POSIX_FADV_WILLNEED)
 
     def lock(self, path: Path) -> int:
         """The file contains the holder's process id, for error messages."""

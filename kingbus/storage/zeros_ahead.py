@@ -65,6 +65,7 @@ class ZerosAhead:
         self.due_after = end + -end % self._stretch_bytes
         # The file is shorter than a segment if the disk was full when the log was opened.
         length = max(0, min(self.due_after, self._files.size(fd)) - end)
+        self._files.cache_in_small_pages(fd, end, length)
         try:
             write_all(self._files, fd, [_ZEROS[:length]], end)
         except OSError as error:

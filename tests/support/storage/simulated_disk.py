@@ -265,6 +265,9 @@ class SimulatedDisk:
     def overwrites_in_place(self, directory):
         return not self.copies_on_write
 
+    def cache_in_small_pages(self, fd, offset, length):
+        self.counts["cached in small pages"] += length
+
     def lock(self, path):
         if path in self.locked:
             raise DirectoryInUseError(f"data directory {path.parent} is in use by process 1")

@@ -91,6 +91,15 @@ def test_few_small_writes_wait_for_the_journal_also_in_later_segments(steady, si
 
 
 @both_paths
+def test_zeros_go_into_small_pages_so_that_later_writes_count_as_small(steady):
+    logs = new_logs()
+    store = logs.open()
+    for _ in range(20):
+        write(store, 1600, steady=steady)
+    assert logs.disk.counts["cached in small pages"] == logs.disk.counts["zeros"] > 0
+
+
+@both_paths
 def test_a_file_system_that_copies_on_write_gets_no_zeros(steady):
     logs = new_logs()
     logs.disk.copies_on_write = True
