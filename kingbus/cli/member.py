@@ -16,7 +16,11 @@ from kingbus.texts import shell_arguments
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-member_group = typer.Typer(name="member", help="Members of the cluster.", no_args_is_help=True)
+member_group = typer.Typer(
+    name="member",
+    help="List, add, replace or remove the members of the cluster.",
+    no_args_is_help=True,
+)
 
 _COLUMNS = {
     "name": "NAME",

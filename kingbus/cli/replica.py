@@ -21,7 +21,9 @@ from kingbus.mysql.versions import version_of
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-replica_group = typer.Typer(name="replica", help="Replicas of the relay.", no_args_is_help=True)
+replica_group = typer.Typer(
+    name="replica", help="Attach a replica to the relay, or forget one.", no_args_is_help=True
+)
 
 _LEADER_SECONDS = 1.0
 _VERSION_HINT = "give the replica's SELECT VERSION(), such as 8.0.36"

@@ -22,7 +22,9 @@ from kingbus.cli.common.output import complain, confirm, of_channel, say, show_j
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-binlog_group = typer.Typer(name="binlog", help="Binlog files.", no_args_is_help=True)
+binlog_group = typer.Typer(
+    name="binlog", help="List, search, export or purge the binlog files.", no_args_is_help=True
+)
 
 NAMED_MAX = 20
 """The number of replicas that are named before a purge."""

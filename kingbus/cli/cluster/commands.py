@@ -22,7 +22,11 @@ from kingbus.procedures.progress import Update
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-cluster_group = typer.Typer(name="cluster", help="All nodes of the cluster.", no_args_is_help=True)
+cluster_group = typer.Typer(
+    name="cluster",
+    help="Compare the nodes' data, or see which node can be stopped.",
+    no_args_is_help=True,
+)
 
 _Reply = TypeVar("_Reply")
 _GONE = 410

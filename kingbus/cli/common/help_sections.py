@@ -1,20 +1,75 @@
-"""Divides `--help` into sections, so that the everyday commands and options come first.
+"""Lays out `--help`: commands by what a person wants to do, and the everyday options first.
 
-A command or option that is not named here is listed under "More", so a new one is never hidden.
+A command or option that is not named here is listed last, so a new one is never hidden.
 """
 
-from collections.abc import Iterator
+import shutil
+import textwrap
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
+PURPOSES: Final = {
+    "": {
+        "See what is going on": "status doctor events audit",
+        "Start a node and connect to it": "run join config login logout",
+        "Manage databases and failover": "source instance",
+        "Serve replicas": "server replica channel",
+        "Find, keep and recover data": "binlog recover archive backup",
+        "Maintain the relay cluster": "member leave token cluster storage",
+        "Control access": "user ca key",
+    },
+    "source": {
+        "Inspect the source": "status check candidates",
+        "Pull from a source": "set start stop password",
+        "Protect commits and availability": "semi-sync guard maintenance",
+        "Change the primary": "failover call-off rejoin fence forget",
+        "Continue after a loss of data": "accept-gap give-up reseeded clear-incident",
+    },
+    "instance": {
+        "Inspect the servers": "list verify",
+        "Add a replica": "seed add",
+        "Change the record of a server": "set remove",
+    },
+    "server": {"Inspect the listeners": "status check", "Start or stop serving": "start stop"},
+    "replica": {"Attach or give up a replica": "sql forget"},
+    "channel": {"Inspect the channels": "list", "Relay several sources": "add bind remove"},
+    "binlog": {"Look into the log": "list find events", "Copy or delete files": "export purge"},
+    "recover": {
+        "Undo a mistake on the source": "undo",
+        "Recover to a point in time": "plan run",
+        "Manage recoveries by hand": "begin list remove",
+    },
+    "archive": {
+        "Inspect the archive": "status list verify keys",
+        "Move files in or out": "import decrypt",
+    },
+    "backup": {"Keep the files that backups need": "list note forget"},
+    "member": {
+        "Inspect the members": "list",
+        "Replace or move a node": "replace transfer-leader update",
+        "Grow or shrink the cluster": "add promote remove",
+    },
+    "token": {"Let nodes join": "create list revoke"},
+    "cluster": {"Check all nodes": "scrub upgrade-check"},
+    "storage": {
+        "Check or repair one node": "verify repair",
+        "Rebuild a lost cluster": "recover restore",
+    },
+    "config": {"Check or apply a configuration": "check reload"},
+    "user": {"Inspect the accounts": "list", "Grant or end access": "create set drop"},
+    "ca": {
+        "Inspect the certificates": "show issued revoked",
+        "Grant or end a client's access": "issue revoke",
+        "Renew the members' certificates": "rotate",
+    },
+    "key": {"Renew the key": "rotate"},
+}
+"""For each group of commands, the headings of its help with the commands under each."""
+OTHER_PURPOSE: Final = "Other commands"
+
 _RECOVERY_END: Final = "--before --after --until --without --only"
 EVERYDAY: Final = {
-    "": "status doctor run login source instance server replica member binlog recover",
-    "member": "list replace remove transfer-leader",
-    "source": "status check set start stop semi-sync failover rejoin guard maintenance",
-    "binlog": "list find events",
-    "archive": "status list verify",
-    "recover": "undo plan run",
     "run": "--config --source --data-dir --server-user --listen",
     "user create": "--role --host --password-file",
     "user set": "--role --new-password --password-file",
@@ -33,53 +88,86 @@ EVERYDAY: Final = {
     "recover begin": _RECOVERY_END,
     "storage restore": "--from --config",
 }
-"""The everyday subcommands or options of each long command, in the order of its help."""
+"""The everyday options of each long command, in the order of its help."""
 _CONNECTION: Final = ("--admin", "--token-file", "--ca", "--cert", "--key")
+_WIDTH_MIN: Final = 36
+_OPTION_COLUMN_MAX: Final = 30
 _Rows = dict[str, tuple[str, str]]
 
 
 def add_sections(command: Any, path: str = "") -> Any:
     """Make the help of a command and of all its subcommands print the sections."""
-    command.format_options = partial(_write, command, EVERYDAY.get(path, "").split())
+    command.format_help = partial(_fit_to_terminal, command.format_help)
+    command.format_options = partial(_write_sections, command, path)
     for name, subcommand in getattr(command, "commands", {}).items():
         add_sections(subcommand, f"{path} {name}".lstrip())
     return command
 
 
-def _write(command: Any, everyday: list[str], context: Any, formatter: Any) -> None:
-    subcommands = getattr(command, "commands", {})
-    width = formatter.width - 6 - max(map(len, subcommands), default=0)
-    commands = {
-        name: (name, subcommand.get_short_help_str(width))
-        for name, subcommand in subcommands.items()
-        if not subcommand.hidden
-    }
+def _fit_to_terminal(write_help: Callable[[Any, Any], None], context: Any, formatter: Any) -> None:
+    """Write the help within the terminal's width; typer alone never wraps below 50 columns."""
+    columns = shutil.get_terminal_size().columns
+    formatter.width = min(formatter.width, max(columns - 2, _WIDTH_MIN))
+    write_help(context, formatter)
+
+
+def _write_sections(command: Any, path: str, context: Any, formatter: Any) -> None:
     options = {
         parameter.opts[0]: record
         for parameter in command.get_params(context)
         if (record := parameter.get_help_record(context)) is not None
     }
-    arguments = _taken(options, [name for name in options if not name.startswith("-")])
+    arguments = _take_rows(options, [name for name in options if not name.startswith("-")])
     # Without --admin, a --token-file belongs to the node that the command runs.
-    connection = _taken(options, list(_CONNECTION)) if "--admin" in options else {}
+    connection = _take_rows(options, list(_CONNECTION)) if "--admin" in options else {}
+    everyday = _take_rows(options, EVERYDAY.get(path, "").split())
+    column_max = min(_OPTION_COLUMN_MAX, formatter.width * 2 // 5)
     for title, rows in (
         ("Arguments", arguments),
-        *_divided("Options", options, everyday),
+        ("Options", everyday),
+        ("More options" if everyday else "Options", options),
         ("Reaching the cluster (not needed after kingbus login)", connection),
-        # Last, as ever: programs take all that follows this heading for commands.
-        *_divided("Commands", commands, everyday),
     ):
         if rows:
             with formatter.section(title):
-                formatter.write_dl(list(rows.values()))
+                formatter.write_dl(list(rows.values()), col_max=column_max)
+    if subcommands := getattr(command, "commands", {}):
+        _write_commands(subcommands, PURPOSES.get(path, {}), formatter)
 
 
-def _divided(title: str, rows: _Rows, everyday: list[str]) -> Iterator[tuple[str, _Rows]]:
-    first = _taken(rows, everyday)
-    yield title, first
-    yield f"More {title.lower()}" if first else title, rows
+def _write_commands(
+    subcommands: Mapping[str, Any], purposes: Mapping[str, str], formatter: Any
+) -> None:
+    """Write each command under its purpose, with the whole first paragraph of its help.
+
+    Programs find the commands by reading on from "Commands:" and taking each word that is indented
+    by two spaces. So this section comes last, and the purposes are indented by one space.
+    """
+    rows = {
+        name: (name, " ".join((subcommand.help or "").partition("\n\n")[0].split()))
+        for name, subcommand in subcommands.items()
+        if not subcommand.hidden
+    }
+    column = max(map(len, rows)) + 4
+    sections = {title: _take_rows(rows, names.split()) for title, names in purposes.items()}
+    blocks = []
+    for title, section in (sections | {OTHER_PURPOSE: rows}).items():
+        lines = [
+            textwrap.fill(
+                description or "-",
+                formatter.width,
+                initial_indent=f"  {name}".ljust(column),
+                subsequent_indent=" " * column,
+                break_long_words=False,
+                break_on_hyphens=False,
+            )
+            for name, description in section.values()
+        ]
+        if lines:
+            blocks.append("\n".join([f" {title}", *lines]))
+    formatter.write("\nCommands:\n" + "\n\n".join(blocks) + "\n")
 
 
-def _taken(rows: _Rows, names: list[str]) -> _Rows:
+def _take_rows(rows: _Rows, names: list[str]) -> _Rows:
     """Remove the rows with these names, and return them in that order."""
     return {name: rows.pop(name) for name in names if name in rows}

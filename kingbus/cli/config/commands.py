@@ -12,7 +12,11 @@ from kingbus.cli.common.options import DEFAULT_ADMIN_URL, Admin, TokenFile
 from kingbus.cli.common.output import complain, say
 from kingbus.cli.config.file import load
 
-config_group = typer.Typer(name="config", help="Configuration files.", no_args_is_help=True)
+config_group = typer.Typer(
+    name="config",
+    help="Check a configuration file, or reload password files.",
+    no_args_is_help=True,
+)
 
 
 @config_group.command()

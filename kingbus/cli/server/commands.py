@@ -32,7 +32,9 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
 server_group = typer.Typer(
-    name="server", help="The replica-facing listener of a node.", no_args_is_help=True
+    name="server",
+    help="Start, stop or check the listener that replicas connect to.",
+    no_args_is_help=True,
 )
 
 CHECK_SECONDS_MAX = 3600

@@ -37,7 +37,9 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
 source_group = typer.Typer(
-    name="source", help="The source: semi-sync, failover, promote a replica.", no_args_is_help=True
+    name="source",
+    help="Set the source, protect it with semi-sync and guards, or promote a replica (failover).",
+    no_args_is_help=True,
 )
 
 CONNECT_SECONDS = 60

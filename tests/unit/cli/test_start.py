@@ -65,7 +65,6 @@ def test_help_begins_with_what_is_used_every_day(capsys: pytest.CaptureFixture[s
         assert invoke([*path.split(), "--help"]) == 0
         text = capsys.readouterr().out
         first, _, rest = text.partition("\nMore ")
-        listed = re.split(r"\n(?:Commands|Options):", first)[-1]
+        listed = first.partition("\nOptions:")[2]
         assert re.findall(r"^  (\S+)", listed, re.MULTILINE) == names.split(), path
         assert rest and "--help" in text
-        assert "\n  -" not in text.partition("Commands:")[2]

@@ -1,0 +1,56 @@
+"""The help of every group lists its commands by purpose, each with its whole description."""
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+import typer
+
+from kingbus.cli.common.help_sections import OTHER_PURPOSE, PURPOSES, add_sections
+from kingbus.cli.main import command_tree, invoke
+
+
+def _groups(group: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+    yield path, group
+    for name, command in group.commands.items():
+        if hasattr(command, "commands"):
+            yield from _groups(command, f"{path} {name}".lstrip())
+
+
+def test_every_command_has_exactly_one_purpose() -> None:
+    assert {path: sorted(" ".join(each.values()).split()) for path, each in PURPOSES.items()} == {
+        path: sorted(name for name, command in group.commands.items() if not command.hidden)
+        for path, group in _groups(command_tree())
+    }
+
+
+@pytest.mark.parametrize("columns", [200, 80, 60, 44])
+def test_every_group_shows_whole_descriptions_under_their_purposes(
+    columns: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("COLUMNS", str(columns))
+    for path, group in _groups(command_tree()):
+        assert invoke([*path.split(), "--help"]) == 0
+        text = capsys.readouterr().out
+        assert max(map(len, text.splitlines())) <= min(columns, 80), text
+        listing = text.partition("\nCommands:\n")[2]
+        expected = []
+        for purpose, names in PURPOSES[path].items():
+            expected += purpose.split()
+            for name in names.split():
+                expected += [name, *group.commands[name].help.partition("\n\n")[0].split()]
+        assert listing.split() == expected
+        # This is how a program finds the commands.
+        found = re.findall(r"^  (\S+)", listing, re.MULTILINE)
+        assert found == " ".join(PURPOSES[path].values()).split()
+
+
+def test_a_command_without_a_purpose_is_still_listed() -> None:
+    app = typer.Typer(rich_markup_mode=None)
+    app.command("status", help="Show the state.")(lambda: None)
+    app.command("novel", help="Do something new.")(lambda: None)
+    group = add_sections(typer.main.get_command(app))
+    assert group.get_help(typer.Context(group)).endswith(
+        f" {OTHER_PURPOSE}\n  novel   Do something new."
+    )
