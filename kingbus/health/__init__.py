@@ -10,5 +10,6 @@
 | `member_warnings` | problems that a node raises about the members |
 | `source_effects` | what it means for the source if the receiver stops or connects again |
 | `replica_states` | the one word for the state of a replica |
+| `site` | the primary, its commits, its successor, the guards and the instances of a channel |
 | `summary`, `status_rows` | names, durations and the tables of `kingbus status` |
 """
