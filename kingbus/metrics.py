@@ -51,6 +51,13 @@ PROBLEM = _gauge(
     "How many members, sources or replicas of the cluster have a problem, as this node sees it.",
     ("code", "severity"),
 )
+SITE_ANSWER = _gauge(
+    "kingbus_site_answer",
+    "The status's answer to the `question` primary, commits, successor or guards: 0 ok, 1 warning, "
+    "2 degraded, 3 down; -1 if the leader does not answer or the channel is only a relay. "
+    "The label `answer` is a short text for people.",
+    ("channel", "question", "answer"),
+)
 
 LOOP_TURN_SECONDS = Histogram(
     "kingbus_loop_turn_seconds",

@@ -23,6 +23,7 @@
 | `healer`, `peer_entries` | repairing a damaged log, with entries from peers |
 | `replay`, `freshness` | the reserve and the logins of a member that catches up |
 | `node_problems`, `measures`, `gauges`, `problem_gauge` | what the node reports about itself |
+| `site_gauge` | the metric of the primary, its commits, its successor and the guards |
 | `supervisor`, `turns` | systemd, and long turns of the event loop |
 """
 

@@ -1,5 +1,6 @@
-"""Keeps `kingbus_problem` current while it is scraped."""
+"""Keeps `kingbus_problem` and `kingbus_site_answer` current while they are scraped."""
 
+import time
 from collections import Counter
 from typing import Final
 
@@ -7,6 +8,7 @@ import trio
 
 from kingbus import metrics
 from kingbus.admin.status.examiner import Examiner
+from kingbus.daemon.site_gauge import export_answers
 from kingbus.health.table import TABLE
 
 WAIT_SECONDS_MAX: Final = 0.25
@@ -26,12 +28,13 @@ class ProblemGauge:
         self._wanted_at = 0.0
 
     async def refresh(self) -> None:
-        """Set the metric, or begin to."""
+        """Set the metrics, or begin to."""
         if not self._wanted.is_set():
             self._wanted_at = trio.current_time()
             self._wanted.set()
         elif trio.current_time() - self._wanted_at > STALE_SECONDS:
             metrics.PROBLEM.labels(_STALE, TABLE[_STALE].severity).set(1)
+            metrics.SITE_ANSWER.clear()
         with trio.move_on_after(WAIT_SECONDS_MAX):
             await self._done.wait()
 
@@ -42,7 +45,9 @@ class ProblemGauge:
             counts = Counter(
                 {(code, kind.severity): 0 for code, kind in TABLE.items() if kind.alert}
             )
-            findings = (await self._examiner.examine()).findings
+            examination = await self._examiner.examine()
+            findings = examination.findings
+            export_answers(examination.report, findings, time.time())
             subjects = {(each.code, each.severity, each.subject) for each in findings}
             counts.update((code, severity) for code, severity, _ in subjects)
             metrics.PROBLEM.clear()

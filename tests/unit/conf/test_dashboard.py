@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from kingbus import metrics
+from kingbus.daemon.site_gauge import QUESTIONS
 from tests.support import installations
 
 CONF = Path(__file__).resolve().parents[3] / "conf"
@@ -71,3 +72,101 @@ def test_panels_have_their_own_place() -> None:
     names = {f"${{{each['name']}}}" for each in DASHBOARD["templating"]["list"]}
     assert {panel["datasource"]["uid"] for panel in PANELS} <= names
     assert all('job="$job"' in text for text in expressions())
+
+
+FIRST_ROW = [panel for panel in PANELS if panel["gridPos"]["y"] == 0]
+
+
+def exported_by(
+    node: str,
+    answers: dict[tuple[str, str], int | str],
+    *,
+    term: int = 2,
+    leads: bool = False,
+    has_leader: bool = True,
+    job: str = "$job",
+) -> list[dict[str, str]]:
+    """Return a node's series for promtool. `answers` has the values by channel and text."""
+    own = f'job="{job}",instance="{node}"'
+    series: dict[str, int | str] = {
+        f"kingbus_raft_term{{{own}}}": term,
+        f"kingbus_raft_is_leader{{{own}}}": int(leads),
+        f"kingbus_raft_has_leader{{{own}}}": int(has_leader),
+    }
+    for question in QUESTIONS:
+        for (channel, text), value in answers.items():
+            labels = f'question="{question}",answer="{text} {question}"'
+            labels += f',channel="{channel}"' if channel else ""
+            series[f"kingbus_site_answer{{{own},{labels}}}"] = value
+    return [{"series": name, "values": str(values)} for name, values in series.items()]
+
+
+OLD: dict[tuple[str, str], int | str] = {("", "old"): 0}
+NEW: dict[tuple[str, str], int | str] = {("", "new"): 1}
+SITUATIONS = {
+    "several channels": (
+        exported_by("n1", {("", "a:1"): 0, ("eu", "b:1"): 3, ("us", "relay"): -1}, leads=True),
+        {"a:1": 0, "eu: b:1": 3, "us: relay": -1},
+    ),
+    "a follower is behind": (
+        exported_by("n1", OLD) + exported_by("n2", NEW, leads=True) + exported_by("n3", OLD),
+        {"new": 1},
+    ),
+    "a deposed leader does not know yet": (
+        exported_by("n1", OLD, leads=True) + exported_by("n2", NEW, term=3),
+        {"new": 1},
+    ),
+    "the leader is of a release without the metric": (
+        exported_by("n1", {}, leads=True) + exported_by("n2", NEW) + exported_by("n3", NEW),
+        {"new": 1},
+    ),
+    "after a failover": (
+        exported_by("n1", {("", "old"): "0 stale", ("", "new"): "_ 1"}, leads=True),
+        {"new": 1},
+    ),
+    "another cluster": (
+        exported_by("n1", NEW) + exported_by("n9", OLD, term=9, leads=True, job="other"),
+        {"new": 1},
+    ),
+    "no leader": (exported_by("n1", OLD, has_leader=False), {}),
+    "no node": ([], {}),
+}
+"""What the nodes export, and the lines that each panel shows; without lines it says unknown."""
+
+
+@pytest.mark.process
+def test_the_first_row_shows_one_present_answer_for_each_channel(tmp_path: Path) -> None:
+    tests = []
+    for name, (series, lines) in SITUATIONS.items():
+        checks = []
+        for question, panel in zip(QUESTIONS, FIRST_ROW, strict=True):
+            shown = {f"{text} {question}": value for text, value in lines.items()}
+            samples = [
+                {"labels": f'{{text="{text}"}}', "value": value}
+                for text, value in (shown or {"unknown": -1}).items()
+            ]
+            expression = panel["targets"][0]["expr"]
+            checks.append({"expr": expression, "eval_time": "1m", "exp_samples": samples})
+        tests.append(
+            {"name": name, "interval": "1m", "input_series": series, "promql_expr_test": checks}
+        )
+    file = tmp_path / "first-row.json"
+    file.write_text(json.dumps({"tests": tests}))
+    command = [installations.prometheus("promtool"), "test", "rules", str(file)]
+    checked = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert checked.returncode == 0, checked.stdout + checked.stderr
+
+
+def test_the_first_row_is_green_only_for_ok_and_grey_without_a_judgement() -> None:
+    """Grafana takes the first step's colour for values below the second step, and for no data."""
+    for panel in FIRST_ROW:
+        steps = panel["fieldConfig"]["defaults"]["thresholds"]["steps"]
+        colors = {step["value"]: step["color"] for step in steps}
+        assert colors == {None: "#6e6e6e", 0: "green", 1: "yellow", 2: "orange", 3: "red"}
+
+
+def test_panels_that_show_names_ask_only_for_the_present() -> None:
+    """A query over the dashboard's time range would also show former primaries and leaders."""
+    for panel in PANELS:
+        if "name" in panel.get("options", {}).get("textMode", ""):
+            assert all(target["instant"] and not target["range"] for target in panel["targets"])

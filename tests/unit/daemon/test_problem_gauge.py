@@ -25,19 +25,22 @@ async def test_an_old_result_is_a_problem(autojump_clock):
     disk = StalledDisk()
 
     async def examine():
-        return SimpleNamespace(findings=await disk.read())
+        report = {"cluster": [], "source": {"error": "no leader answers"}, "named_sources": {}}
+        return SimpleNamespace(findings=await disk.read(), report=report)
 
     async def scraped():
         await gauge.refresh()
         return sum(sample.value for each in metrics.PROBLEM.collect() for sample in each.samples)
 
     metrics.PROBLEM.clear()
+    metrics.SITE_ANSWER.labels("", "commits", "safe").set(0)
     gauge = ProblemGauge(SimpleNamespace(examine=examine))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(gauge.run)
         counts = [await scraped()]
         autojump_clock.jump(STALE_SECONDS)
         counts.append(await scraped())
+        assert not [sample for each in metrics.SITE_ANSWER.collect() for sample in each.samples]
         disk.works.set()
         counts.append(await scraped())
         nursery.cancel_scope.cancel()

@@ -1,0 +1,64 @@
+"""Exports the four answers with which `kingbus status` begins, as `kingbus_site_answer`.
+
+`health.site` decides the answers, so the dashboard and the status cannot contradict each other.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final, Literal
+
+from kingbus import metrics
+from kingbus.health.checks.finding import Finding
+from kingbus.health.quorum import Quorum
+from kingbus.health.report import Report
+from kingbus.health.site import SEVERITIES, SUCCESSOR, Site, sites_of
+from kingbus.health.status_rows import sources_of
+
+Question = Literal["primary", "commits", "successor", "guards"]
+QUESTIONS: Final[Sequence[Question]] = ("primary", "commits", "successor", "guards")
+NOT_JUDGED: Final = -1
+"""The value of an answer that is neither good nor bad. Other values index `SEVERITIES`."""
+UNKNOWN: Final = "unknown"
+
+
+def export_answers(report: Report, findings: Sequence[Finding], now: float) -> None:
+    """Replace all series of the metric, so that no former primary or removed channel remains."""
+    answers = answers_of(report, findings, now)
+    metrics.SITE_ANSWER.clear()
+    for (channel, question), (text, value) in answers.items():
+        metrics.SITE_ANSWER.labels(channel, question, text).set(value)
+
+
+def answers_of(
+    report: Report, findings: Sequence[Finding], now: float
+) -> Mapping[tuple[str, Question], tuple[str, int]]:
+    """Return the short text and the value of each answer, by channel and question."""
+    sources = {"": report["source"], **report["named_sources"]}
+    answers = {(name, each): (UNKNOWN, NOT_JUDGED) for name in sources for each in QUESTIONS}
+    try:
+        if not Quorum(report["cluster"]).has_leader:
+            return answers
+        sites = {site["channel"]: site for site in sites_of(report, findings, now)}
+    except (LookupError, TypeError, ValueError):
+        # The report contains other members' replies, which must not end this node.
+        return answers
+    configured = sources_of(report)
+    for channel, question in answers:
+        if site := sites.get(channel):
+            value = SEVERITIES.index(site[question]["severity"])
+            answers[channel, question] = _short_text(site, question), value
+        elif sources[channel].get("status") is not None:
+            text = "only a relay" if channel in configured else "no source"
+            answers[channel, question] = text, NOT_JUDGED
+    return answers
+
+
+def _short_text(site: Site, question: Question) -> str:
+    """Return an answer without the explanation that follows its colon.
+
+    An explanation may contain times and GTIDs, and would start a new series at every scrape.
+    """
+    text = site[question]["text"].partition(": ")[0]
+    if question != "successor" or text == UNKNOWN:
+        return text
+    chosen = (row["address"] for row in site["instances"] if row["fitness"] == SUCCESSOR)
+    return next(chosen, text if site[question]["severity"] == "ok" else "nobody")
