@@ -69,8 +69,8 @@ WAY_OUT: Final = (
     "If commits wait for the relay, and must go on without it: "
     "`kingbus source semi-sync off HOST:PORT --as USER`"
 )
+LIST_INSTANCES: Final = "kingbus instance list"
 END_MAINTENANCE: Final = "kingbus source maintenance off"
-AWAIT_COOL_DOWN: Final = "wait for the cool-down; if the source dies meanwhile, promote by hand"
 ADD_VOTERS: Final = (
     "add members until three vote. For each: `kingbus token create`, then on its machine, with an "
     "empty data-dir: `kingbus join --config FILE --via {via} --token TOKEN`"
@@ -446,7 +446,7 @@ _SOURCES: Final = {
         "warning",
         Alert("KingbusFailoverCoolDown", "0s"),
         "a guard has promoted a server, and guards promote no other until `--cool-down` has passed",
-        AWAIT_COOL_DOWN,
+        "wait for the cool-down; if the source dies meanwhile, promote by hand",
         "wait until it ends, or restart the guards with a shorter --cool-down. If the source dies "
         "meanwhile: `kingbus source failover --to HOST:PORT --promote USER`",
         "whatever brought the last source down might bring down one server after another",
@@ -455,7 +455,7 @@ _SOURCES: Final = {
         "warning",
         _INSTANCE,
         "a recorded database server does not answer",
-        "start it, or run kingbus instance remove HOST:PORT",
+        "start the database server",
     ),
     "instance-replaced": Kind(
         "warning",
@@ -467,7 +467,7 @@ _SOURCES: Final = {
         "warning",
         _INSTANCE,
         "a replica that guards may promote is not fit for that",
-        "kingbus instance list",
+        LIST_INSTANCES,
     ),
     "instance-suspect": Kind(
         "warning",

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.api_types import ClusterMemberData
-from kingbus.health.checks.finding import Finding, together
+from kingbus.health.checks.finding import Finding, by_problem
 from kingbus.health.quorum import NO_SPARE, Quorum
 
 OK: Final = "OK"
@@ -38,7 +38,7 @@ def verdict_of(members: Sequence[ClusterMemberData], findings: Sequence[Finding]
     worst = [found for found in faults if found.severity == "down"]
     # Without a leader, the rest is a consequence or out of date.
     named = faults if quorum.has_leader else worst
-    merged = together(named)
+    merged = by_problem(named)
     reasons = list(dict.fromkeys(found.headline or found.text for found in merged))
     # Several problems may have this consequence; it is said once, after the last of them.
     causes = [reasons.index(found.headline) for found in merged if found.leaves_no_spare]

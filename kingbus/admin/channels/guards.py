@@ -6,7 +6,7 @@ says whether one is expected, which lets a new leader notice that it is missing.
 
 import time
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, Literal, TypeAlias
 
 import trio
 
@@ -20,7 +20,7 @@ from kingbus.admin.channels.promotions import check_kept
 from kingbus.admin.channels.reach import LOST_COMMITS, SourceReach
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
-from kingbus.health.table import AWAIT_COOL_DOWN, END_MAINTENANCE
+from kingbus.health.table import END_MAINTENANCE, LIST_INSTANCES
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
@@ -31,7 +31,7 @@ from kingbus.source.choice.records import SourceRecords
 from kingbus.source.monitor.safety import guard_obstacle, note_unsafe
 from kingbus.state.approvals import approve_command
 from kingbus.state.choice import primary_evidence
-from kingbus.state.instances import in_maintenance, to_rejoin
+from kingbus.state.instances import FORMER_SOURCE, Instance, in_maintenance, to_rejoin
 from kingbus.state.promotion import cool_down_in, last_failover, open_promotion
 
 GUARDS_MAX: Final = 32
@@ -40,7 +40,11 @@ REACH_SECONDS: Final = 0.5
 """A guard's report waits so long for the members' logins."""
 QUIET_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
+_UNCHECKED: Final = "the candidates are being checked"
 _NO_GUARD: Final = "no guard runs (`kingbus source guard --as USER`)"
+
+Presence: TypeAlias = Literal["down", "read-only", ""]
+"""What is known of a former source now; empty if neither applies for certain."""
 
 
 class Guards:
@@ -170,7 +174,7 @@ class Guards:
         if not reports:
             obstacle = "; ".join(filter(None, (_NO_GUARD, obstacle)))
         elif not (obstacle or candidate):
-            obstacle = current[0].obstacle if current else "the candidates are being checked"
+            obstacle = current[0].obstacle if current else _UNCHECKED
         return replies.FailoverReadinessData(
             is_guarded=choice.is_guarded,
             guards=sorted(each.name for each in reports),
@@ -179,11 +183,14 @@ class Guards:
         )
 
     def problems(self, address: str, found: replies.FailoverReadinessData) -> Iterator[Problem]:
-        """The problems of a guard that is expected, and would not fail over."""
+        """Report why a guard that is expected would not fail over, as one problem."""
         if not found.is_guarded or found.candidate:
             return
         if not found.guards:
-            action = "start kingbus source guard; to do without one, then stop it with Ctrl-C"
+            action = (
+                "start kingbus source guard --as USER. To do without guards from now on, "
+                "start one and stop it with Ctrl-C"
+            )
         elif found.obstacle == MAINTENANCE:
             action = END_MAINTENANCE
         elif approve_command(address) in found.obstacle:
@@ -193,14 +200,36 @@ class Guards:
         elif self._obstacle():
             action = "remove that obstacle; if the source dies meanwhile, promote by hand"
         elif (seconds := cool_down_in(found.obstacle)) is not None:
-            action = AWAIT_COOL_DOWN
             end = last_failover(self._relay.state.choice or SourceChoice()) + seconds
-            text = f"the cool-down after the last failover ends at {schema.time_text(end)}"
+            text = (
+                "a dead source would not be replaced until the cool-down after the last failover "
+                f"ends at {schema.time_text(end)}"
+            )
             yield Problem(code="cool-down", subject=address, text=text)
+            return
+        elif found.obstacle == _UNCHECKED:
+            action = "wait a few seconds; if this stays, read the guard's output"
         else:
-            action = "kingbus instance list"
+            action = LIST_INSTANCES
         text = f"a dead source would not be replaced: {found.obstacle}"
         yield Problem(code="failover-unready", subject=address, text=text, action=action)
+
+    def former_sources(self) -> dict[str, Presence]:
+        """Tell by address which former sources are down, and which are read-only."""
+        entries = [each for each in self._records.instances() if each.role == FORMER_SOURCE]
+        return {each.address: self._presence(each) for each in entries}
+
+    def _presence(self, entry: Instance) -> Presence:
+        watch = self._instances.watch
+        reports = [report.facts for _, report in self._present().values()]
+        answers = [each[entry.address] for each in reports if entry.address in each]
+        if not any(answers):
+            # The leader's own login tells a dead server from one that only refuses the guards.
+            return "down" if watch.judged(entry).verdict == "unreachable" else ""
+        # Facts that show the server writable may be from before its death, so they say nothing.
+        facts = watch.facts(entry.address)
+        is_same = facts is not None and entry.identity in {"", facts.uuid}
+        return "read-only" if facts is not None and is_same and not facts.is_writable else ""
 
     def _present(self) -> dict[str, tuple[float, schema.GuardReport]]:
         since = trio.current_time() - GONE_SECONDS

@@ -6,6 +6,7 @@ source's user, to compare histories and to notice a dead server without a guard.
 
 import contextlib
 import math
+import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -28,7 +29,7 @@ from kingbus.source.choice.inquiry import Identity, Login
 from kingbus.source.receiver import Receiver
 from kingbus.state.approvals import approve_command, approved_addresses
 from kingbus.state.identity import identity_of
-from kingbus.state.instances import REPLICA, SEEDING, SOURCE, Instance
+from kingbus.state.instances import FORMER_SOURCE, REPLICA, SEEDING, SOURCE, Instance
 from kingbus.state.promotion import open_promotion
 from kingbus.state.suspects import record_of
 from kingbus.texts import add_command, plain, shell_word, verify_command
@@ -45,6 +46,8 @@ REFUSED_SECONDS: Final = 60.0
 """The pause after a refused login, since many of them may lock the account."""
 DOWN_SECONDS: Final = 10.0
 """A server is reported once it has been silent or unfit for this long."""
+REPLACED_SECONDS: Final = 30.0
+"""For this long after a promotion, a source that was replaced as lost is down until it answers."""
 _TICK_SECONDS: Final = 1.0
 _SILENT: Final = frozenset({Code.UNREACHABLE, Code.REFUSED})
 _PASSING: Final = frozenset({Flaw.LOCKED, Flaw.BLOCKED})
@@ -110,9 +113,32 @@ class InstanceWatch:
         """Judge a server by the latest facts, and by this comparison or else the last one."""
         decision = decision or self._seen_at(entry).found
         facts = self.facts(entry.address)
+        if self._is_still_lost(entry, decision):
+            return replace(decision or _lost(entry), address=entry.address)
         if facts is None and decision is not None and decision.verdict == "unreachable":
             return replace(decision, address=entry.address)
         return judge(self._identified(entry), facts, decision, ours=self._ours(), waived=waived)
+
+    def _is_still_lost(self, entry: Instance, found: Judgement | None) -> bool:
+        """Tell whether a former source is down, which needs no further waiting after a failover.
+
+        `found` is the leader's last login since the failover. A guard's facts do not count just
+        after a promotion, because they may date from before the loss.
+        """
+        if entry.role != FORMER_SOURCE:
+            return False
+        choice = self._relay.state.choice or SourceChoice()
+        is_recent = time.time() - choice.promotion.time < REPLACED_SECONDS
+        is_just_lost = (
+            entry.awaits_rejoin
+            and not entry.held
+            and entry.address == choice.promotion.replaces
+            and (is_recent or open_promotion(choice) is not None)
+        )
+        if found is None:
+            return is_just_lost
+        has_no_facts = self.facts(entry.address) is None
+        return found.code == Code.UNREACHABLE and (is_just_lost or has_no_facts)
 
     def _identified(self, entry: Instance) -> Instance:
         """Give a suspect entry that has no identity the one of the server last seen there."""
@@ -143,9 +169,11 @@ class InstanceWatch:
             seen, facts = self._seen_at(entry), self.facts(entry.address)
             found = seen.found or Judgement(verdict="unchecked")
             is_down = facts is None and seen.at - seen.silent_since >= DOWN_SECONDS
+            if self._is_still_lost(entry, seen.found):
+                yield _down(entry, seen.found or _lost(entry), is_guarded=is_guarded)
             # A configured address that was never logged in to may get the account later.
-            if is_down and (entry.identity or found.code == Code.UNREACHABLE):
-                yield _down(entry, found)
+            elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
+                yield _down(entry, found, is_guarded=is_guarded)
             # A guard that has the address as a --candidate reports facts without an approval.
             if is_guarded and facts is None and entry.address not in approved:
                 yield _unapproved(entry.address)
@@ -291,19 +319,29 @@ def _unapproved(address: str) -> Problem:
     )
 
 
-def _down(entry: Instance, found: Judgement) -> Problem:
-    remove = f"kingbus instance remove {shell_word(entry.address)}"
-    state, remedy = "does not answer: start it, or remove it", "start it"
+def _lost(entry: Instance) -> Judgement:
+    """Judge a lost source at which the leader has not tried to log in since the failover."""
+    reason = f"{entry.address} has not answered since it was lost"
+    return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
+
+
+def _down(entry: Instance, found: Judgement, *, is_guarded: bool) -> Problem:
+    word = shell_word(entry.address)
+    state, action = "does not answer", f"start the database server at {entry.address}"
     if found.code == Code.REFUSED:
         state = "refuses the relay's login, and may be another server now"
-        remedy = "give it the account with which the relay logs in to the source"
+        action = f"give {entry.address} the account with which the relay logs in to the source"
+    elif entry.awaits_rejoin and is_guarded and not entry.held:
+        action += "; a guard then makes it a replica"
+    elif entry.role == FORMER_SOURCE:
+        action += f" with read_only=ON, then run `kingbus source rejoin {word} --as USER`"
     return Problem(
         code="instance-down",
         subject=entry.address,
         text=f"{entry.address}, a {entry.role.replace('-', ' ')}, {state}",
         cause=found.reason,
-        action=remove,
-        advice=f"{remedy}. If it is gone for good: `{remove}`",
+        action=action,
+        advice=f"{action}. If it is gone for good: `kingbus instance remove {word}`",
     )
 
 

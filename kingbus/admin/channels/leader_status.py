@@ -39,8 +39,9 @@ class LeaderStatus:
         found.known_loss = self.known_loss()
         if found.mysql_addr:
             found.failover = self.guards.readiness()
-            found.problems += views.problems(self.guards.problems(status.address, found.failover))
+            # A server that can be mended comes before the lack of a failover, which may follow.
             found.problems += views.problems(list(self.instances.watch.problems()))
+            found.problems += views.problems(self.guards.problems(status.address, found.failover))
             found.instances = self.instances.rows()
         return found.model_dump()
 

@@ -5,6 +5,7 @@ from typing import Final
 
 from kingbus.health.checks import (
     archives,
+    causes,
     failed_requests,
     machines,
     members,
@@ -50,5 +51,5 @@ _ORDER: Final = ("down", "degraded", "warning")
 def examined(report: Report, now: float) -> list[Finding]:
     """All findings, the worst first. `now` is in seconds since 1970."""
     dated: Report = {**report, "now": now}
-    found = (finding for check in CHECKS for finding in check(dated))
+    found = causes.linked(dated, [finding for check in CHECKS for finding in check(dated)])
     return sorted(found, key=lambda each: _ORDER.index(each.severity))

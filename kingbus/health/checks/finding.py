@@ -4,7 +4,8 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Final, get_args
+from functools import reduce
+from typing import Final, NamedTuple, get_args
 
 from kingbus.api_types import MeasuresData, ProblemData
 from kingbus.health.report import Report
@@ -25,6 +26,15 @@ _PROGRAM: Final = "kingbus "
 _QUOTED: Final = re.compile(r"(?<=`)kingbus [^`]+(?=`)")
 _OFFLINE: Final = frozenset({"run", "join", "config", "storage", "login"})
 """Commands that do not ask a node, or not this one."""
+
+
+class Consequence(NamedTuple):
+    """Names the finding that causes another one, by its code and its subject."""
+
+    code: str
+    subject: str
+    effect: str
+    """What people are told of the consequence after the cause; "" if that goes without saying."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +60,8 @@ class Finding:
     """Whether the verdict adds that one more failure stops the cluster."""
     plural: str = ""
     """For replicas: what several with this problem do or are."""
+    follows: Consequence | None = None
+    """The finding from which this one only follows; see `causes`."""
 
     @property
     def level(self) -> str:
@@ -134,7 +146,44 @@ def raised(problem: ProblemData, subject: str, *, is_mild: bool = False, **texts
 
 
 def together(findings: Iterable[Finding]) -> list[Finding]:
-    """For people: one entry for all subjects that have the same problem."""
+    """Arrange findings for people: one entry for each cause, and for all subjects that share it."""
+    return by_problem(_by_cause(list(findings)))
+
+
+def _by_cause(findings: Sequence[Finding]) -> list[Finding]:
+    """Tell each consequence as a part of its cause, in the place of the first of them."""
+    causes = {(each.code, each.subject): each for each in findings if each.follows is None}
+    groups: dict[Finding, list[Finding]] = {}
+    for found in findings:
+        cause = found.follows and causes.get((found.follows.code, found.follows.subject))
+        if cause:
+            groups.setdefault(cause, []).append(found)
+        else:
+            groups.setdefault(found, [])
+    return [reduce(_with_consequence, some, cause) for cause, some in groups.items()]
+
+
+def _with_consequence(cause: Finding, consequence: Finding) -> Finding:
+    """Keep the action of the cause, and take the code and the severity of the worse finding."""
+    assert consequence.follows is not None
+    effect = consequence.follows.effect and f"; {consequence.follows.effect}"
+    worse, advice = worst_first([cause, consequence])[0], cause.advice
+    if consequence.severity == "down":  # Its advice has a way out, or warns of a wrong one.
+        own = advice.removesuffix(".")
+        advice = consequence.advice if own in consequence.advice else f"{own}. {consequence.advice}"
+    return replace(
+        cause,
+        code=worse.code,
+        severity=worse.severity,
+        is_broken=cause.is_broken or consequence.is_broken,
+        problem=cause.problem + effect,
+        text=cause.text + effect,
+        advice=advice,
+    )
+
+
+def by_problem(findings: Iterable[Finding]) -> list[Finding]:
+    """Make one entry of the findings of all subjects that have the same problem."""
     alike: dict[tuple[str, ...], list[Finding]] = {}
     for found in findings:
         own = found.problem, found.cause, found.action, found.advice

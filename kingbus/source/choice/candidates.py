@@ -21,7 +21,7 @@ from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.relay.channel_log import ChannelLog
 from kingbus.security.secrets import Secret
 from kingbus.servers.errors import SourceBusyError
-from kingbus.servers.server_info import ANSWER_SECONDS, SourceInfo, unanswered, warnings_of
+from kingbus.servers.server_info import SourceInfo, unanswered, warnings_of
 from kingbus.servers.wire.clear_login import SEND_PASSWORD, PasswordWithheldError
 from kingbus.source.choice.codes import Code
 from kingbus.source.choice.decision import Context, missing_at, wrong_settings
@@ -81,10 +81,7 @@ def slow_login_hint(seconds: float) -> str:
     """What to do after waiting for `seconds_to_wait` in vain."""
     if seconds >= SLOW_SECONDS_MAX:
         return "This command cannot wait longer. If its logins take long, check its DNS look-ups."
-    return (
-        f"If its logins take long, set source.connect-timeout to {SLOW_SECONDS_MAX:.0f} s or more, "
-        f"other than the default of {ANSWER_SECONDS} s; then this waits {SLOW_SECONDS_MAX:.0f} s."
-    )
+    return f"If its logins are only slow, set source.connect-timeout to {SLOW_SECONDS_MAX:.0f}s."
 
 
 def compared(examined: Examined) -> Judgement:
@@ -269,7 +266,7 @@ class Candidates:
                 verdict="unreachable",
                 code=Code.UNREACHABLE.value,
                 reason=f"{address}: no answer within {seconds:.0f} s",
-                hint=slow_login_hint(seconds),
+                hint=f"Start the server, or check the network to it. {slow_login_hint(seconds)}",
             )
             each = found.get(address, late)
             once.setdefault(each.server_uuid or address, each)

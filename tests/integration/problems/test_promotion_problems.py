@@ -130,6 +130,7 @@ def test_a_promotion_that_nobody_is_at(world: World, flavor: str) -> None:
 
         new.kill9()
         assert "a shorter --cool-down" in operator.sees("cool-down").advice
+        assert "failover-unready" not in {each["code"] for each in operator.problems()}
         assert processes.stop(guard) == 0
         operator.sees_no_more("failover-unready")
         start_guard(old, "--cool-down", "1s")
@@ -141,6 +142,8 @@ def test_a_promotion_that_nobody_is_at(world: World, flavor: str) -> None:
     old.set_extra(["skip_slave_start"])
     old.start()
     operator.follows(operator.sees("instance-replaced").choice("kingbus instance remove"))
-    operator.follows(operator.sees("instance-down"))
+    down = operator.sees("instance-down")
+    operator.was_told(down, f"start the database server at {address(new)}")
+    operator.follows(down.choice("kingbus instance remove"))
     operator.sees_no_more("instance-replaced")
     operator.sees_no_more("instance-down")

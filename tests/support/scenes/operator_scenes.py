@@ -147,6 +147,7 @@ class _Site:
             what="the end of the promotion",
             explain=self._guard_log,
         )
+        self._wait_for_problem("cool-down")
         return address(old)
 
     def _run(self, *words: str, exit_code: int = 0) -> None:

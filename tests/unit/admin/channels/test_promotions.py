@@ -208,6 +208,34 @@ async def test_a_dead_instance_is_a_problem_until_it_is_back_or_removed(
     assert (await browser.refused("DELETE", "/instances", {"address": FIRST}))[0] == 409
 
 
+async def test_a_lost_source_is_down_from_the_failover_until_it_answers(
+    pair, nursery, autojump_clock
+):
+    browser, receiver = Browser(pair.n2), pair.n1.receiver
+
+    async def down():
+        status = await browser.data("GET", "/binlog/syncer/status")
+        return [each["step"] for each in status["problems"] if each["code"] == "instance-down"]
+
+    await receiver.records.amend(lambda choice: setattr(choice, "is_safe", True))
+    await cut(pair, pair.n1, pair.n2)
+    begun = await browser.data("POST", PROMOTION, BEGIN | {"by_guard": True, "is_lost": True})
+    await browser.data("PUT", FAILOVER, {"to": SECOND, "promotion": begun["id"]})
+    await browser.data("PUT", PROMOTION, {"id": begun["id"], "state": "done"})
+    (action,) = await down()
+    assert action.startswith(f"start the database server at {FIRST}")
+    rows = await browser.data("GET", "/instances?compare=false")
+    assert {each["address"]: each["verdict"] for each in rows}[FIRST] == "unreachable"
+
+    nursery.start_soon(pair.n1.channel.source.watch.run)
+    for _ in range(15):
+        await trio.sleep(1)
+        assert await down() == [action]
+    receiver.servers[FIRST] = lambda: replace(receiver.info, server_uuid=A)
+    await trio.sleep(5)
+    assert await down() == []
+
+
 async def test_applications_are_sent_only_to_the_chosen_source_while_it_takes_writes(
     pair, autojump_clock
 ):

@@ -1,0 +1,114 @@
+"""Works out which findings only follow from another one. Pure.
+
+Every finding keeps its code for scripts, metrics and alerts. People are shown the cause alone,
+together with its effects; see `finding.together`.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kingbus.api_types import SyncerStatusData
+from kingbus.health.checks.finding import Consequence, Finding
+from kingbus.health.quorum import Quorum
+from kingbus.health.released_texts import error_code_of
+from kingbus.health.report import Report
+from kingbus.health.source_effects import COMMITS_WAIT
+from kingbus.health.status_rows import member_rows, replica_names, sources_of
+from kingbus.health.table import LIST_INSTANCES
+
+_NO_SUCCESSOR: Final = "no other server could replace a dead source"
+_NOT_PROMOTABLE: Final = (
+    "instance-down",
+    "instance-replaced",
+    "transactions-kept",
+    "instance-suspect",
+    "instance-unfit",
+)
+"""The codes that explain why a server cannot take over."""
+
+_Link = tuple[Finding | None, Finding | None, str]
+"""A consequence, its cause, and the words that tell the consequence after the cause."""
+
+
+def linked(report: Report, findings: Sequence[Finding]) -> list[Finding]:
+    """Return the findings, of which each consequence names its cause."""
+    links = list(_of_lost_leader(report, findings))
+    for channel, source in sources_of(report).items():
+        suffix = f" of channel {channel}" if channel else ""
+        links += _of_source(source, suffix, findings)
+        links += _of_servers(report, channel, source, findings)
+    follows: dict[Finding, Consequence] = {}
+    for consequence, cause, effect in links:
+        if consequence is not None and cause is not None:
+            follows.setdefault(consequence, Consequence(cause.code, cause.subject, effect))
+    return [replace(each, follows=follows.get(each)) for each in findings]
+
+
+def _first(findings: Sequence[Finding], subject: str, *codes: str) -> Finding | None:
+    """Find the subject's finding that has the earliest of these codes."""
+    own = [each for each in findings if each.subject == subject]
+    return next((each for code in codes for each in own if each.code == code), None)
+
+
+def _of_lost_leader(report: Report, findings: Sequence[Finding]) -> Iterator[_Link]:
+    """Link waiting commits to the lack of a leader, and dead members to the lost majority."""
+    if Quorum(report["cluster"]).has_leader:
+        return
+    cause = next((each for each in findings if each.code in {"no-majority", "no-leader"}), None)
+    # A member that has ended by itself says why, and starting it again would not help.
+    ended = {row["name"] for row in member_rows(report) if row.get("has_ended")}
+    for each in findings:
+        if each.code == "commits-wait":
+            yield each, cause, f"commits at the {each.subject} wait for the relay"
+        elif each.code == "member-down" and each.subject not in ended:
+            yield each, cause if cause and cause.code == "no-majority" else None, ""
+
+
+def _of_source(
+    source: SyncerStatusData, suffix: str, findings: Sequence[Finding]
+) -> Iterator[_Link]:
+    """Link waiting commits, and an obstacle to a failover, to the fault that explains them."""
+    name = f"source {source.get('current_addr') or source['mysql_addr']}{suffix}"
+    stopped = _first(findings, name, "source-stopped")
+    if source["status"] != "running":
+        cause = stopped or _first(findings, name, error_code_of(source), "source-error")
+        for each in findings:
+            if (each.code, each.subject) == ("commits-wait", name) and COMMITS_WAIT in each.problem:
+                yield each, cause, each.problem
+
+    unready = _first(findings, name, "failover-unready")
+    if unready is None or not source["failover"]["guards"]:
+        return  # A missing guard is a fault of its own.
+    yield unready, stopped, ""
+    if unready.action.startswith(LIST_INSTANCES):
+        causes = [
+            _first(findings, f"server {row['address']}{suffix}", *_NOT_PROMOTABLE)
+            for row in source.get("instances", ())
+            if row["may_promote"] and row["role"] != "source"
+        ]
+        if causes and all(causes):
+            yield unready, causes[0], _NO_SUCCESSOR
+    else:
+        alike = (
+            each
+            for each in findings
+            if each is not unready and (each.subject, each.action) == (name, unready.action)
+        )
+        yield unready, next(alike, None), "a dead source would not be replaced"
+
+
+def _of_servers(
+    report: Report, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
+) -> Iterator[_Link]:
+    """Link what is seen of a recorded server in two ways."""
+    status, names = report["cluster_status"], replica_names(report)
+    absent = status["away"] if status else ()
+    away = {each["uuid"]: each for each in absent if each["channel"] == channel}
+    for row in source.get("instances", ()):
+        name = f"server {row['address']}" + (f" of channel {channel}" if channel else "")
+        kept = _first(findings, name, "transactions-kept")
+        yield _first(findings, name, "not-rejoined"), kept, ""
+        if row["identity"] in away:
+            missed = _first(findings, f"replica {names.of(away[row['identity']])}", "replica-away")
+            yield missed, _first(findings, name, "instance-down", "instance-replaced"), ""

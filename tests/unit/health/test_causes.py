@@ -1,0 +1,104 @@
+"""People are shown one finding for each cause, while scripts and alerts keep every code."""
+
+import copy
+from typing import Any
+
+from kingbus.health.checks.examination import examined
+from kingbus.health.checks.finding import Finding, together
+from kingbus.health.table import LIST_INSTANCES, TABLE
+from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, source
+
+SOURCE, REPLICA, OTHER = "10.0.0.9:3306", "db7:3306", "db8:3306"
+HOLDS_COMMITS = source(semi_sync=True, source_semi_sync={"enabled": "ON", "timeout": "86400000"})
+START = f"start the database server at {REPLICA}"
+
+
+def shown(healthy: Facts, *faults: Fault, **told: Any) -> tuple[list[str], list[Finding]]:
+    """Return all codes, and the findings that people see."""
+    facts = copy.deepcopy(healthy) | told
+    for fault in faults:
+        fault(facts)
+    findings = examined(facts, NOW)
+    assert together(together(findings)) == together(findings)
+    return [each.code for each in findings], together(findings)
+
+
+def problem(code: str, subject: str, action: str) -> dict[str, str]:
+    named = {"code": code, "severity": TABLE[code].severity, "subject": subject}
+    return named | {"text": f"{subject} has {code}", "action": action, "step": action}
+
+
+def site(
+    *problems: dict[str, str], replicas: tuple[str, ...] = (), has_guard: bool = True
+) -> Fault:
+    """Record these replicas, of which the first has the identity of the one that `away` removes."""
+    rows = [
+        {"address": address, "identity": identity, "role": "replica", "may_promote": True}
+        for address, identity in zip(replicas, "bc", strict=False)
+    ]
+    failover = {"guards": ["g"] if has_guard else []}
+    return source(current_addr=SOURCE, problems=list(problems), instances=rows, failover=failover)
+
+
+def test_a_stopped_receiver_holds_commits_and_prevents_a_failover(healthy: Facts) -> None:
+    unready = site(problem("failover-unready", SOURCE, "remove that obstacle"))
+    codes, (found,) = shown(healthy, HOLDS_COMMITS, source(status="stopped"), unready)
+    assert codes == ["commits-wait", "source-stopped", "failover-unready"]
+    assert (found.code, found.severity) == ("commits-wait", "down")
+    assert found.action == "kingbus source start"
+    assert "nothing is pulled from it; commits at the source wait" in found.text
+    assert found.advice.count("kingbus source start") == 1
+    assert "Do not shut the source down" in found.advice
+
+
+def test_a_dead_source_holds_commits(healthy: Facts) -> None:
+    lost = source(status="connecting", error="Connection refused", code="unreachable")
+    codes, (found,) = shown(healthy, HOLDS_COMMITS, lost)
+    assert codes == ["commits-wait", "source-unreachable"]
+    assert "Connection refused; if it is up, commits" in found.text
+
+
+def test_a_missing_guard_is_a_cause_of_its_own(healthy: Facts) -> None:
+    unready = site(problem("failover-unready", SOURCE, "start a guard"), has_guard=False)
+    codes, found = shown(healthy, source(status="stopped"), unready)
+    assert [each.code for each in found] == codes == ["source-stopped", "failover-unready"]
+
+
+def test_a_dead_replica_is_away_and_cannot_take_over(healthy: Facts) -> None:
+    down = problem("instance-down", REPLICA, START)
+    unready = problem("failover-unready", SOURCE, LIST_INSTANCES)
+    codes, (found,) = shown(healthy, away(None), site(down, unready, replicas=(REPLICA,)))
+    assert codes == ["instance-down", "failover-unready", "replica-away"]
+    assert found.action == START
+    assert found.text.endswith("no other server could replace a dead source")
+
+
+def test_a_suspect_replica_explains_only_its_own_unfitness(healthy: Facts) -> None:
+    problems = (
+        problem("instance-suspect", REPLICA, "rebuild it"),
+        problem("failover-unready", SOURCE, LIST_INSTANCES),
+    )
+    assert len(shown(healthy, site(*problems, replicas=(REPLICA,)))[1]) == 1
+    assert len(shown(healthy, site(*problems, replicas=(REPLICA, OTHER)))[1]) == 2
+
+
+def test_an_obstacle_with_the_action_of_another_finding(healthy: Facts) -> None:
+    action = TABLE["semi-sync-off"].action
+    problems = (problem(code, SOURCE, action) for code in ("semi-sync-off", "failover-unready"))
+    (found,) = shown(healthy, site(*problems))[1]
+    assert (found.code, found.action) == ("semi-sync-off", action)
+
+
+def test_a_lost_majority(healthy: Facts) -> None:
+    def awaited(facts: Facts) -> None:
+        facts["cluster_status"]["awaited_by"] = {"": SOURCE}
+
+    faults, ports = (dead("n2", "n3", of=3), awaited), {"n2": "closed", "n3": "closed"}
+    codes, (found,) = shown(healthy, *faults, admin_ports=ports)
+    assert codes == ["no-majority", "commits-wait", "member-down", "member-down"]
+    assert found.action == "start n2, n3"
+    assert f"commits at the source {SOURCE} wait" in found.text
+    assert "kingbus source semi-sync off" in found.advice
+
+    _, (_, ended) = shown(healthy, *faults, member("n3", has_ended=True), admin_ports=ports)
+    assert ended.action.startswith("fix why n3 has ended")
