@@ -1,4 +1,4 @@
-"""`kingbus status`: the state of the cluster, problems first."""
+"""`kingbus status`: the verdict and the problems, the databases, and then the cluster."""
 
 import io
 import os
@@ -26,10 +26,12 @@ from kingbus.cli.common.options import (
 from kingbus.cli.common.output import say, show_fields, show_json, show_table
 from kingbus.cli.recover.recoveries import COLUMNS as RECOVERY_COLUMNS
 from kingbus.errors import KingbusError
+from kingbus.health import first_screen
 from kingbus.health.checks.examination import examined
 from kingbus.health.checks.failed_requests import unanswered
-from kingbus.health.checks.finding import Finding, together
+from kingbus.health.checks.finding import Finding
 from kingbus.health.report import Report, SourceStatus, UnknownSource, as_of, attached_replicas
+from kingbus.health.site import Site, sites_of
 from kingbus.health.status_rows import (
     MEMBER_COLUMNS,
     REPLICA_COLUMNS,
@@ -91,7 +93,8 @@ def status(
     findings = findings_of(report, admin, token_file)
     verdict = verdict_of(report["cluster"], findings)
     if as_json:
-        show_json({**report, **verdict_as_json(verdict, findings)})
+        sites = sites_of(report, findings, time.time())
+        show_json({**report, **verdict_as_json(verdict, findings), "sites": sites})
     else:
         _show(report, findings, verbose=verbose)
     if check and verdict.exit_code:
@@ -214,21 +217,14 @@ def findings_of(
 
 
 def _show(report: Report, findings: Sequence[Finding], *, verbose: bool) -> None:
-    verdict = verdict_of(report["cluster"], findings)
-    say(str(verdict))
-    for number, each in enumerate(together(findings)):
-        if number or each.text not in verdict.reason:
-            say(f"! {each.text}")
-        say(f"  to do: {each.action}")
-    for member in report["cluster_status"]["members"] if report["cluster_status"] else ():
-        if left_out := member["replicas_left_out"]:
-            say(f"! {member['name']}: {left_out} more replicas")
+    sites = first_screen.worst_sites_first(sites_of(report, findings, time.time()))
+    _show_first_screen(report, findings, sites)
     say("", "MEMBERS")
     show_table(member_rows(report), MEMBER_COLUMNS)
     say("", "SOURCE")
     if sources := source_rows(report):
         show_table(sources, SOURCE_COLUMNS)
-        say(*failover_lines(report))
+        say(*failover_lines(report, answered={site["channel"] for site in sites}))
     else:
         say(report["source"]["error"] or "none: kingbus source set")
     say(*reach_lines(report, time.time()))
@@ -248,6 +244,25 @@ def _show(report: Report, findings: Sequence[Finding], *, verbose: bool) -> None
         show_fields(archive_fields(report["archive"]))
     if verbose:
         _show_details(report)
+
+
+def _show_first_screen(report: Report, findings: Sequence[Finding], sites: Sequence[Site]) -> None:
+    """Show the verdict and the problems, and for sites the four answers and the instances."""
+    verdict = verdict_of(report["cluster"], findings)
+    above, later = first_screen.split_problems(verdict, findings, sites)
+    say(*first_screen.top_lines(verdict, above, len(later)))
+    for member in report["cluster_status"]["members"] if report["cluster_status"] else ():
+        if left_out := member["replicas_left_out"]:
+            say(f"! {member['name']}: {left_out} more replicas")
+    for site in sites:
+        say("", *first_screen.answer_lines(site, above if later else findings))
+    if sites:
+        say("", "INSTANCES")
+        rows = first_screen.instance_rows(sites, time.time())
+        show_table(rows, first_screen.instance_columns(sites))
+        say(*first_screen.reason_lines(sites, findings))
+    if later:
+        say("", first_screen.MORE_PROBLEMS, *first_screen.problem_lines(later))
 
 
 def _show_details(report: Report) -> None:

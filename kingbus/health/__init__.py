@@ -11,5 +11,6 @@
 | `source_effects` | what it means for the source if the receiver stops or connects again |
 | `replica_states` | the one word for the state of a replica |
 | `site` | the primary, its commits, its successor, the guards and the instances of a channel |
+| `first_screen` | the verdict, the problems and the sites as `kingbus status` prints them |
 | `summary`, `status_rows` | names, durations and the tables of `kingbus status` |
 """

@@ -17,6 +17,7 @@ from kingbus.health.status_rows import readiness, sources_of
 from kingbus.health.summary import duration
 from kingbus.inputs.units import parse_time
 from kingbus.state.identity import identity_of
+from kingbus.texts import for_channel
 
 RECENT_SECONDS: Final = 3600
 """A failover is mentioned for this long."""
@@ -111,7 +112,7 @@ def _site(
         "channel": channel,
         "primary": _primary(source),
         "commits": _commits(source),
-        "successor": _successor(source),
+        "successor": _successor(source, channel),
         "guards": _guards(source),
         "instances": [],
         "guard_rows": _guard_rows(source),
@@ -201,7 +202,7 @@ def _commits(source: SyncerStatusData) -> Answer:
     if source["status"] != "running":
         return _commits_without_receiver(source)
     if "commits-wait" in _codes(source):
-        return _answer("WAITING: the primary gets no acknowledgement from the relay", "down")
+        return _answer("WAITING: applications cannot write at the primary", "down")
     is_safe = source.get("commits_are_safe")
     if is_safe is False or "second-writer" in _codes(source):
         return _answer("NOT safe: a confirmed commit may be missing from the relay", "degraded")
@@ -240,14 +241,17 @@ def _candidate(source: SyncerStatusData) -> str | None:
     return None if is_ruled_out else named
 
 
-def _successor(source: SyncerStatusData) -> Answer:
+def _successor(source: SyncerStatusData, channel: str) -> Answer:
     """Repeat the guards' own choice, since ranking the rows again could name another server."""
     failover = source.get("failover")
     if not failover:
         return _answer("unknown: the leader is too old to report it", "warning")
     if failover["candidate"] != _candidate(source):
         return _answer(f"unknown: {failover['candidate']} has just become unfit", "warning")
-    return _answer(readiness(failover), "ok" if failover["candidate"] else "warning")
+    text = readiness(failover)
+    if "--channel" not in text:
+        text = for_channel(text, channel)
+    return _answer(text, "ok" if failover["candidate"] else "warning")
 
 
 def _guards(source: SyncerStatusData) -> Answer:

@@ -1,6 +1,6 @@
 """The rows of the tables of `kingbus status`. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from datetime import datetime
 from typing import Any, Final, TypeGuard, get_args
 
@@ -86,10 +86,11 @@ def source_rows(report: Report) -> list[dict[str, Any]]:
     ]
 
 
-def failover_lines(report: Report) -> list[str]:
+def failover_lines(report: Report, *, answered: Collection[str]) -> list[str]:
     """Say whether a dead source would be replaced, and which servers a crash would make suspect.
 
-    The first is left out unless semi-sync or a guard suggest that somebody wants a failover.
+    The first is left out unless semi-sync or a guard suggest that somebody wants a failover,
+    and for the `answered` channels, which have that line among their four answers.
     """
     crashes = [
         f"After a crash, {each['address']} would be suspect: it has {each['lax_flushing']}"
@@ -100,6 +101,7 @@ def failover_lines(report: Report) -> list[str]:
     failovers = [
         f"Automatic failover{f' of channel {channel}' if channel else ''}: {readiness(found)}"
         for channel, source in sources_of(report).items()
+        if channel not in answered
         if (found := source.get("failover")) and (source["semi_sync"] or found["is_guarded"])
     ]
     return failovers + crashes

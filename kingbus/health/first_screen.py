@@ -1,0 +1,146 @@
+"""The first screen of `kingbus status`: the verdict, the problems and the sites. Pure."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from kingbus.health.checks.finding import Finding, together
+from kingbus.health.site import PRIMARY, SEVERITIES, Site, worst
+from kingbus.health.summary import duration
+from kingbus.health.verdict import Verdict
+from kingbus.inputs.units import parse_time
+
+SCREEN_COLUMNS: Final = 100
+PROBLEM_ROWS_MAX: Final = 12
+"""The other half of a screen of 24 rows is for the four answers and the first instances."""
+MORE_PROBLEMS: Final = "MORE PROBLEMS"
+
+_INSTANCE_COLUMNS: Final = {
+    "address": "ADDRESS",
+    "channel": "CHANNEL",
+    "role": "ROLE",
+    "state": "STATE",
+    "lag": "LAG",
+    "priority": "PRIORITY",
+    "fitness": "FITNESS",
+    "verified": "VERIFIED",
+}
+_NO_FAILOVER: Final = "would not work: "
+
+
+def split_problems(
+    verdict: Verdict, findings: Sequence[Finding], sites: Sequence[Site]
+) -> tuple[list[Finding], list[Finding]]:
+    """Divide the findings into those shown above the four answers and those shown later.
+
+    Many problems would otherwise push the answers off the screen. The worst one is always above.
+    """
+    merged = together(findings)
+    if not sites or _rows(top_lines(verdict, merged, 0)) <= PROBLEM_ROWS_MAX:
+        return merged, []
+    count = 1
+    while _rows(top_lines(verdict, merged[: count + 1], 1)) <= PROBLEM_ROWS_MAX:
+        count += 1
+    return merged[:count], merged[count:]
+
+
+def _rows(lines: Sequence[str]) -> int:
+    """Count the rows that the lines take in a terminal, which wraps long ones."""
+    return sum(1 + (len(line) - 1) // SCREEN_COLUMNS for line in lines)
+
+
+def top_lines(verdict: Verdict, findings: Sequence[Finding], left_out: int) -> list[str]:
+    """Return the verdict and the findings, and say how many more are shown further down."""
+    lines = list(problem_lines(findings))
+    if findings and findings[0].text in verdict.reason:
+        del lines[0]
+    if left_out:
+        lines.append(f"! {left_out} more below, under {MORE_PROBLEMS}")
+    return [str(verdict), *lines]
+
+
+def problem_lines(findings: Sequence[Finding]) -> Iterator[str]:
+    """Yield two lines for each finding: what is wrong, and what to do."""
+    for each in findings:
+        yield f"! {each.text}"
+        yield f"  to do: {each.action}"
+
+
+def worst_sites_first(sites: Sequence[Site]) -> list[Site]:
+    """Sort the sites so that a troubled channel is on the first screen."""
+
+    def badness(site: Site) -> int:
+        parts = (site["primary"], site["commits"], site["successor"], site["guards"])
+        severities = [each["severity"] for each in parts]
+        severities += [row["severity"] for row in site["instances"]]
+        return SEVERITIES.index(worst(severities))
+
+    return sorted(sites, key=badness, reverse=True)
+
+
+def answer_lines(site: Site, above: Sequence[Finding]) -> list[str]:
+    """Return the four answers with their labels. The findings `above` are not repeated."""
+    channel = _of_channel(site)
+    answers = {
+        f"Primary{channel}": site["primary"]["text"],
+        "Commits": site["commits"]["text"],
+        f"Automatic failover{channel}": _successor_text(site, above),
+        "Guards": site["guards"]["text"],
+    }
+    if site["recent_failover"]:
+        answers["Last promotion"] = site["recent_failover"]
+    width = max(map(len, answers))
+    return [f"{label:>{width}}: {text}" for label, text in answers.items()]
+
+
+def _of_channel(site: Site) -> str:
+    return f" of channel {site['channel']}" if site["channel"] else ""
+
+
+def _successor_text(site: Site, above: Sequence[Finding]) -> str:
+    """Refer to the finding that explains why a failover would not work, if there is one."""
+    text = site["successor"]["text"]
+    primaries = {
+        f"source {row['address']}{_of_channel(site)}"
+        for row in site["instances"]
+        if row["role"] == PRIMARY
+    }
+    is_explained = any(
+        each.code in {"failover-unready", "cool-down"} and each.subject in primaries
+        for each in above
+    )
+    return f"{_NO_FAILOVER}see above" if is_explained and text.startswith(_NO_FAILOVER) else text
+
+
+def instance_columns(sites: Sequence[Site]) -> dict[str, str]:
+    """Return the columns of the table of instances. Only named channels need their column."""
+    is_named = any(site["channel"] for site in sites)
+    return {key: name for key, name in _INSTANCE_COLUMNS.items() if is_named or key != "channel"}
+
+
+def instance_rows(sites: Sequence[Site], now: float) -> list[dict[str, Any]]:
+    """Return the instances of all sites as the rows of one table."""
+    return [
+        {
+            **row,
+            "channel": site["channel"],
+            "lag": duration(row["lag"]),
+            "verified": _age(row["verified_at"], now),
+        }
+        for site in sites
+        for row in site["instances"]
+    ]
+
+
+def _age(time: str | None, now: float) -> str:
+    return f"{duration(max(now - parse_time(time), 0))} ago" if time else "never"
+
+
+def reason_lines(sites: Sequence[Site], findings: Sequence[Finding]) -> Iterator[str]:
+    """Say why a server is unfit, unless its state or a finding says so already."""
+    subjects = {each.subject for each in findings}
+    for site in sites:
+        for row in site["instances"]:
+            address, reason = row["address"], row["reason"]
+            is_explained = f"server {address}{_of_channel(site)}" in subjects
+            if row["fitness"] == "unfit" and not (is_explained or row["state"] in {"down", "lost"}):
+                yield reason if address in reason else f"{address}: {reason}"

@@ -1,0 +1,274 @@
+"""The four answers and the table of instances, in the terminal and in `--json`."""
+
+import copy
+import json
+import re
+import time
+from typing import Any
+
+import pytest
+
+from kingbus.admin.api import replies, schema
+from kingbus.cli.main import invoke
+from kingbus.cli.status import _show
+from kingbus.health.checks.examination import examined
+from kingbus.health.site import Site, sites_of
+from tests.support.admin.running_api import RunningApi
+from tests.support.first_screen_terminal import answers_in, first_screen, instances_in
+from tests.support.health.reports import Captured, Facts, dead, healthy
+
+__all__ = ["healthy"]
+
+DB1, DB2, DB3 = "db1:3306", "db2:3306", "db3:3306"
+QUESTIONS = ("primary", "commits", "successor", "guards")
+LONG_WAIT = {"enabled": "ON", "timeout": "86400000"}
+
+
+def instance(number: int, **told: Any) -> Facts:
+    """Return the leader's row of a replica that is ready."""
+    row = replies.InstanceData(
+        address=f"db{number}:3306",
+        identity=f"uuid-{number}",
+        role="replica",
+        may_promote=True,
+        tls={},
+        started=0,
+        is_wiped=False,
+        held="",
+        awaits_rejoin=False,
+        lost_at=0,
+        lacks="",
+        verdict="ready",
+        version="8.4.6",
+        seconds_behind=0,
+    )
+    return row.model_dump() | told
+
+
+def failover(**told: Any) -> Facts:
+    return {"is_guarded": True, "guards": ["g1"], "candidate": DB2, "obstacle": ""} | told
+
+
+def problem(code: str, subject: str, text: str = "it is wrong") -> Facts:
+    return {"code": code, "severity": "warning", "subject": subject, "text": text, "action": ""}
+
+
+def promotion(*, age: float, **told: Any) -> Facts:
+    when = schema.time_text(time.time() - age)
+    record = {"state": "done", "replaces": DB3, "candidate": DB1, "by_guard": True, "time": when}
+    return record | told
+
+
+def guarded(healthy: Facts, count: int = 3, **told: Any) -> Facts:
+    """Return the report of a healthy, guarded site, with `told` changed in its source."""
+    report = copy.deepcopy(healthy)
+    report["archive"] = None
+    report["source"] |= {
+        "mysql_addr": DB1,
+        "current_addr": DB1,
+        "semi_sync": True,
+        "semi_sync_active": True,
+        "commits_are_safe": True,
+        "source_semi_sync": LONG_WAIT,
+        "instances": [
+            instance(1, role="source", verdict="source"),
+            *map(instance, range(2, count + 1)),
+        ],
+        "failover": failover(),
+        "problems": [],
+    } | told
+    return report
+
+
+def site_of(report: Any) -> Site:
+    (site,) = sites_of(report, examined(report, time.time()), time.time())
+    return site
+
+
+def shown(report: Any, capsys: Captured) -> str:
+    _show(report, examined(report, time.time()), verbose=False)
+    return capsys.readouterr().out
+
+
+def test_a_healthy_site_answers_all_four_questions(healthy: Facts, capsys: Captured) -> None:
+    """The successor is the guard's choice, even if the rows suggest another."""
+    report = guarded(healthy, failover=failover(candidate=DB3))
+    report["source"]["instances"][1] |= {
+        "priority": 90,
+        "verified_at": schema.time_text(time.time() - 3.5 * 3600),
+    }
+    text = shown(report, capsys)
+    assert text.startswith("OK ")
+    assert answers_in(first_screen(text)) == {
+        "Primary": DB1,
+        "Commits": "safe: every confirmed commit is in the relay",
+        "Automatic failover": f"ready, to {DB3}",
+        "Guards": "1 running: g1",
+    }
+    assert [list(row.values()) for row in instances_in(first_screen(text)).values()] == [
+        [DB1, "primary", "up", "-", "50", "-", "never"],
+        [DB3, "replica", "replicating", "0 s", "50", "successor", "never"],
+        [DB2, "replica", "replicating", "0 s", "90", "ready", "3 h ago"],
+    ]
+    assert text.count("Automatic failover") == 1
+    assert re.findall("^[A-Z]+$", text, re.MULTILINE) == [
+        "INSTANCES",
+        "MEMBERS",
+        "SOURCE",
+        "REPLICAS",
+    ]
+    assert json.loads(json.dumps(site_of(report))) == site_of(report)
+
+
+def test_a_relay_with_several_addresses_is_no_site(healthy: Facts, capsys: Captured) -> None:
+    """With semi-sync it keeps the line about a failover below its source."""
+    off = failover(is_guarded=False, guards=[], candidate=None, obstacle="no guard runs")
+    report = guarded(healthy, 2, failover=off)
+    report["source"]["instances"][1] |= {"identity": "", "may_promote": False}
+    before, _, after = shown(report, capsys).partition("\nMEMBERS\n")
+    assert "Primary" not in before
+    assert "\nAutomatic failover: off: no guard runs\n" in after
+
+
+def test_json_has_the_sites(api: RunningApi, capsys: Captured) -> None:
+    assert invoke(["status", "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["sites"] == []
+
+
+LOST = {"status": "connecting", "error": "refused", "error_code": "source-unreachable"}
+
+
+@pytest.mark.parametrize(
+    ("told", "question", "words"),
+    [
+        (LOST, "primary", "cannot reach it"),
+        (LOST, "commits", "WAITING: the primary, if it is up,"),
+        ({"status": "stopped"}, "primary", "as far as is known"),
+        ({"status": "stopped"}, "commits", "WAITING"),
+        ({"status": "stopped", "source_semi_sync": {"enabled": "OFF"}}, "commits", "NOT safe"),
+        ({"status": "stopped", "source_semi_sync": None}, "commits", "NOT safe"),
+        ({"problems": [problem("commits-wait", DB1)]}, "commits", "WAITING"),
+        ({"problems": [problem("demoted", DB1)]}, "primary", "read-only"),
+        ({"problems": [problem("source-suspect", DB1)]}, "primary", "suspect"),
+        ({"problems": [problem("second-writer", DB2)]}, "primary", "another server"),
+        ({"problems": [problem("second-writer", DB2)]}, "commits", "NOT safe"),
+        ({"problems": [problem("semi-sync-weak", DB1)]}, "commits", "safe now, but"),
+        ({"known_loss": "it timed out"}, "commits", "may lack earlier ones: it timed out"),
+        ({"semi_sync": False}, "commits", "NOT protected"),
+        ({"commits_are_safe": False}, "commits", "NOT safe"),
+        ({"commits_are_safe": None}, "commits", "unknown"),
+        ({"promotion": promotion(age=1, state="begun")}, "primary", "undecided"),
+        ({"failover": None}, "successor", "unknown"),
+        ({"failover": None}, "guards", "unknown"),
+        ({"failover": failover(candidate=None, obstacle="why")}, "successor", "not work: why"),
+        ({"failover": failover(candidate=None, guards=[])}, "guards", "NONE running"),
+        ({"instances": [instance(2, suspect="it crashed")]}, "successor", "unknown"),
+    ],
+)
+def test_no_answer_is_ok_without_evidence(
+    healthy: Facts, told: Facts, question: str, words: str
+) -> None:
+    site: Any = site_of(guarded(healthy, **told))
+    assert words in site[question]["text"]
+    assert site[question]["severity"] != "ok"
+
+
+def test_nothing_is_known_without_a_leader(healthy: Facts) -> None:
+    """The leader may have answered just before it was lost, or not at all."""
+    report: Any = guarded(healthy)
+    dead("n2", "n3", of=3)(report)
+    site: Any = site_of(report)
+    assert all(site[question]["text"].startswith("unknown") for question in QUESTIONS)
+    assert {row["state"] for row in site["instances"]} == {"unknown"}
+    assert {row["fitness"] for row in site["instances"]} == {None, "unchecked"}
+    report["source"] = {"status": None, "error": "no leader"}
+    assert sites_of(report, [], time.time()) == []
+
+
+@pytest.mark.parametrize(
+    ("told", "state", "fitness"),
+    [
+        ({"verdict": "unreachable", "version": None}, "down", "unfit"),
+        ({"verdict": "unfit", "awaits_rejoin": True, "version": None}, "lost", "unfit"),
+        ({"verdict": "unfit", "awaits_rejoin": True}, "not rejoined", "unfit"),
+        ({"verdict": "unfit", "suspect": "it crashed"}, "suspect", "unfit"),
+        ({"verdict": "unfit", "code": "stopped"}, "not replicating", "unfit"),
+        ({"verdict": "unchecked", "version": None}, "unknown", "unchecked"),
+    ],
+)
+def test_a_troubled_instance_is_marked(
+    healthy: Facts, told: Facts, state: str, fitness: str
+) -> None:
+    report = guarded(healthy)
+    report["source"]["instances"][2] |= told
+    row = site_of(report)["instances"][2]
+    assert (row["state"], row["fitness"], row["severity"]) == (state, fitness, "warning")
+
+
+@pytest.mark.parametrize("identity", ["uuid-2", "mariadb-server-7"])
+def test_an_instance_names_the_member_that_serves_it(healthy: Facts, identity: str) -> None:
+    report = guarded(healthy)
+    report["source"]["instances"][1]["identity"] = identity
+    report["cluster_status"]["replicas"][0] |= {"uuid": "UUID-2", "server_id": 7}
+    assert [row["member"] for row in site_of(report)["instances"]] == [None, "n1", None]
+
+
+def test_the_reason_of_an_unfit_server_without_a_finding_is_shown(
+    healthy: Facts, capsys: Captured
+) -> None:
+    report, reason = guarded(healthy), f"{DB3} applies with a delay of 3600 s"
+    report["source"]["instances"][2] |= {"verdict": "unfit", "code": "delayed", "reason": reason}
+    assert reason in first_screen(shown(report, capsys))
+
+
+def test_a_failover_is_mentioned_for_an_hour(healthy: Facts) -> None:
+    def told(**record: Any) -> str | None:
+        return site_of(guarded(healthy, promotion=promotion(**record)))["recent_failover"]
+
+    assert told(age=1810) == f"A guard promoted {DB1} in place of {DB3} 30 min ago."
+    assert told(age=4000) is None
+    assert told(age=10, state="called-off") is None
+
+
+def test_the_obstacle_of_a_single_instance_is_said_once(healthy: Facts, capsys: Captured) -> None:
+    obstacle = "the only candidate is the source"
+    report = guarded(
+        healthy,
+        1,
+        failover=failover(candidate=None, obstacle=obstacle),
+        problems=[problem("failover-unready", DB1, obstacle)],
+    )
+    text = shown(report, capsys)
+    assert text.count(obstacle) == 1
+    assert answers_in(text)["Automatic failover"] == "would not work: see above"
+    assert list(instances_in(text)) == [DB1]
+
+
+def test_many_problems_leave_the_answers_on_the_screen(healthy: Facts, capsys: Captured) -> None:
+    """Of 64 instances the troubled ones come first, and no problem is dropped."""
+    report = guarded(healthy, 64)
+    for row in report["source"]["instances"][44:]:
+        row |= {"verdict": "unfit", "suspect": "it crashed"}
+        text = f"{row['address']} is suspect"
+        report["source"]["problems"].append(problem("instance-suspect", row["address"], text))
+    text = shown(report, capsys)
+    screen = first_screen(text)
+    assert len(answers_in(screen)) == 4
+    assert list(instances_in(screen))[:3] == [DB1, DB2, "db45:3306"]
+    assert "more below, under MORE PROBLEMS" in screen
+    assert len(instances_in(text)) == 64
+    assert all(text.count(f"! db{number}:3306 is suspect\n") == 1 for number in range(45, 65))
+
+
+def test_a_troubled_channel_comes_first(healthy: Facts, capsys: Captured) -> None:
+    """Its labels and its commands name the channel."""
+    report = guarded(healthy)
+    obstacle = "no guard runs (`kingbus source guard --as USER`)"
+    off = failover(is_guarded=False, guards=[], candidate=None, obstacle=obstacle)
+    report["named_sources"]["east"] = guarded(healthy, failover=off)["source"]
+    text = shown(report, capsys)
+    assert text.index("Primary of channel east: ") < text.index("Primary: ")
+    assert re.search(
+        "^Automatic failover of channel east: off: .* --channel east", text, re.MULTILINE
+    )
+    assert re.search(f"^{DB1} +east +primary", text, re.MULTILINE)
