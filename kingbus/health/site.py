@@ -28,6 +28,7 @@ SEVERITIES: Final[Sequence[Severity]] = get_args(Severity)
 PRIMARY: Final = "primary"
 SUCCESSOR: Final = "successor"
 _ROLES: Final = {"source": PRIMARY, "former-source": "former primary"}
+_WAITING: Final = "WAITING: applications cannot write at the primary"
 _OPEN_PROMOTION: Final = frozenset({"begun", "switched", "calling-off"})
 
 
@@ -202,7 +203,7 @@ def _commits(source: SyncerStatusData) -> Answer:
     if source["status"] != "running":
         return _commits_without_receiver(source)
     if "commits-wait" in _codes(source):
-        return _answer("WAITING: applications cannot write at the primary", "down")
+        return _answer(_WAITING, "down")
     is_safe = source.get("commits_are_safe")
     if is_safe is False or "second-writer" in _codes(source):
         return _answer("NOT safe: a confirmed commit may be missing from the relay", "degraded")
@@ -223,8 +224,8 @@ def _safe_commits(source: SyncerStatusData) -> Answer:
 def _commits_without_receiver(source: SyncerStatusData) -> Answer:
     """Describe the commits of a source with semi-sync from which nothing is pulled."""
     if holds_commits(source):
-        condition = ", if it is up," if _primary_state(source)[0] == "down" else ""
-        return _answer(f"WAITING: the primary{condition} confirms none without the relay", "down")
+        condition = ", even if it is up" if _primary_state(source)[0] == "down" else ""
+        return _answer(_WAITING + condition, "down")
     if waiting := waiting_commits(source):
         return _answer(f"NOT safe: {waiting}", "degraded")
     return _answer("NOT safe: the primary confirms commits without the relay", "degraded")

@@ -142,7 +142,7 @@ LOST = {"status": "connecting", "error": "refused", "error_code": "source-unreac
     ("told", "question", "words"),
     [
         (LOST, "primary", "cannot reach it"),
-        (LOST, "commits", "WAITING: the primary, if it is up,"),
+        (LOST, "commits", "cannot write at the primary, even if it is up"),
         ({"status": "stopped"}, "primary", "as far as is known"),
         ({"status": "stopped"}, "commits", "WAITING"),
         ({"status": "stopped", "source_semi_sync": {"enabled": "OFF"}}, "commits", "NOT safe"),
