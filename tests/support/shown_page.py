@@ -26,6 +26,7 @@ from tests.support.health.reports import Facts
 DAY = 86400
 NO_PAST: Facts = {
     "lately": [],
+    "failover_steps": [],
     "history": {"step_seconds": STEP_SECONDS, "samples": [Sample()] * STEPS},
     "logs": {},
     "archived": None,
@@ -133,6 +134,61 @@ def estate(healthy: Facts, replicas: int) -> Facts:
     }
 
 
+def guarded(facts: Facts, instances: int) -> None:
+    """Record the source and the first replicas as so many instances, with a running guard."""
+    source = facts["source"]
+    servers = [(source["mysql_addr"], "source", str(uuid.uuid4()))] + [
+        (f"{each['host']}:3306", "replica", each["uuid"])
+        for each in facts["cluster_status"]["replicas"][: instances - 1]
+    ]
+    rows = [
+        replies.InstanceData(
+            address=address,
+            identity=identity,
+            role=role,
+            may_promote=True,
+            tls={},
+            started=0,
+            is_wiped=False,
+            held="",
+            awaits_rejoin=False,
+            lost_at=0,
+            lacks="",
+            version="8.4.3",
+            promotable=role == "replica",
+            verdict="ready" if role == "replica" else "source",
+            seconds_behind=0,
+        ).model_dump()
+        for address, role, identity in servers
+    ]
+    candidate = rows[1]["address"] if instances > 1 else None
+    obstacle = "" if candidate else "no replica is recorded"
+    guards = {"is_guarded": True, "guards": ["ops1/4711"]}
+    source.update(
+        instances=rows,
+        commits_are_safe=True,
+        failover=guards | {"candidate": candidate, "obstacle": obstacle},
+    )
+
+
+def dies(facts: Facts, at: int) -> str:
+    """Let the instance at this index refuse connections, and return its address."""
+    row = facts["source"]["instances"][at]
+    reason = f"{row['address']}: Connection refused"
+    row.update(verdict="unreachable", promotable=False, version=None, reason=reason)
+    attached = [each["uuid"] for each in facts["cluster_status"]["replicas"]]
+    if row["identity"] in attached:
+        leaves(facts, attached.index(row["identity"]))
+    return str(row["address"])
+
+
+def becomes_suspect(facts: Facts, at: int) -> str:
+    """Mark the instance at this index as suspect, and return its address."""
+    row, reason = facts["source"]["instances"][at], "its table shop.orders differs"
+    row.update(verdict="unfit", promotable=False, suspect=reason, lacks=reason, reason=reason)
+    return str(row["address"])
+
+
 def lags(facts: Facts, at: int, seconds: float) -> str:
     """Let the replica at this index lag; returns its name."""
     replica = facts["cluster_status"]["replicas"][at]
@@ -186,6 +242,7 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
     summaries = events.summaries_of(Pair().n1.operations)
     return {
         "lately": events.lately(audit, journal, summaries),
+        "failover_steps": [],
         "history": {"step_seconds": STEP_SECONDS, "samples": list(map(sample, range(STEPS)))},
         "logs": {"": {"oldest": "binlog.000412", "since": now - 6.6 * DAY, "files": 118}},
         "archived": {"oldest": "binlog.000001", "since": now - 30.2 * DAY, "files": 528},

@@ -4,7 +4,7 @@
 |---|---|
 | `routes` | the files, and the stream of data |
 | `live` | the data, collected once for all viewers |
-| `replica_rows`, `events`, `reach` | parts of it |
+| `headline`, `replica_rows`, `events`, `reach` | parts of it |
 
 The browser starts at `page.js`, which names its modules.
 """

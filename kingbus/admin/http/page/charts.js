@@ -23,6 +23,7 @@ function stretches(values, top) {
 
 function chart({ name, words, least }, values, seconds) {
   const known = values.filter(isKnown);
+  if (!known.length) return null;
   const peak = Math.max(0, ...known);
   const parts = stretches(values, Math.max(least, peak));
   const line = (points) => `M${points[0]} ${points.map((point) => `L${point}`).join(" ")}`;
@@ -30,7 +31,7 @@ function chart({ name, words, least }, values, seconds) {
   const last = values.slice(-2).findLast(isKnown); // another member's newest sample may be on its way
   return h(
     "figure",
-    { class: "panel" },
+    { key: name, class: "panel" },
     h("figcaption", null, h("h2", null, name), h("strong", null, isKnown(last) ? words(last) : "–")),
     h(
       "svg",
@@ -42,12 +43,14 @@ function chart({ name, words, least }, values, seconds) {
       "p",
       { class: "note" },
       h("span", null, `last ${duration(seconds)}`),
-      h("span", null, known.length ? `peak ${words(peak)}` : "no data"),
+      h("span", null, `peak ${words(peak)}`),
     ),
   );
 }
 
 export function showCharts({ history: { samples, step_seconds: step } }) {
   const valuesOf = (at) => samples.map((sample) => sample[at]);
-  render(find("charts"), CHARTS.map((each, at) => chart(each, valuesOf(at), samples.length * step)));
+  const charts = CHARTS.map((each, at) => chart(each, valuesOf(at), samples.length * step));
+  render(find("charts"), charts);
+  find("charts").hidden = !charts.some(Boolean);
 }

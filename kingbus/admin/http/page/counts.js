@@ -1,11 +1,11 @@
-// The figures below the verdict.
+// The figures of the relay.
 
 import { find, h, render } from "./dom.js";
 import { statesOf } from "./replicas.js";
 import { count, duration, isKnown, moment, number } from "./words.js";
 
 function tile(name, value, note) {
-  return h("div", { class: "panel" }, h("dt", null, name), h("dd", { class: "figure" }, value), h("dd", null, note));
+  return h("div", null, h("dt", null, name), h("dd", { class: "figure" }, value), h("dd", null, note));
 }
 
 const share = (part, whole) => [number(part), " ", h("small", null, `of ${number(whole)}`)];
@@ -56,10 +56,9 @@ function log({ logs, now }) {
 }
 
 function archive({ archive: status, archived, now }) {
-  const name = "Archive reaches back";
-  if (!status) return tile(name, "–", "no archive is configured");
+  if (!status) return null;
   const end = status.recoverable_until ? `complete until ${moment(status.recoverable_until)}` : "nothing is archived yet";
-  return tile(name, archived ? reach(archived, now) : "–", end);
+  return tile("Archive reaches back", archived ? reach(archived, now) : "–", end);
 }
 
 export function showCounts(facts) {

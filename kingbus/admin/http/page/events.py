@@ -3,15 +3,22 @@
 A change is described by the summary of its route, so a new route needs nothing here.
 """
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypedDict
 
 from kingbus.accounts.roles import ADMIN_TOKEN, ANYONE, READ_TOKEN, STRANGER
 from kingbus.admin.api import replies
 from kingbus.admin.common.operation import Operation, Route
+from kingbus.admin.journal.news import SOURCE
 from kingbus.problems import CHANGE_STARTED
 
 EVENTS_MAX: Final = 50
+OLD_SOURCE_LINES_MAX: Final = 10
+"""An old source that comes and goes must not make the steps of a failover endless."""
+_PROMOTION: Final = re.compile(r"promotion (?P<id>\d+)(?:/\S+)?(?: (?P<channel>.+))?")
+_OLD_SOURCE: Final = re.compile(r"former-source (?P<address>\S+)(?: (?P<channel>.+))?")
+"""These two patterns match the subjects of `kingbus.admin.journal.failovers`."""
 _PAST: Final = {
     "add": "added",
     "bind": "bound",
@@ -73,15 +80,47 @@ def lately(
         )
         for each in audit
     ]
-    events += [
-        Event(
-            time=each.time,
-            kind=each.kind,
-            text=f"resolved: {each.text}" if each.state == "over" else each.text,
-        )
-        for each in journal
-    ]
+    events += map(_event, journal)
     return sorted(events, key=lambda each: each["time"])[::-1][:EVENTS_MAX]
+
+
+def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
+    """Pick the lines about the last promotion and its old source, the oldest first.
+
+    They are taken from the whole journal, because later events soon push them out of `lately`.
+    """
+    lines = [each for each in journal if each.kind == SOURCE]
+    promotions = {
+        at: found.group("id", "channel")
+        for at, each in enumerate(lines)
+        if (found := _PROMOTION.fullmatch(each.subject))
+    }
+    if not promotions:
+        return []
+    last = promotions[max(promotions)]
+    steps, channel = [at for at, each in promotions.items() if each == last], last[1]
+    receiver = [at for at in range(steps[0], steps[-1]) if lines[at].subject == (channel or "")]
+    old_source = _about_old_sources(lines, steps[0], channel)[-OLD_SOURCE_LINES_MAX:]
+    return [_event(lines[at]) for at in sorted({*steps, *receiver, *old_source})]
+
+
+def _about_old_sources(
+    lines: Sequence[replies.JournalData], start: int, channel: str | None
+) -> list[int]:
+    """Find the indexes, from `start` on, of the lines about a channel's former sources."""
+    later = list(enumerate(lines))[start:]
+    addresses = {
+        at: found["address"]
+        for at, each in later
+        if (found := _OLD_SOURCE.fullmatch(each.subject)) and found["channel"] == channel
+    }
+    rewinds = tuple({f"rewind {address} " for address in addresses.values()})
+    return [at for at, each in later if at in addresses or each.subject.startswith(rewinds)]
+
+
+def _event(line: replies.JournalData) -> Event:
+    text = f"resolved: {line.text}" if line.state == "over" else line.text
+    return Event(time=line.time, kind=line.kind, text=text)
 
 
 def _sentence(line: replies.AuditData, summaries: Mapping[str, str]) -> str:

@@ -1,4 +1,4 @@
-// The verdict, and the problems with their actions.
+// The headline, and the problems with their actions.
 
 import { find, h, render } from "./dom.js";
 import { number, rank } from "./words.js";
@@ -8,10 +8,11 @@ const COPIED_MS = 2000;
 // An action that is a command line or an SQL statement, perhaps after the place to run it.
 const COMMAND = /^([a-z][^:]*: )??(kingbus .*|[A-Z]{3,} [A-Z]{3,}.*)$/s;
 
-export function showVerdict(status, reason) {
-  render(find("verdict"), status && h("strong", { class: "mark" }, status), ` ${reason}`);
-  find("health").className = `panel ${status.toLowerCase()}`;
-  document.title = status ? `${status} kingbus` : "kingbus";
+export function showHeadline({ word, severity = "", text, notes = [] }) {
+  const lines = notes.map((note) => h("span", { class: "aside" }, note));
+  render(find("verdict"), word && h("strong", { class: "mark" }, word), ` ${text}`, lines);
+  find("health").className = `panel ${severity}`;
+  document.title = word ? `${word} kingbus` : "kingbus";
 }
 
 export function showProblems({ problems }) {
@@ -23,21 +24,22 @@ export function showProblems({ problems }) {
 
 function entry({ code, severity, text, action, cause, advice }) {
   const [, place, line] = COMMAND.exec(action) ?? [];
-  // Commands are in backticks.
-  const steps = advice.split("`").map((part, at) => (at % 2 ? command(part) : part));
   const details = [
     cause && h("p", null, h("strong", null, "Cause: "), cause),
-    ![action, `\`${action}\``].includes(advice) && h("p", null, h("strong", null, "To do: "), steps),
+    ![action, `\`${action}\``].includes(advice) && h("p", null, h("strong", null, "To do: "), withCommands(advice)),
   ].filter(Boolean);
   return h(
     "li",
     { key: code, class: `problem ${severity}` },
     h("span", { class: "mark" }, severity),
     h("p", null, text),
-    h("p", { class: "action" }, line ? [place, command(line)] : action),
+    h("p", { class: "action" }, line ? [place, command(line)] : withCommands(action)),
     details.length > 0 && h("details", null, h("summary", null, "Details"), details),
   );
 }
+
+// Commands within a sentence are in backticks.
+const withCommands = (text) => text.split("`").map((part, at) => (at % 2 ? command(part) : part));
 
 function command(text) {
   const button = h("button", { type: "button", onclick: copy, "aria-label": `Copy ${text}` }, "Copy");

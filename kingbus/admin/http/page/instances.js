@@ -1,29 +1,38 @@
-// The database servers of all channels, with role, lag and fitness.
+// The table of the recorded database servers of all channels.
 
 import { find, h, render } from "./dom.js";
-import { duration, isKnown, number } from "./words.js";
+import { byUrgency, instancesOf, isPrimary, isSuccessor, stateMark } from "./servers.js";
+import { duration, isKnown, moment, number } from "./words.js";
 
-function lag({ seconds_behind: seconds, missing_transactions: missing }) {
-  if (isKnown(seconds)) return `lag ${duration(seconds)}`;
-  return missing ? `lag ${number(missing)} transactions` : "";
+function fitness(row) {
+  const word = isSuccessor(row) ? h("span", { class: "tag successor" }, row.fitness) : row.fitness;
+  return [word, row.reason && `: ${row.reason.replace(`${row.address}: `, "")}`];
 }
 
-function line(channel, row) {
-  const name = channel ? `${row.address} (${channel})` : row.address;
-  const mark = row.promotable ? "mark ok" : row.verdict === "unchecked" ? undefined : "mark warning";
+const COLUMNS = [
+  { name: "Instance", text: (row) => [row.address, row.channel && [" ", h("span", { class: "tag" }, row.channel)]] },
+  { name: "Role", text: (row) => row.role },
+  { name: "State", text: stateMark },
+  { name: "Lag", text: (row) => isKnown(row.lag) && duration(row.lag) },
+  { name: "Priority", text: (row) => row.priority },
+  { name: "Fitness", text: fitness },
+  { name: "Verified", text: (row) => (row.verified_at ? moment(row.verified_at) : "never") },
+];
+
+function line(row) {
+  const [first, ...others] = COLUMNS;
   return h(
-    "li",
-    { key: name },
-    h("strong", null, name),
-    h("span", null, row.role),
-    h("span", null, lag(row)),
-    row.role !== "source" && [h("span", { class: mark }, row.verdict), h("span", { title: row.hint }, row.reason)],
+    "tr",
+    { key: `${row.channel} ${row.address}`, class: row.severity === "ok" ? undefined : row.severity },
+    h("th", { scope: "row" }, first.text(row)),
+    others.map(({ name, text }) => h("td", { "data-column": name }, text(row))),
   );
 }
 
-export function showInstances({ sources }) {
-  const lines = sources.flatMap(({ channel, instances }) => (instances ?? []).map((row) => line(channel, row)));
-  render(find("instance-list"), lines);
-  // The topology shows the sources already.
-  find("instances").hidden = lines.length <= sources.length;
+export function showInstances({ sites }) {
+  const rows = instancesOf(sites).sort((a, b) => isPrimary(b) - isPrimary(a) || isSuccessor(b) - isSuccessor(a) || byUrgency(a, b));
+  render(find("instance-columns"), COLUMNS.map(({ name }) => h("th", { scope: "col" }, name)));
+  render(find("instance-rows"), rows.map(line));
+  render(find("instance-count"), number(rows.length));
+  find("instances").hidden = rows.length === 0;
 }

@@ -8,13 +8,16 @@ from typing import Any, Final, get_args
 import trio
 
 from kingbus.admin.http.page import events, reach
-from kingbus.admin.http.page.replica_rows import rows_of
+from kingbus.admin.http.page.headline import headline_of
+from kingbus.admin.http.page.replica_rows import rows_of, with_instances
 from kingbus.admin.service.operations import Operations
 from kingbus.admin.status.examiner import Examination
 from kingbus.admin.status.history import STEP_SECONDS, Sample
 from kingbus.api_types import ClusterStatusData
 from kingbus.health.checks.finding import Finding, together
 from kingbus.health.report import SourceStatus
+from kingbus.health.site import sites_of
+from kingbus.health.status_rows import sources_of
 from kingbus.health.summary import ReplicaNames, urgency
 from kingbus.problems import Severity
 from kingbus.texts import shell_word
@@ -81,12 +84,10 @@ class Live:
         """Events, the charts' data, and how far back logs and archive reach."""
         operations = self._operations
         names = operations.channels.names()
+        audit, journal = operations.audit.last(events.EVENTS_MAX), operations.journal.events()
         return {
-            "lately": events.lately(
-                operations.audit.last(events.EVENTS_MAX),
-                operations.journal.events(after=0, limit=events.EVENTS_MAX),
-                self._summaries,
-            ),
+            "lately": events.lately(audit, journal[-events.EVENTS_MAX :], self._summaries),
+            "failover_steps": events.failover_steps(journal),
             "history": {"step_seconds": STEP_SECONDS, "samples": samples},
             "logs": {name: reach.of_log(operations.channel(name)) for name in names},
             "archived": reach.of_archive(operations.channel("")),
@@ -105,8 +106,12 @@ def shown(examination: Examination, now: float) -> dict[str, Any]:
     findings = [each.with_options(**options) for each in together(examination.findings)]
     rising = sorted(examination.findings, key=lambda each: get_args(Severity).index(each.severity))
     worst: dict[str, str] = {each.subject: each.severity for each in rising}
+    sites, sources = sites_of(report, examination.findings, now), sources_of(report)
+    instances = {site["channel"]: sources[site["channel"]].get("instances") or () for site in sites}
     return {
         "now": now,
+        "headline": headline_of(verdict, sites),
+        "sites": sites,
         "verdict": {"status": verdict.status, "reason": verdict.reason},
         "problems": [
             each.as_problem() | {"cause": each.cause, "advice": each.advice} for each in findings
@@ -119,7 +124,7 @@ def shown(examination: Examination, now: float) -> dict[str, Any]:
             {**each, "adminURLs": urls.get(each["name"], []), "severity": worst.get(each["name"])}
             for each in status["members"]
         ],
-        "replicas": list(rows_of(status, worst, archive)),
+        "replicas": list(with_instances(rows_of(status, worst, archive), instances)),
         "archive": archive and {"recoverable_until": archive["recoverable_until"]},
         **_of_first_page(status, examination.findings),
     }

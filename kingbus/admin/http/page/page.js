@@ -1,15 +1,17 @@
 // Logs in, follows the node's data, and hands it to the parts of the page. The node judges; the
 // page only shows.
 //
-//   health, counts, topology, events, instances, replicas, charts   one part each
+//   health, answers, topology, instances, counts, replicas, events, charts   one part each
+//   servers   the database servers and guards in the topology
 //   actions   the dialogs that change something
 //   node      requests;   dom   updates of the document;   words   numbers and times
 
+import { showAnswers } from "./answers.js";
 import { showCharts } from "./charts.js";
 import { showCounts } from "./counts.js";
 import { find } from "./dom.js";
 import { showEvents } from "./events.js";
-import { showProblems, showVerdict } from "./health.js";
+import { showHeadline, showProblems } from "./health.js";
 import { showInstances } from "./instances.js";
 import { SILENT_MS, token, watch } from "./node.js";
 import { showReplicas } from "./replicas.js";
@@ -30,18 +32,21 @@ function take(news) {
   failure = "";
   document.body.classList.remove("stale");
   find("silence").hidden = true;
-  find("facts").hidden = find("problems").hidden = false;
+  find("facts").hidden = find("answers").hidden = find("problems").hidden = false;
+  find("facts").classList.toggle("only-relay", facts.sites.length === 0);
   find("leave").hidden = !token.get();
   const { node, role } = facts.viewer ?? {};
   find("viewer").textContent = node ? `${facts.version} · on ${node} · role ${role}` : "";
-  showVerdict(facts.verdict.status, facts.verdict.reason);
-  for (const show of [showProblems, showCounts, showEvents, showInstances, showReplicas, showCharts, showTopology]) show(facts);
+  showHeadline(facts.headline);
+  for (const show of [showAnswers, showProblems, showCounts, showEvents, showInstances, showReplicas, showCharts]) show(facts);
+  find("past").hidden = [...find("past").children].every((panel) => panel.hidden);
+  showTopology(facts); // last, because its lines depend on the layout
 }
 
 // What the node said last may no longer be true, so it loses its colours.
 function lose(reason, detail) {
   document.body.classList.add("stale");
-  showVerdict("DOWN", reason);
+  showHeadline({ word: "DOWN", severity: "down", text: reason });
   const rest = shownAt ? ` Everything below is from ${moment(shownAt)}.` : "";
   const wayOut = "If none is, and commits wait for the relay: kingbus source semi-sync off HOST:PORT --as USER";
   find("silence").textContent = `${detail}${rest} Other members may still be up: open the page of one. ${wayOut}`;
@@ -70,10 +75,10 @@ function askToken(refusal) {
   find("refusal").textContent = token.get() ? refusal : "";
   token.forget();
   document.body.classList.remove("stale");
-  for (const id of ["facts", "problems", "silence", "leave"]) find(id).hidden = true;
+  for (const id of ["facts", "answers", "problems", "silence", "leave"]) find(id).hidden = true;
   find("viewer").textContent = "";
   find("login").hidden = false;
-  showVerdict("", "Log in to see this cluster");
+  showHeadline({ text: "Log in to see this cluster" });
   find("token").focus();
 }
 

@@ -1,11 +1,18 @@
 """The rows of the page's table: all replicas, attached or away. Pure."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
 
-from kingbus.api_types import ArchiveData, ClusterReplicaData, ClusterStatusData, SeenReplicaData
+from kingbus.api_types import (
+    ArchiveData,
+    ClusterReplicaData,
+    ClusterStatusData,
+    InstanceData,
+    SeenReplicaData,
+)
 from kingbus.health import replica_states
 from kingbus.health.summary import ReplicaNames
+from kingbus.state.identity import identity_of
 
 
 class Row(TypedDict):
@@ -19,6 +26,8 @@ class Row(TypedDict):
     state: str
     severity: str
     seconds_until_cut_off: int | None
+    instance: NotRequired[str]
+    """The address under which the replica is recorded as an instance."""
     node: NotRequired[str]
     server_id: NotRequired[int]
     lag_seconds: NotRequired[float | None]
@@ -64,3 +73,23 @@ def rows_of(
         if gone["is_cut_off"] and state != "cut off":
             row["seconds_until_cut_off"] = None  # the purge has not cut it off
         yield row
+
+
+def with_instances(
+    rows: Iterable[Row], instances: Mapping[str, Iterable[InstanceData]]
+) -> Iterator[Row]:
+    """Add the address to each replica that is one of its channel's `instances`.
+
+    The picture would otherwise show such a server twice.
+    """
+    addresses = {
+        (channel, each["identity"]): each["address"]
+        for channel, recorded in instances.items()
+        for each in recorded
+        if each["identity"]
+    }
+    for row in rows:
+        identities = row["uuid"].lower(), identity_of("", row.get("server_id", 0))
+        found = (addresses.get((row["channel"], each)) for each in identities)
+        address = next(filter(None, found), None)
+        yield {**row, "instance": address} if address else row

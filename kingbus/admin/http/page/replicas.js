@@ -1,10 +1,9 @@
 // The table of all replicas, with search and sort.
 
 import { find, h, render } from "./dom.js";
-import { duration, isKnown, moment, number, rank, size } from "./words.js";
+import { byName, duration, isKnown, moment, number, rank, size } from "./words.js";
 
 const STATES = ["refused", "cut off", "lagging", "away", "attached"];
-const byName = new Intl.Collator(undefined, { numeric: true }).compare;
 
 // Lag is no part of the default order of healthy replicas, or their rows would never stand still.
 const urgency = ({ severity, state, lag_seconds: lag }) =>
@@ -22,11 +21,13 @@ function cutOff({ state, seconds_until_cut_off: left }) {
   return isKnown(left) ? `in ${duration(left)}${state === "attached" ? " if it stops" : ""}` : "";
 }
 
+// A recorded server has the same name here as in the picture and among the instances.
+const nameOf = ({ instance, name }) => instance ?? name;
 const link = ({ node, tls, semi_sync: semiSync }) => node && `${tls || "not encrypted"}${semiSync ? ", semi-sync" : ""}`;
 
 // `value` is what a column is sorted by, the most interesting first.
 const COLUMNS = [
-  { name: "Replica", text: (row) => row.name, value: (row) => row.name },
+  { name: "Replica", text: nameOf, value: nameOf },
   { name: "State", text: (row) => h("span", { class: `mark ${row.severity || "ok"}` }, row.state), value: urgency },
   { name: "Sent", text: sent, value: (row) => -(row.lag_seconds ?? -1), isDescending: true },
   { name: "Unsent", text: (row) => row.lag_bytes > 0 && size(row.lag_bytes), value: (row) => -(row.lag_bytes ?? -1), isDescending: true },
@@ -49,13 +50,13 @@ export function statesOf(rows) {
 function matches(row, word) {
   if (word.startsWith("member:")) return word === `member:${(row.node ?? "none").toLowerCase()}`;
   // A short word would be found in every other uuid.
-  const texts = [row.name, row.node, row.state, row.channel, link(row), word.length >= 8 && row.uuid];
+  const texts = [row.name, row.instance, row.node, row.state, row.channel, link(row), word.length >= 8 && row.uuid];
   return word === String(row.server_id) || texts.some((text) => text && text.toLowerCase().includes(word));
 }
 
 function compare(a, b) {
   const [x, y] = [order.column.value(a), order.column.value(b)];
-  return order.direction * (typeof x === "string" ? byName(x, y) : x - y) || byName(a.name, b.name);
+  return order.direction * (typeof x === "string" ? byName(x, y) : x - y) || byName(nameOf(a), nameOf(b));
 }
 
 function heading(column) {
@@ -89,7 +90,7 @@ function show() {
   render(find("columns"), COLUMNS.map(heading));
   render(find("replicas"), rows.map(line));
   render(find("matches"), words.length ? `${number(rows.length)} of ${number(all.length)}` : number(all.length));
-  render(find("no-replicas"), all.length ? "No replica matches." : "No replica has connected yet.");
+  find("table").hidden = all.length === 0;
   find("no-replicas").hidden = rows.length > 0;
 }
 

@@ -3,6 +3,7 @@
 export const isKnown = (value) => value !== null && value !== undefined;
 export const number = (value) => value.toLocaleString("en");
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const byName = new Intl.Collator(undefined, { numeric: true }).compare;
 
 export function duration(seconds) {
   for (const [length, unit] of [[86400, "d"], [3600, "h"], [60, "min"]]) {

@@ -8,8 +8,10 @@ import trio
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.replies import AuditData, JournalData
 from kingbus.admin.http.page import events, live
+from kingbus.admin.http.page.headline import headline_of
 from kingbus.admin.http.page.live import Live
 from kingbus.admin.status import examiner
+from kingbus.health.verdict import Verdict
 from kingbus.problems import CHANGE_STARTED
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
@@ -122,6 +124,57 @@ def test_changes_and_events_are_shown_together(summaries):
     over = event.model_copy(update={"state": "over", "text": "n1: the disk is full"})
     assert events.lately([], [over], {})[0]["text"] == "resolved: n1: the disk is full"
     assert len(events.lately([CHANGE] * 99, [event], {})) == events.EVENTS_MAX
+
+
+def journal_of(*subjects):
+    """Make a line for each subject, all within one second, with the subject as its text."""
+    return [
+        JournalData(id=at, time=CHANGE.time, kind="source", subject=each, state="", text=each)
+        for at, each in enumerate(subjects)
+    ]
+
+
+def test_the_last_failover_is_told_whole_however_much_has_happened_since():
+    before = ["promotion 7", "former-source db0:3306", ""]
+    steps = ["promotion 71/lost", "promotion 71/choice", "", "promotion 71", "promotion 71/pause"]
+    old_source = ["former-source db1:3306", "rewind db1:3306 a:1-2", "former-source db1:3306"]
+    others = ["", "former-source db9:3306 orders", "rewind db9:3306 b:1 orders"] * 100
+    told = events.failover_steps(journal_of(*before, *steps, *others, *old_source, *others))
+    assert [each["text"] for each in told] == steps + old_source
+    assert events.failover_steps(journal_of(*others)) == []
+
+
+def test_the_steps_of_a_failover_are_of_one_channel_and_limited():
+    own = ["promotion 7/lost orders", "promotion 7 orders"]
+    flapping = ["former-source db1:3306 orders"] * 99
+    told = events.failover_steps(journal_of(own[0], "promotion 7", "", own[1], *flapping))
+    assert [each["text"] for each in told] == own + flapping[: events.OLD_SOURCE_LINES_MAX]
+
+
+FINE, LOST = {"severity": "ok"}, {"severity": "warning"}
+SUSPECT = {"address": "db2", "state": "suspect", "severity": "warning"}
+
+
+@pytest.mark.parametrize(
+    ("status", "news", "word", "words"),
+    [
+        ("OK", {}, "OK", "the reason"),
+        ("OK", {"recent_failover": "It failed over."}, "FAILED OVER", "It failed over."),
+        ("OK", {"commits": LOST}, "AT RISK", "Commits are not fully protected."),
+        ("OK", {"successor": LOST}, "AT RISK", "Automatic failover is not ready."),
+        ("OK", {"instances": [SUSPECT]}, "WARNING", "db2 is suspect."),
+        ("OK", {"instances": [SUSPECT] * 9}, "WARNING", "9 of 9 instances have a problem."),
+        ("DEGRADED", {"recent_failover": "It failed over."}, "DEGRADED", "It failed over."),
+    ],
+)
+def test_the_headline_is_green_only_without_news_of_the_databases(status, news, word, words):
+    site = {"channel": "", "recent_failover": None, "commits": FINE, "successor": FINE}
+    verdict = Verdict(status=status, reason="the reason")
+    headline = headline_of(verdict, [site | {"instances": []} | news])
+    said = " ".join([headline["text"], *headline["notes"]])
+    assert (headline["word"], headline["severity"] == "ok") == (word, not news)
+    assert words in said
+    assert "the reason" in said
 
 
 async def test_without_a_leader_the_page_soon_says_so(autojump_clock):

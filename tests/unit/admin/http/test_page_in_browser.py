@@ -1,12 +1,26 @@
 """The page in a real browser, with the data of a large cluster."""
 
+import copy
+import time
 from collections.abc import Iterator
 
 import pytest
 
+from kingbus.admin.api.schema import time_text
+from tests.support import shown_page
 from tests.support.browser import Page, opened_page
 from tests.support.health.reports import Facts, healthy_report, source, warns
-from tests.support.shown_page import Teller, estate, lags, leaves, teller
+from tests.support.page_layout import PHONE, check_layout, on_first_screen, texts
+from tests.support.shown_page import (
+    NO_PAST,
+    Teller,
+    busy_past,
+    estate,
+    guarded,
+    lags,
+    leaves,
+    teller,
+)
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.process
@@ -26,13 +40,13 @@ def opened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Opened]:
         yield node, page
 
 
-def show(opened: Opened, facts: Facts) -> Opened:
+def show(opened: Opened, facts: Facts, past: Facts = NO_PAST) -> Opened:
     node, page = opened
-    node.tell(facts)
+    node.tell(facts, past)
     page.resize(1440, 900)
     page.run("document.body.replaceChildren()")
     page.open(node.url)
-    page.see("Throughput")
+    page.see("Relay members")
     return opened
 
 
@@ -63,20 +77,98 @@ def test_the_one_of_1000_that_lags_is_on_the_first_screen(opened: Opened, health
         assert page.run("document.documentElement.scrollWidth") <= width
 
 
-def test_instances_have_role_lag_and_fitness(opened: Opened, healthy: Facts) -> None:
-    facts = estate(healthy, 3)
-    ready = {"verdict": "ready", "promotable": True, "seconds_behind": 2}
-    dead = {"verdict": "unreachable", "reason": "db3:3306: connection refused"}
-    rows = [
-        {"address": "db1:3306", "role": "source"},
-        {"address": "db2:3306", "role": "replica", **ready},
-        {"address": "db3:3306", "role": "former-source", **dead},
-    ]
-    source(instances=rows)(facts)
+def site(healthy: Facts, instances: int, replicas: int) -> Facts:
+    facts = estate(copy.deepcopy(healthy), replicas)
+    guarded(facts, instances)
+    return facts
+
+
+@pytest.mark.parametrize(("instances", "replicas"), [(1, 0), (3, 2), (64, 1000)])
+def test_a_site_of_any_size_is_drawn_whole_and_fits_every_screen(
+    opened: Opened, healthy: Facts, instances: int, replicas: int
+) -> None:
+    facts = site(healthy, instances, replicas)
+    _, page = show(opened, facts, busy_past())
+    drawn = "[...document.querySelectorAll('[data-address]')].map((each) => each.dataset.address)"
+    assert sorted(page.run(drawn)) == sorted(row["address"] for row in facts["source"]["instances"])
+    others = sum(int(text.split()[0]) for text in texts(page, ".group strong"))
+    assert others == replicas - (instances - 1), "no server is drawn twice"
+    assert len(texts(page, "#instance-rows tr")) == instances
+    check_layout(page)
+    page.resize(*PHONE)
+    assert len(on_first_screen(page, "#answers dd")) == 4
+
+
+def test_a_mere_relay_has_no_answers_and_no_empty_panels(opened: Opened, healthy: Facts) -> None:
+    _, page = show(opened, estate(healthy, 0))
+    panels = "[...document.querySelectorAll('.panel')].filter((each) => each.checkVisibility())"
+    assert page.run(f"{panels}.map((each) => each.id)") == ["health", "topology", "counts"]
+    assert texts(page, "#answers dd") == []
+    check_layout(page)
+
+
+def test_dead_and_suspect_servers_among_64_are_named_where_they_stand(
+    opened: Opened, healthy: Facts
+) -> None:
+    facts = site(healthy, 64, 63)
+    suspect, dead = shown_page.becomes_suspect(facts, 30), shown_page.dies(facts, 50)
     _, page = show(opened, facts)
-    page.see("lag 2 s", "former-source", "connection refused")
-    page.resize(390, 844)
-    assert page.run("document.documentElement.scrollWidth") <= 390
+    assert texts(page, "#member-1 .server.warning strong") == [suspect]
+    assert texts(page, ".away .server.down strong") == [dead]
+    assert texts(page, ".server:has(.successor) strong") == ["db01.example.net:3306"]
+    assert {suspect, dead} <= set(texts(page, "#instance-rows th")[:4])
+    assert texts(page, "#health.warning #verdict strong") == ["WARNING"]
+    check_layout(page)
+
+
+def test_instances_have_role_lag_and_fitness(opened: Opened, healthy: Facts) -> None:
+    facts = site(healthy, 3, 2)
+    facts["source"]["instances"][1]["seconds_behind"] = 2
+    facts["source"]["instances"][2]["role"] = "former-source"
+    dead = shown_page.dies(facts, 2)
+    _, page = show(opened, facts)
+    page.see(
+        "Instance\tRole\tState\tLag\tPriority\tFitness\tVerified",
+        "replica\treplicating\t2 s\t50\tsuccessor\tnever",
+        f"{dead}\tformer primary\tdown\t\t50\tunfit: Connection refused",
+    )
+    assert texts(page, "#sources .server.down strong") == [dead]
+
+
+def test_a_failover_is_in_the_headline_and_its_steps_are_shown_whole(
+    opened: Opened, healthy: Facts
+) -> None:
+    facts, now = site(healthy, 3, 2), time_text(time.time())
+    change = {"candidate": "10.0.0.9:3306", "replaces": "10.0.0.8:3306", "by_guard": True}
+    facts["source"]["promotion"] = {"state": "done", "time": now, **change}
+    steps = [{"time": now, "kind": "source", "text": f"{at} {'word ' * 99}"} for at in range(9)]
+    _, page = show(opened, facts, NO_PAST | {"failover_steps": steps, "lately": steps[::-1]})
+    assert texts(page, "#health.warning #verdict strong") == ["FAILED OVER"]
+    assert texts(page, ".timeline span") == [each["text"] for each in steps]
+    is_cut = "(each) => each.scrollHeight > each.clientHeight"
+    assert not page.run(f"[...document.querySelectorAll('#failover *')].some({is_cut})")
+    check_layout(page)
+
+
+def test_long_names_with_markup_stay_text_and_fit(opened: Opened, healthy: Facts) -> None:
+    facts, name = site(healthy, 3, 2), "<img src=x><b>" + "x" * 100
+    facts["source"]["instances"][1].update(address=name, reason=name)
+    facts["source"]["failover"].update(candidate=name, guards=[name])
+    _, page = show(opened, facts)
+    for part in ("#answers dd", ".server", ".guards", "#instance-rows th"):
+        assert name in " ".join(texts(page, part))
+    assert texts(page, "img, b") == []
+    check_layout(page)
+
+
+def test_the_answers_of_a_troubled_channel_come_first(opened: Opened, healthy: Facts) -> None:
+    facts = site(healthy, 3, 2)
+    facts["named_sources"] = {name: copy.deepcopy(facts["source"]) for name in "abcd"}
+    facts["named_sources"]["d"]["failover"].update(guards=[], candidate=None, obstacle="no guard")
+    _, page = show(opened, facts)
+    page.see("AT RISK Channel d: Automatic failover is not ready.", "3 more channels")
+    assert texts(page, "#answers dt")[0] == "Primary d"
+    check_layout(page)
 
 
 def test_search_and_sort(opened: Opened, healthy: Facts) -> None:

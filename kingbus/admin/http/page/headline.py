@@ -1,0 +1,78 @@
+"""Words the first line of the page. Pure.
+
+The verdict stays `OK` while there are only warnings, because scripts rely on that. A person who
+sees a green OK reads no further, so the headline also tells of a failover and of lost protection.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, TypedDict
+
+from kingbus.health.checks.finding import NAMED_MAX
+from kingbus.health.site import Site
+from kingbus.health.verdict import OK, Verdict
+
+FAILED_OVER: Final = "FAILED OVER"
+AT_RISK: Final = "AT RISK"
+WARNING: Final = "WARNING"
+SENTENCES_MAX: Final = 3
+
+
+class Headline(TypedDict):
+    """A large `word` in the colour of `severity`, its `text`, and smaller lines below."""
+
+    word: str
+    severity: str
+    text: str
+    notes: list[str]
+
+
+def headline_of(verdict: Verdict, sites: Sequence[Site]) -> Headline:
+    """Lead with a verdict that is not OK, or else with the most important news of the databases."""
+    failovers = [_of_channel(site, text) for site in sites if (text := site["recent_failover"])]
+    risks = [_of_channel(site, text) for site in sites for text in _lost_protection(site)]
+    troubles = [_of_channel(site, text) for site in sites for text in _troubled_servers(site)]
+    if verdict.status != OK or not (failovers or risks or troubles):
+        return Headline(
+            word=verdict.status,
+            severity=verdict.status.lower(),
+            text=verdict.reason,
+            notes=[_joined([*failovers, *risks])] if failovers or risks else [],
+        )
+    return Headline(
+        word=FAILED_OVER if failovers else AT_RISK if risks else WARNING,
+        severity="warning",
+        text=_joined([*failovers, *risks, *troubles]),
+        notes=[f"The relay is {verdict.status}: {verdict.reason}."],
+    )
+
+
+def _lost_protection(site: Site) -> Iterator[str]:
+    # The verdict itself says that commits wait, or that there is no leader.
+    if site["commits"]["severity"] in {"warning", "degraded"}:
+        yield "Commits are not fully protected."
+    if site["successor"]["severity"] != "ok":
+        yield "Automatic failover is not ready."
+
+
+def _troubled_servers(site: Site) -> Iterator[str]:
+    troubled = [row for row in site["instances"] if row["severity"] != "ok"]
+    if len(troubled) >= NAMED_MAX:
+        yield f"{len(troubled)} of {len(site['instances'])} instances have a problem."
+        return
+    for row in troubled:
+        if row["state"] in {"up", "replicating"}:
+            yield f"{row['address']} has a problem."
+        elif row["state"] == "unknown":
+            yield f"The state of {row['address']} is unknown."
+        else:
+            yield f"{row['address']} is {row['state']}."
+
+
+def _of_channel(site: Site, sentence: str) -> str:
+    return f"Channel {site['channel']}: {sentence}" if site["channel"] else sentence
+
+
+def _joined(sentences: Iterable[str]) -> str:
+    told = list(sentences)
+    more = ["There is more below."] if len(told) > SENTENCES_MAX else []
+    return " ".join([*told[:SENTENCES_MAX], *more])
