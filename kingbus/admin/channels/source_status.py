@@ -106,7 +106,8 @@ class SourceStatus:
         description="The leader logs in with the source's user to the stored candidates, and "
         "compares what they have with the relay. The replicas of all members are listed unchecked. "
         "With `to`, only that address is checked; if it is not stored and asks for the password "
-        "itself, that needs `send_password`. Nothing is changed, but the request is audited.",
+        "itself, that needs `send_password`. Nothing is changed, but the request is audited, "
+        "unless it is a guard's routine comparison of a recorded instance.",
         reply=list[replies.CandidateData],
         failures=CHANGE,
         dials=("to",),

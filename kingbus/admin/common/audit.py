@@ -32,12 +32,17 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command
 from kingbus.problems import CHANGE_STARTED
 from kingbus.relay.relays import Relays
+from kingbus.state.approvals import approved_addresses
 from kingbus.state.audit import BYTES_MAX, LINES_MAX
+from kingbus.state.instances import instances_of
+from kingbus.state.relay_state import RelayState
 from kingbus.texts import plain
 
 NOTE: Final = "/internal/audit"
 DIALING: Final = "started; it connects to a server"
 """In place of a refusal in the node's log, before the result of a change that dials out."""
+COMPARISON: Final = "GET /binlog/syncer/candidates"
+_ROUTINE_FIELDS: Final = frozenset({"to", "accept_loss", "send_password", "channel"})
 WAITING_MAX: Final = 1000
 AT_ONCE: Final = 50
 STORE_SECONDS_MAX: Final = 2.0
@@ -89,7 +94,7 @@ class AuditRecords:
 class Audit:
     """The part of the node that received the request.
 
-    `node` is its name, `held` returns the replicated lines.
+    `node` is its name, `held` returns the replicated lines, and `state_of` a channel's state.
     """
 
     TAG = "audit"
@@ -101,12 +106,14 @@ class Audit:
         held: Callable[[], Sequence[AuditLine]],
         forward: Forward,
         ended: trio.Event,
+        state_of: Callable[[str], RelayState | None] = lambda _channel: None,
         clock: Callable[[], float] = time.time,
     ) -> None:
         self._node = node
         self._held = held
         self._forward = forward
         self._ended = ended
+        self._state_of = state_of
         self._clock = clock
         self._last = 0
         self._waiting: deque[AuditLine] = deque(maxlen=WAITING_MAX)
@@ -156,6 +163,27 @@ class Audit:
             )
         )
         await self.store()
+
+    def is_routine(self, *, who: str, action: str, details: str) -> bool:
+        """Tell whether a request is a comparison of a recorded instance, as guards repeat it.
+
+        Such a request changes nothing, but it sends the source's password to the instance. So it
+        counts as routine only if an administrator has approved the address, or if the audit log
+        already shows the same request of the same caller.
+        """
+        fields = json.loads(details) if action == COMPARISON and details else None
+        if not isinstance(fields, dict) or fields.keys() - _ROUTINE_FIELDS:
+            return False
+        state = self._state_of(fields.get("channel", ""))
+        if fields.get("accept_loss") != "true" or state is None or state.choice is None:
+            return False
+        address, choice, config = fields.get("to"), state.choice, state.source_config
+        if all(each.address != address for each in instances_of(choice, config)):
+            return False
+        return address in approved_addresses(choice, config) or any(
+            (line.who, line.action, line.details, line.refusal) == (who, action, details, "")
+            for line in self._held()
+        )
 
     async def store(self) -> None:
         """Replicate the waiting lines, as far as possible now."""

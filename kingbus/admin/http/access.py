@@ -237,7 +237,7 @@ class Guard:
         body = await _read_body(receive, headers)
         if body is None:
             return
-        note = None
+        note, details = None, ""
         if rule is not None and rule.is_audited:
             fields = user_fields(scope["path"])
             details = details_of(rule, asked["query_string"], body, fields)
@@ -272,6 +272,9 @@ class Guard:
         if rule is None or note is None:
             await perform(send)
             return
+        action = f"{scope['method']} {scope['path']}"
+        if self._audit and self._audit.is_routine(who=caller.name, action=action, details=details):
+            note = partial(note, replicate=False)  # the node's own log still has it
         for message in await _audited(rule, perform, note):
             await send(message)
 

@@ -52,6 +52,7 @@ from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import Relays
 from kingbus.replicas.proxy.source_access import SourceAccess
 from kingbus.retention.purger import Purger
+from kingbus.state.relay_state import RelayState
 from kingbus.transport.transport import Transport
 
 if TYPE_CHECKING:
@@ -123,7 +124,11 @@ class Operations:
         self.catch_up = partial(catch_up, node)
 
         self.audit = Audit(
-            node=name, held=lambda: relays.state.audit, forward=forward, ended=self.node_ended
+            node=name,
+            held=lambda: relays.state.audit,
+            forward=forward,
+            ended=self.node_ended,
+            state_of=partial(_state_of, relays),
         )
         self.journal = JournalReader(relays)
         self.members = MemberOperations(
@@ -300,3 +305,10 @@ class Operations:
         if self._services.storage is None:
             raise ConflictError("the log of this node is not open")
         return self._services.storage
+
+
+def _state_of(relays: Relays, channel: str) -> RelayState | None:
+    """Return the state of the channel with this name; None if there is no such channel."""
+    if not channel:
+        return relays.state
+    return relays.named[channel].state if channel in relays.state.channels else None

@@ -33,7 +33,7 @@ SESSION_SECONDS: Final = 10.0
 REFUSED_SECONDS: Final = 60.0
 """The longest pause after refused logins, since many of them may lock the account."""
 _VERDICT_SECONDS: Final = {"ready": 900.0, "behind": 900.0, "unfit": 60.0}
-"""How long the relay's comparison counts. Each one takes a dump, and a line in the audit log."""
+"""How long the relay's comparison counts. Each one takes a dump."""
 _SETTINGS: Final = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('log_bin', 'gtid_mode', 'server_id',"
     " 'require_secure_transport')"

@@ -8,10 +8,11 @@ import pytest
 import trio
 
 from kingbus.admin.common.audit import SAME_MAX, Audit, without_secrets
-from kingbus.pb.command_pb2 import Command, MemberAttributes
+from kingbus.pb.command_pb2 import Command, MemberAttributes, SourceChoice
 from kingbus.state.audit import LINES_MAX
 from kingbus.state.command import encode
 from tests.support.admin.api_client import SOURCE, Browser
+from tests.support.admin.failover import CANDIDATES, FIRST, SECOND
 from tests.support.admin.fakes import Pair
 from tests.support.admin.headers import ADMIN
 from tests.support.admin.tokens import TOKENS
@@ -196,3 +197,23 @@ async def test_a_node_that_removes_itself_says_so_before(pair: Pair) -> None:
     pair.n2.operations.node_ended.set()
     await browser.ask("PUT", "/binlog/syncer/stop")
     assert len(await lines(browser)) == 2
+
+
+async def test_only_routine_comparisons_stay_out_of_the_audit_log(pair: Pair) -> None:
+    """Each comparison sends the source's password, so an unknown address always leaves a line."""
+    browser = Browser(pair.n2)
+    await Browser(pair.n1).data("PUT", "/binlog/syncer/start", CANDIDATES)
+    state = pair.shared.state
+    state.choice = SourceChoice(number=1, address=FIRST)
+
+    async def added(to: str, **more: str) -> int:
+        before = len(state.audit)
+        query = {"to": to, "accept_loss": "true", "send_password": "true", **more}
+        assert (await browser.ask("GET", "/binlog/syncer/candidates", params=query)).is_success
+        return len(state.audit) - before
+
+    assert await added(SECOND) == 0
+    assert await added(SECOND, accept_loss="false") == 1
+    assert [await added("10.0.0.99:3306") for _ in range(2)] == [1, 1]
+    state.choice.approved.addresses.append(FIRST)
+    assert [await added(SECOND) for _ in range(2)] == [1, 0]
