@@ -321,6 +321,12 @@ class ExpectGuard(TypedDict):
     source: NotRequired[str]
     schedule: NotRequired[Schedule | None]
 
+class ExplainChoice(TypedDict):
+    channel: NotRequired[str]
+    candidate: str
+    replaces: str
+    reasons: list[str]
+
 class Failover(TypedDict):
     channel: NotRequired[str]
     accept_errant: NotRequired[str]
@@ -829,6 +835,13 @@ class RetiredData(TypedDict):
 class RevokeCertificate(TypedDict):
     name: str
     force: NotRequired[bool]
+
+class Rewound(TypedDict):
+    channel: NotRequired[str]
+    address: str
+    transactions: int
+    gtids: str
+    file: str
 
 class RotateAuthority(TypedDict):
     generation: NotRequired[int]

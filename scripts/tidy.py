@@ -55,14 +55,16 @@ ROOMS = {
     "servers.facts": _VALUES,
     "servers.look": "servers",
     "source.choice.fitness": f"{_VALUES} source.choice.codes source.choice.decision",
+    "source.choice.reasons": "source.choice.fitness",
     **{
         f"procedures.{name}": _STEPS
-        for name in ("adoption", "guard", "promotion", "rejoin", "seed", "shared")
+        for name in ("adoption", "promotion", "rejoin", "seed", "shared")
     },
+    "procedures.guard": f"{_STEPS} source.choice.reasons",
     "cli.instance": "admin.api cli procedures",
 }
 """What these may import from the layer of `servers` and those above it."""
-PURE_ROOMS = (*_VALUES.split(), "source.choice.fitness")
+PURE_ROOMS = (*_VALUES.split(), "source.choice.fitness", "source.choice.reasons")
 APART = {
     "procedures.adoption": (),
     "procedures.promotion": ("procedures.guard",),

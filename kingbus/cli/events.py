@@ -31,7 +31,8 @@ def events(
     token_file: TokenFile = None,
     as_json: Json = False,
 ) -> None:
-    """Show what happened: leaders, members, sources, replicas, purges and warnings; newest last.
+    """Show what happened: leaders, members, sources, failovers, replicas, purges and warnings.
+    The newest event comes last.
     With --json and --follow each event is a JSON object on its own line.
     """
     with client(admin, token_file) as api:

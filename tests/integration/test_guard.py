@@ -13,6 +13,7 @@ from tests.guarded.applications import Commit
 from tests.guarded.faults import Fault
 from tests.guarded.sites import Site
 from tests.support import skips
+from tests.support.journal import wait_for_story
 from tests.support.servers import REPLICATION_USER
 from tests.support.waiting import wait_for
 
@@ -41,6 +42,9 @@ def test_a_killed_source_is_replaced_and_rejoined_though_a_guard_dies(tmp_path: 
         outcome = rounds.perform(site, fault)
         assert outcome.has_failed_over
         assert outcome.killed_after
+        node = site.cluster.running[0]
+        steps = "lost", "chosen", "not-chosen", "promoted", "resumed", "rejoined"
+        assert "writes paused for at most" in wait_for_story(node, *steps)[4]
 
         # The old leader's dump is left behind on a socket that says nothing.
         assert not rounds.perform(site, Fault.plain(26, faults.ONE_NODE)).has_failed_over

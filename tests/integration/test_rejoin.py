@@ -14,6 +14,7 @@ import pytest
 from tests.support import seeds
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, REPOSITORY
+from tests.support.journal import wait_for_story
 from tests.support.rejoins import REJOINER, Pair, address, ask, held, write
 from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
@@ -116,6 +117,8 @@ def test_former_sources_return_in_turn(world: World, name: str) -> None:
     assert not old.value("SELECT @@read_only")
     printed = pair.rejoins(old, "--rewind")
     assert "took them back" in printed
+    steps = "lost", "chosen", "promoted", "resumed", "rewound", "rejoined"
+    wait_for_story(pair.cluster.nodes[0], *steps)
     assert "is suspect: it has crashed while it had sync_binlog=0" in printed
     reseeded = printed.partition("kingbus source reseeded ")[2].split()[0]
     done = run_kingbus("source", "reseeded", reseeded, environment=pair.environment())
@@ -144,6 +147,8 @@ def test_former_sources_return_in_turn(world: World, name: str) -> None:
     assert "is the source" in refused.stderr, refused
     pair.names_listener = False
     assert "took them back" not in pair.rejoins(old)
+    steps = "chosen", "fenced", "promoted", "resumed"
+    assert "from the fence of the old source" in wait_for_story(pair.cluster.nodes[0], *steps)[-1]
     again = pair.rejoin(old)
     assert again.returncode == 0, again
     if name not in {MARIADB, MYSQL_57}:  # these persist nothing

@@ -363,6 +363,18 @@ class RouteMethods(BaseClient):
         """Record whether a guard is to run, and the source's scheduled events."""
         return self.ask("PUT", "/binlog/syncer/guard", with_channel(body, channel), seconds=seconds)
 
+    def post_binlog_syncer_guard_reasons(
+        self,
+        body: api_types.ExplainChoice,
+        *,
+        channel: str = "",
+        seconds: float = REPLY_SECONDS_MAX,
+    ) -> str:
+        """A guard's reasons for its choice of a candidate."""
+        return self.ask(
+            "POST", "/binlog/syncer/guard/reasons", with_channel(body, channel), seconds=seconds
+        )
+
     def post_binlog_syncer_guard_report(
         self, body: api_types.GuardReport, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
     ) -> api_types.GuardViewData:
@@ -449,6 +461,14 @@ class RouteMethods(BaseClient):
         """Declare that a suspect server has all rows."""
         return self.ask(
             "PUT", "/binlog/syncer/reseeded", with_channel(body, channel), seconds=seconds
+        )
+
+    def put_binlog_syncer_rewound(
+        self, body: api_types.Rewound, *, channel: str = "", seconds: float = REPLY_SECONDS_MAX
+    ) -> str:
+        """Note in the journal that a server was rewound."""
+        return self.ask(
+            "PUT", "/binlog/syncer/rewound", with_channel(body, channel), seconds=seconds
         )
 
     def put_binlog_syncer_start(

@@ -725,6 +725,23 @@ class Maintenance(OfChannel):
     seconds: Annotated[int, Field(ge=0, le=30 * 86400)]
 
 
+class ExplainChoice(OfChannel):
+    """Why a guard promotes `candidate`, and then why not each other server, in sentences."""
+
+    candidate: Annotated[str, Field(max_length=300)]
+    replaces: Annotated[str, Field(max_length=300)]
+    reasons: Annotated[list[Annotated[str, Field(max_length=400)]], Field(max_length=18)]
+
+
+class Rewound(OfChannel):
+    """The transactions that were taken back at a server, and the `file` with a copy of them."""
+
+    address: HostPort
+    transactions: Annotated[int, Field(ge=1, lt=1 << 63)]
+    gtids: Annotated[str, Field(max_length=300)]
+    file: Annotated[str, Field(max_length=300)]
+
+
 class CompareCandidates(Accepting):
     """The stored candidates, or one address alone. `replicas` are only listed."""
 

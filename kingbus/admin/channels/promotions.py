@@ -10,6 +10,7 @@ from kingbus.accounts.roles import Role
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import UnavailableError, no_leader
 from kingbus.admin.channels import promotion_record
+from kingbus.admin.channels.promotion_evidence import PromotionEvidence
 from kingbus.admin.channels.reach import Reach, SourceReach
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderCall, LeaderRoute
@@ -49,8 +50,15 @@ class Promotions:
     TAG = "source"
 
     def __init__(
-        self, *, node: RaftDriver, relay: ChannelLog, receiver: Receiver, reach: SourceReach
+        self,
+        *,
+        node: RaftDriver,
+        relay: ChannelLog,
+        receiver: Receiver,
+        reach: SourceReach,
+        evidence: PromotionEvidence,
     ) -> None:
+        self.evidence = evidence
         self._node = node
         self._relay = relay
         self._receiver = receiver
@@ -70,9 +78,10 @@ class Promotions:
     )
     async def begin(self, request: schema.BeginPromotion) -> dict[str, Any]:
         check_kept(self._receiver.records)
-        is_lost = False
+        reach = None
         if promotion_record.needs_reach(self._relay.state.choice, request):
-            is_lost = (await self._reach.now(seconds=REACH_SECONDS)).state == "lost"
+            reach = await self._reach.now(seconds=REACH_SECONDS)
+        is_lost = reach is not None and reach.state == "lost"
 
         def change(choice: SourceChoice) -> None:
             is_gone = is_lost or self._is_abandoned(choice.promotion, request)
@@ -80,6 +89,7 @@ class Promotions:
             promotion_record.begin(choice, config, request, is_lost=is_gone, now=time.time())
 
         stored = await self._receiver.records.amend(change)
+        self.evidence.note_begin(stored.promotion, reach, is_lost=request.is_lost)
         return views.promotion(stored.promotion).model_dump()
 
     def _is_abandoned(self, present: Promotion, request: schema.BeginPromotion) -> bool:
@@ -109,7 +119,32 @@ class Promotions:
         )
         if request.state == DONE:
             self._receiver.note_opened(stored.address)
+        self.evidence.note_step(stored.promotion, request)
         return views.promotion(stored.promotion).model_dump()
+
+    @LeaderRoute(
+        "POST",
+        "/binlog/syncer/guard/reasons",
+        name="explain_choice",
+        role=Role.OPERATE,
+        summary="A guard's reasons for its choice of a candidate",
+        description="The journal shows them if a guard's promotion of that candidate begins.",
+        changes_nothing=True,
+    )
+    async def explain(self, request: schema.ExplainChoice) -> str:
+        self.evidence.note_explanation(request)
+        return ""
+
+    @LeaderRoute(
+        "PUT",
+        "/binlog/syncer/rewound",
+        name="note_rewound",
+        role=Role.OPERATE,
+        summary="Note in the journal that a server was rewound",
+    )
+    async def note_rewound(self, request: schema.Rewound) -> str:
+        self.evidence.rewinds.append(request)
+        return ""
 
     @LeaderRoute(
         "DELETE",

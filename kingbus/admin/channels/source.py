@@ -21,6 +21,7 @@ from kingbus.admin.channels.instances import Instances
 from kingbus.admin.channels.leader_status import LeaderStatus
 from kingbus.admin.channels.outages import Outages
 from kingbus.admin.channels.probe import Answer
+from kingbus.admin.channels.promotion_evidence import PromotionEvidence
 from kingbus.admin.channels.promotions import Promotions
 from kingbus.admin.channels.reach import SourceReach
 from kingbus.admin.channels.source_change import changed_source, merged_source
@@ -109,10 +110,16 @@ class SourceOperations:
         self._failover = SourceFailover(relay=log, receiver=receiver, propose=self.stored.propose)
         self._gaps = SourceGaps(relay=log, receiver=receiver, propose=self.stored.propose)
         self.reach = SourceReach(node=node, relay=log, receiver=receiver, ask_member=ask_member)
-        self.promotions = Promotions(node=node, relay=log, receiver=receiver, reach=self.reach)
         self.suspects = Suspects(relay=log, receiver=receiver, stored=self.stored)
         self.watch = InstanceWatch(
             relay=log, receiver=receiver, identity=identity, suspects=self.suspects
+        )
+        self.promotions = Promotions(
+            node=node,
+            relay=log,
+            receiver=receiver,
+            reach=self.reach,
+            evidence=PromotionEvidence(relay=log, receiver=receiver, watch=self.watch),
         )
         self.instances = Instances(
             relay=log,

@@ -5,7 +5,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from kingbus.admin.journal.news import (
-    FORGET_SECONDS,
     LEADER,
     MEMBER,
     PURGE,
@@ -21,7 +20,6 @@ from kingbus.health.checks.finding import Finding, together
 from kingbus.health.summary import ReplicaNames
 from kingbus.membership.cluster import Cluster
 from kingbus.node.status import NodeStatus
-from kingbus.state.promotion import DONE
 from kingbus.state.relay_state import RelayState
 
 if TYPE_CHECKING:
@@ -103,19 +101,6 @@ def lapse(channel: str, receiver: "ReceiverStatus") -> Observation:
         usual=False,
         code="semi-sync-timed-out",
     )
-
-
-def promotion(channel: str, state: RelayState, now: float) -> Iterator[Observation]:
-    """The last promotion, once it is done."""
-    if state.choice is not None and (last := state.choice.promotion).state == DONE:
-        by = "a guard" if last.by_guard else "an operator"
-        yield Observation(
-            kind=SOURCE,
-            subject=f"promotion {last.id} {channel}".rstrip(),
-            state=f"promoted, {last.candidate}",
-            text=f"{_of(channel)}{by} promoted {last.candidate} in place of {last.replaces}",
-            usual=now - last.time > FORGET_SECONDS,
-        )
 
 
 def purged(channel: str, state: RelayState) -> Iterator[Observation]:

@@ -9,6 +9,7 @@ import trio
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.journal import observations
+from kingbus.admin.journal.failovers import FailoverStory
 from kingbus.admin.journal.news import (
     LEADER,
     MEMBER,
@@ -27,7 +28,8 @@ from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JournalLines
 from kingbus.relay.relays import Relays
-from kingbus.state.command import CODES_VERSION, JOURNAL_VERSION
+from kingbus.state.command import CODES_VERSION, INSTANCES_VERSION, JOURNAL_VERSION
+from kingbus.state.instances import instances_of
 
 if TYPE_CHECKING:
     from kingbus.retention.purger import SeenReplica
@@ -101,12 +103,7 @@ class Journal:
         yield from news.of(
             MEMBER, list(observations.members(cluster, status, self._relays.state.members)), now
         )
-        sources: list[Observation] = []
-        for name, each in channels:
-            receiver = each.source.receiver_status()
-            sources += observations.source(name, each.relay.state, receiver)
-            sources += observations.promotion(name, each.relay.state, now)
-            sources.append(observations.lapse(name, receiver))
+        sources = [found for name, each in channels for found in self._of_source(name, each, now)]
         yield from news.of(SOURCE, sources, now)
         purges = [
             observation
@@ -114,6 +111,22 @@ class Journal:
             for observation in observations.purged(name, each.relay.state)
         ]
         yield from news.of(PURGE, purges, now)
+
+    def _of_source(self, name: str, channel: Channel, now: float) -> Iterator[Observation]:
+        """Observe a channel's source and promotions, in the order in which such things happen."""
+        source, state = channel.source, channel.relay.state
+        receiver, evidence = source.receiver_status(), source.promotions.evidence
+        pulling = list(observations.source(name, state, receiver))
+        story = FailoverStory(name, self._relays.state.journal, now)
+        promotions = evidence.latest()
+        yield from story.of_promotions(promotions, pulling, receiver.address)
+        yield observations.lapse(name, receiver)
+        yield from story.rewinds(evidence.rewinds)
+        is_recorded = self._version >= INSTANCES_VERSION
+        if state.choice and is_recorded and promotions and not story.waits(promotions[-1]):
+            entries = instances_of(state.choice, state.source_config)
+            presence = source.guards.former_sources()
+            yield from story.old_sources(state.choice.promotion, entries, presence)
 
     async def _of_replicas(self, news: News) -> list[Observation]:
         seen = self._seen()

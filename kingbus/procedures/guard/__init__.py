@@ -4,6 +4,7 @@
 |---|---|
 | `rule` | every decision; pure |
 | `runner` | reports to the leader, and promotes |
+| `explanation` | tells the leader why a candidate was chosen, for the journal |
 | `witness`, `testimony_file` | whether semi-sync can have been off while the relay was down |
 | `backlog` | how long a replica needs for its relay log; pure |
 | `watcher` | looks at one server in a thread of its own |

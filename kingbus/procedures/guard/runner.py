@@ -9,9 +9,10 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.admin.api.codes import NO_SUCH_OPERATION
-from kingbus.api_types import GuardReport, GuardViewData
+from kingbus.api_types import ExplainChoice, GuardReport, GuardViewData
 from kingbus.errors import KingbusError
 from kingbus.procedures.guard import rule
+from kingbus.procedures.guard.explanation import explaining
 from kingbus.procedures.guard.rule import Action, Do
 from kingbus.procedures.guard.steps import Steps, is_recorded
 from kingbus.procedures.guard.testimony_file import TestimonyFile
@@ -23,6 +24,7 @@ from kingbus.procedures.rejoin.runner import RejoinOptions
 from kingbus.procedures.shared.observations import TakenError
 from kingbus.servers.login_policy import UnapprovedAddressError
 from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.reasons import reasons_for
 from kingbus.state.approvals import approve_command
 from kingbus.state.instances import FORMER_SOURCE, SOURCE, Instance
 from kingbus.state.promotion import OPEN
@@ -110,15 +112,21 @@ class Guard:
                 with suppress(AdminApiError):  # the view's obstacle says why
                     self._expect(is_guarded=True)
             failed = [each for each, until in self._failed.items() if time.monotonic() < until]
+            judgements = self._judgements(view)
             action = rule.decide(
                 view,
-                self._judgements(view),
+                judgements,
                 cool_down=self._options.cool_down,
                 is_patient=self._lost_seconds(view) < self._options.patience,
                 failed=failed,
             )
             self._idle_until = time.monotonic() + ANSWER_SECONDS_MAX
-            self._perform(action, view)
+            if action.do is Do.PROMOTE and action.target != view["source"]:
+                reasons = self._reasons(action.target, view, judgements, failed)
+                with explaining(self._member, self._channel, reasons):
+                    self._perform(action, view)
+            else:
+                self._perform(action, view)
         except TakenError as error:
             self._say("action", str(error))
         except AdminApiError as error:
@@ -310,6 +318,18 @@ class Guard:
     def _readiness(self, view: GuardViewData) -> tuple[str, str]:
         """The candidate that would be promoted, or else the obstacle."""
         return rule.readiness(view, self._judgements(view), cool_down=self._options.cool_down)
+
+    def _reasons(
+        self, chosen: str, view: GuardViewData, judged: Sequence[Judgement], failed: Sequence[str]
+    ) -> ExplainChoice:
+        """Explain a choice by the judgements from which it was made."""
+        others = [each for each in judged if each.address != view["source"]]
+        excluded = dict.fromkeys(failed, "its promotion has just failed; see the guard's output")
+        if named := self._options.candidates:
+            unnamed = [each.address for each in others if each.address not in named]
+            excluded |= dict.fromkeys(unnamed, "the guard's --candidate options do not name it")
+        reasons = reasons_for(chosen, others, excluded)
+        return {"candidate": chosen, "replaces": view["source"], "reasons": reasons}
 
     def _perform(self, action: Action, view: GuardViewData) -> None:
         match action.do:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.api_types import EditInstance
+from kingbus.api_types import EditInstance, Rewound
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address
 from kingbus.procedures import roles
@@ -56,6 +56,7 @@ IDLE_SECONDS: Final = 6 * 3600
 """The `wait_timeout` of the session that holds the lock, which is idle during an undo."""
 LOCK_SECONDS_MAX: Final = 8
 STOP_SECONDS_MAX: Final = 120.0
+NOTE_SECONDS_MAX: Final = 3.0
 _TABLES_MAX: Final = 20
 
 
@@ -394,6 +395,20 @@ class Rejoin:
                 raise InexactRewindError(log.inexact)
             rows = rewind.rewind(self._options.account, self._old, split, log.mistake)
         self._report(f"took them back at {self._address}: {rows_text(rows)}")
+        self._note_rewind(log, split)
+
+    def _note_rewind(self, log: OwnLog, split: Split) -> None:
+        """Tell the relay's journal of a rewind. The rejoin continues even if that fails."""
+        body: Rewound = {
+            "address": self._address,
+            "transactions": log.gtids.count(),
+            "gtids": plain(str(split.own), 300),
+            "file": plain(str(Path(log.file).absolute()), 300),
+        }
+        with suppress(AdminApiError):  # a member of 0.4.0 lacks the route
+            self._member.api.put_binlog_syncer_rewound(
+                body, channel=self._options.channel, seconds=NOTE_SECONDS_MAX
+            )
 
     def _check_unconfirmed(self, log: OwnLog, before: Facts) -> None:
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)

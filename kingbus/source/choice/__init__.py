@@ -10,6 +10,7 @@
 | `candidates` | decides for a server that an operator names |
 | `records` | the chosen source and differing histories, in the log |
 | `fitness` | whether a server could be promoted now, and which is best |
+| `reasons` | why one candidate is promoted and the others are not, in words |
 | `advice` | advice on a server's settings before it is stored |
 | `mode_change` | the change from positions to GTIDs |
 """

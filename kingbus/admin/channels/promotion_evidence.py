@@ -1,0 +1,136 @@
+"""Keeps in memory what the leader has seen of the latest promotions, for the journal.
+
+The routes of a promotion only leave notes here, so they never wait for the journal. A new leader
+begins without notes, and goes by the record of the promotion and by the lines written so far.
+"""
+
+import time
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus.admin.api import schema
+from kingbus.admin.channels.instance_watch import InstanceWatch
+from kingbus.admin.channels.reach import Reach
+from kingbus.pb.command_pb2 import Promotion
+from kingbus.relay.channel_log import ChannelLog
+from kingbus.source.choice.reasons import reasons_for
+from kingbus.source.receiver import Receiver
+from kingbus.state.contents import copy_of
+from kingbus.state.instances import SOURCE
+from kingbus.state.promotion import BEGUN, CALLED_OFF, DONE
+
+KEPT_MAX: Final = 8
+"""How many promotions, guards' explanations and rewinds are remembered."""
+EXPLANATION_SECONDS: Final = 5.0
+"""A guard repeats its explanation while it promotes, so an older one is of another attempt."""
+_UNREACHED: Final = "a majority of the members cannot reach it"
+
+
+@dataclass(slots=True, kw_only=True)
+class Evidence:
+    """What this leader knows about one promotion. Times are Unix times, and 0 if unknown."""
+
+    record: Promotion
+    noticed_at: float
+    is_witnessed: bool = False
+    """This leader has recorded the beginning itself."""
+    loss: str = ""
+    """Why the old source counts as lost; empty in a switchover."""
+    alive_at: float = 0.0
+    """The last known sign of life of the old source, while it was writable."""
+    fenced_at: float = 0.0
+    ended_at: float = 0.0
+    guards_reasons: Sequence[str] = ()
+    leaders_reasons: Sequence[str] = ()
+    """These stand in for the reasons of a guard of 0.4.0, which sends none."""
+
+
+class PromotionEvidence:
+    """Collects the evidence of one channel. No method waits."""
+
+    def __init__(self, *, relay: ChannelLog, receiver: Receiver, watch: InstanceWatch) -> None:
+        self._relay = relay
+        self._receiver = receiver
+        self._watch = watch
+        self._promotions: deque[Evidence] = deque(maxlen=KEPT_MAX)
+        self._explanations: deque[tuple[float, schema.ExplainChoice]] = deque(maxlen=KEPT_MAX)
+        self._heard = "", 0.0
+        """The source's address, and when the receiver is last known to have heard that source."""
+        self.rewinds: deque[schema.Rewound] = deque(maxlen=KEPT_MAX)
+
+    def latest(self) -> Sequence[Evidence]:
+        """Return the evidence of the latest promotions, the oldest first. Call it every second."""
+        self._note_sign_of_life()
+        choice = self._relay.state.choice
+        if choice is not None and choice.promotion.id:
+            self._of(choice.promotion)
+        return self._promotions
+
+    def note_begin(self, record: Promotion, reach: Reach | None, *, is_lost: bool) -> None:
+        """Note why a promotion has begun. `is_lost` says that its sender cannot ask the source."""
+        self._note_sign_of_life()
+        found = self._of(record)
+        if found.is_witnessed or record.state != BEGUN:
+            return
+        found.is_witnessed = True
+        if reach is not None and reach.state == "lost":
+            found.loss = f"it {reach.lacks}" if reach.lacks else _UNREACHED
+        elif is_lost and not found.loss:
+            found.loss = "it does not answer the operator's command"
+        if record.by_guard:
+            entries = [each for each in self._receiver.records.instances() if each.role != SOURCE]
+            judgements = map(self._watch.judged, entries)
+            found.leaders_reasons = reasons_for(record.candidate, judgements, {})
+
+    def note_step(self, record: Promotion, request: schema.AdvancePromotion) -> None:
+        """Note the time of a fence, which is recorded before it is made, or of the end."""
+        self._of(record)
+        for found in self._promotions:
+            if found.record.id != request.id:
+                continue
+            found.record.state = request.state  # a call-off may have restored an earlier record
+            if request.fenced is not None and len(record.fenced) == 1:
+                found.fenced_at = found.fenced_at or time.time()
+            if request.state in {DONE, CALLED_OFF}:
+                found.ended_at = found.ended_at or time.time()
+
+    def note_explanation(self, request: schema.ExplainChoice) -> None:
+        """Keep a guard's reasons, which may arrive before or after its promotion has begun."""
+        self._explanations.append((time.time(), request))
+
+    def _of(self, record: Promotion) -> Evidence:
+        """Return the evidence of a promotion, updated with its present record."""
+        now = time.time()
+        found = next((each for each in self._promotions if each.record.id == record.id), None)
+        if found is None:
+            found = Evidence(record=record, noticed_at=now, loss=_recorded_loss(record))
+            if record.state == BEGUN:  # later, the relay's last events are the new source's
+                found.alive_at = self._alive_at(record.replaces)
+            self._promotions.append(found)
+        found.record = copy_of(record)
+        for at, sent in self._explanations:
+            is_same = (sent.replaces, sent.candidate) == (record.replaces, record.candidate)
+            if is_same and at > found.noticed_at - EXPLANATION_SECONDS:
+                found.guards_reasons = sent.reasons
+        return found
+
+    def _note_sign_of_life(self) -> None:
+        link, choice = self._receiver.link(), self._relay.state.choice
+        if link.is_running and choice is not None:
+            self._heard = choice.address, time.time() - link.silent_seconds
+
+    def _alive_at(self, address: str) -> float:
+        if self._receiver.link().read_only:
+            return 0.0  # its writes have stopped at some earlier time
+        files = self._relay.state.files
+        received_at = max((each.last_received for each in files[-2:]), default=0)
+        return max(received_at, self._heard[1] if self._heard[0] == address else 0.0)
+
+
+def _recorded_loss(record: Promotion) -> str:
+    """Say why the old source was lost, as far as the record of the promotion shows."""
+    if record.HasField("unfinished"):
+        return "its own promotion could not be finished"
+    return "it no longer served as the source" if record.by_guard or record.is_cut_off else ""

@@ -1,0 +1,259 @@
+"""Tells a promotion in the journal, step by step, and what becomes of the old source. Pure.
+
+Each step has its own subject, such as `promotion 7/lost`, and is told once. The journal itself is
+the memory of what has been told, so a new leader continues where the last one has stopped. For
+that leader, the state of a line also holds the time at which writes stopped.
+"""
+
+import math
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import Final
+
+from kingbus.admin.api import schema
+from kingbus.admin.channels.guards import Presence
+from kingbus.admin.channels.promotion_evidence import Evidence
+from kingbus.admin.journal.news import FORGET_SECONDS, SOURCE, Observation
+from kingbus.pb.command_pb2 import JournalLine, Promotion
+from kingbus.state.instances import FORMER_SOURCE, REPLICA, SEEDING, Instance
+from kingbus.state.promotion import CALLED_OFF, DONE, OPEN, SWITCHED
+from kingbus.texts import counted, plain
+
+REASONS_SECONDS: Final = 2.0
+"""How long the lines wait for the reasons of a guard that has not reached this leader yet."""
+ATTEMPTS_MAX: Final = 3
+ATTEMPTS_SECONDS: Final = 600.0
+"""After so many call-offs in this time, a guard's attempt is told only if it changes the source.
+A guard that fails again and again would otherwise fill the journal."""
+_LOST: Final = "lost"
+_FENCED: Final = "fenced"
+_REJOINED: Final = "rejoined"
+_LAST_STATES: Final = frozenset({_REJOINED, "removed"})
+
+
+class FailoverStory:
+    """Finds the lines that the journal lacks about the promotions of one channel."""
+
+    def __init__(self, channel: str, journal: Sequence[JournalLine], now: float) -> None:
+        self._channel = channel
+        self._now = now
+        self._journal = journal
+
+    @cached_property
+    def _told(self) -> Mapping[str, JournalLine]:
+        """The last line about each subject."""
+        return {line.subject: line for line in self._journal if line.kind == SOURCE}
+
+    def of_promotions(
+        self, promotions: Sequence[Evidence], pulling: Sequence[Observation], address: str
+    ) -> Iterator[Observation]:
+        """Tell the promotions, with the receiver's state at its place among their steps.
+
+        `pulling` is that state, and `address` is the server that the receiver is at.
+        """
+        is_changed = bool(promotions) and promotions[-1].record.candidate == address
+        if not is_changed:
+            yield from pulling
+        for found in promotions:
+            yield from self._before_change(found)
+            if is_changed and found is promotions[-1]:
+                yield from pulling
+            yield from self._after_change(found)
+
+    def waits(self, found: Evidence) -> bool:
+        """Tell whether the lines of a promotion still wait for the guard's reasons."""
+        record = found.record
+        is_explained = found.is_witnessed or found.guards_reasons or self._line(record, "choice")
+        is_early = 0 <= self._now - found.noticed_at < REASONS_SECONDS
+        return record.by_guard and is_early and not is_explained
+
+    def _before_change(self, found: Evidence) -> Iterator[Observation]:
+        """Tell the loss of the source, the choice of the candidate, and the fence."""
+        record = found.record
+        if not self._is_due(found):
+            return
+        if self._line(record, "choice") is None:
+            if found.loss and record.replaces != record.candidate:
+                yield self._loss(found)
+            for number, text in enumerate(_reasons(found)):
+                step, state = (f"other-{number}", "not-chosen") if number else ("choice", "chosen")
+                yield self._step(record, step, state, text)
+        if record.fenced and self._line(record, _FENCED) is None:
+            text = f"the promotion makes {record.fenced[0].address} read-only"
+            yield self._step(record, _FENCED, _with_time(_FENCED, found.fenced_at), text)
+
+    def _after_change(self, found: Evidence) -> Iterator[Observation]:
+        """Tell how the promotion has ended, and for how long writes have paused."""
+        record = found.record
+        if record.state in OPEN or not self._is_due(found):
+            return
+        if record.state == CALLED_OFF:
+            text = f"the promotion of {record.candidate} was called off"
+            yield self._step(record, CALLED_OFF, CALLED_OFF, text)
+            return
+        by = "a guard" if record.by_guard else "an operator"
+        text = f"{by} promoted {record.candidate} in place of {record.replaces}"
+        yield self._step(record, "", f"promoted, {record.candidate}", text)
+        yield self._step(record, "pause", "resumed", self._pause(found))
+
+    def rewinds(self, reports: Iterable[schema.Rewound]) -> Iterator[Observation]:
+        """Tell which transactions were taken back at which servers."""
+        for each in reports:
+            text = (
+                f"{each.address} was rewound by {counted(each.transactions, 'transaction')} that "
+                f"no other server has ({plain(each.gtids, 120)}); a copy is in {each.file}"
+            )
+            subject = f"rewind {each.address} {plain(each.gtids, 120)}"
+            yield self._observation(subject, "rewound", text)
+
+    def old_sources(
+        self, last: Promotion, entries: Iterable[Instance], presence: Mapping[str, Presence]
+    ) -> Iterator[Observation]:
+        """Tell the state of each former source, until it is a replica again or is removed."""
+        recorded = {each.address: each for each in entries}
+        followed = [each.address for each in recorded.values() if each.role == FORMER_SOURCE]
+        for subject, line in self._told.items():
+            address = subject.removeprefix("former-source ").partition(" ")[0]
+            if (
+                subject == self._named(f"former-source {address}")
+                and line.state not in _LAST_STATES
+            ):
+                followed.append(address)
+        is_new = last.state == DONE and self._now - last.time <= FORGET_SECONDS
+        if is_new and not self._is_followed_since(last):
+            followed.append(last.replaces)
+        for address in dict.fromkeys(followed):
+            is_last = address == last.replaces
+            if is_last and last.state == SWITCHED:
+                continue  # the promotion is still at work there
+            is_fenced = any(each.address == address for each in last.fenced)
+            is_fenced = is_fenced and is_last and is_new and not self._is_followed_since(last)
+            seen = presence.get(address) or ("read-only" if is_fenced else "")
+            state, text = _old_source_state(recorded.get(address), seen)
+            yield self._observation(
+                f"former-source {address}", state, f"the old source {address} {text}"
+            )
+
+    def _is_followed_since(self, last: Promotion) -> bool:
+        """Tell whether the old source has had a line since this promotion was told."""
+        line = self._told.get(self._named(f"former-source {last.replaces}"))
+        promoted = self._line(last, "")
+        return line is not None and promoted is not None and line.time > promoted.time
+
+    def _is_due(self, found: Evidence) -> bool:
+        record = found.record
+        if self._line(record, "") or self._line(record, CALLED_OFF):
+            return False
+        if record.state not in OPEN and self._now - record.time > FORGET_SECONDS:
+            return False
+        if self._line(record, "choice") or not record.by_guard:
+            return True
+        since = (self._now - ATTEMPTS_SECONDS) * 1e6
+        attempts = sum(
+            line.state == CALLED_OFF
+            and line.time > since
+            and line.subject.partition(f"/{CALLED_OFF}")[2].strip() == self._channel
+            for line in self._told.values()
+        )
+        if attempts >= ATTEMPTS_MAX and record.state not in {SWITCHED, DONE}:
+            return False
+        return not self.waits(found)
+
+    def _loss(self, found: Evidence) -> Observation:
+        record = found.record
+        text = f"the source {record.replaces} is lost: {found.loss}"
+        if found.alive_at:
+            text += f". Its last known sign of life was at {_time_text(found.alive_at)}"
+        return self._step(record, _LOST, _with_time(_LOST, found.alive_at), text)
+
+    def _pause(self, found: Evidence) -> str:
+        """Count from a time before the writes stopped, to a time after they were possible again."""
+        record = found.record
+        ended_at = min(found.ended_at or math.inf, record.time + 1, self._now)
+        end = f"the end of the promotion at {_time_text(ended_at)}"
+        # Nobody could write at a candidate whose promotion was not finished.
+        first = record.unfinished if record.HasField("unfinished") else record
+        own = found if first is record else Evidence(record=first, noticed_at=0)
+        if own.loss or self._line(first, _LOST):
+            began_at = _time_in(self._line(first, _LOST)) or own.alive_at
+            start = f"the last known sign of life of {first.replaces}"
+        else:
+            began_at = _time_in(self._line(first, _FENCED)) or own.fenced_at
+            start = "the fence of the old source"
+            if any("read_only" in each.were_on for each in first.fenced[:1]):
+                began_at = 0  # somebody had stopped the writes before
+        if not 0 < began_at <= ended_at:
+            return f"{record.candidate} takes writes since {end}; when writes stopped is not known"
+        seconds = math.ceil((ended_at - began_at) * 10) / 10
+        return (
+            f"writes paused for at most {seconds:.1f} s, "
+            f"from {start} at {_time_text(began_at)} to {end}"
+        )
+
+    def _line(self, record: Promotion, step: str) -> JournalLine | None:
+        return self._told.get(self._named(_subject(record, step)))
+
+    def _step(self, record: Promotion, step: str, state: str, text: str) -> Observation:
+        return self._observation(_subject(record, step), state, text)
+
+    def _observation(self, subject: str, state: str, text: str) -> Observation:
+        text = f"channel {self._channel}: {text}" if self._channel else text
+        return Observation(
+            kind=SOURCE, subject=self._named(subject), state=state, text=text, usual=False
+        )
+
+    def _named(self, subject: str) -> str:
+        return f"{subject} {self._channel}".rstrip()
+
+
+def _subject(record: Promotion, step: str) -> str:
+    return f"promotion {record.id}/{step}".removesuffix("/")
+
+
+def _reasons(found: Evidence) -> Sequence[str]:
+    record = found.record
+    if not record.by_guard:
+        return [f"{record.candidate} is chosen by an operator"]
+    if found.guards_reasons:
+        return found.guards_reasons
+    if found.leaders_reasons:
+        return [f"{each} (as the leader judges it)" for each in found.leaders_reasons]
+    return [f"{record.candidate} is chosen for reasons that only the guard's output shows"]
+
+
+def _old_source_state(entry: Instance | None, seen: Presence) -> tuple[str, str]:
+    """Return the state of a former source and the words for it; an empty state if unknown."""
+    if entry is None:
+        return "removed", "was removed from the list of instances"
+    if entry.role == REPLICA:
+        return _REJOINED, "has rejoined as a read-only replica"
+    if entry.role == SEEDING:
+        return "seeding", "is being rebuilt from a copy"
+    if entry.role != FORMER_SOURCE:
+        return "", ""
+    if entry.is_wiped:
+        return "wiped", "was wiped, and guards leave it alone"
+    if entry.held:
+        return "held", f"waits for an operator: {entry.held}"
+    if seen == "down":
+        return "down", "is down, and has not rejoined"
+    return (_FENCED, "is fenced: it is read-only, and no replica yet") if seen else ("", "")
+
+
+def _time_text(seconds: float) -> str:
+    """Format a Unix time in UTC, with tenths of a second."""
+    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S.%f")[:-5] + "Z"
+
+
+def _with_time(state: str, seconds: float) -> str:
+    return f"{state}, {_time_text(seconds)}" if seconds else state
+
+
+def _time_in(line: JournalLine | None) -> float:
+    """Read the time that `_with_time` has put into a state; 0 if there is none."""
+    if line is not None:
+        with suppress(ValueError):
+            return datetime.fromisoformat(line.state.partition(", ")[2]).timestamp()
+    return 0.0

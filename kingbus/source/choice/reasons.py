@@ -1,0 +1,78 @@
+"""Explains why a guard promotes one candidate and none of the others. Pure."""
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from kingbus.source.choice.fitness import Judgement, newer_than, ranked
+from kingbus.texts import plain
+
+OTHERS_MAX: Final = 16
+"""So many other servers get a sentence each. Any further ones share one sentence."""
+REASON_CHARACTERS_MAX: Final = 400
+"""Both limits are also those of the API's `ExplainChoice`."""
+
+
+def reasons_for(
+    chosen: str, judgements: Iterable[Judgement], excluded: Mapping[str, str]
+) -> list[str]:
+    """Return a sentence about the chosen candidate, and then one for each other server.
+
+    `judgements` are those of all servers but the source. `excluded` has, by address, the guard's
+    own reasons against servers, which no judgement shows.
+    """
+    found = ranked(judgements)
+    winner = next((each for each in found if each.address == chosen), None)
+    others = [each for each in found if each is not winner]
+    rivals = [each for each in others if each.is_promotable and each.address not in excluded]
+    best = next(
+        (each for each in found if each.is_promotable and each.address not in excluded), None
+    )
+    is_best = winner is best
+    if winner is None or not is_best:
+        reasons = [f"{chosen} is chosen for reasons that only the guard's output shows"]
+    else:
+        rank = f"the best of {len(rivals) + 1} fit candidates"
+        rank = rank if rivals else "the only fit candidate"
+        state = f"it {_lag(winner)}, and its priority is {winner.priority}"
+        reasons = [f"{chosen} is chosen as {rank}: {state}"]
+    versions = {each.address: each.version for each in found}
+    for each in others[:OTHERS_MAX]:
+        why = excluded.get(each.address) or _against(each, winner if is_best else None, versions)
+        reasons.append(f"{each.address} is not chosen: {why}")
+    if rest := others[OTHERS_MAX:]:
+        names = ", ".join(each.address for each in rest)
+        reasons.append(f"not chosen either, and ranked last ({len(rest)}): {names}")
+    return [plain(each, REASON_CHARACTERS_MAX) for each in reasons]
+
+
+def _lag(found: Judgement) -> str:
+    if found.verdict == "ready":
+        return "has caught up"
+    if found.seconds_behind:
+        return f"lags by {found.seconds_behind} s"
+    return "is not known to have caught up"
+
+
+def _against(other: Judgement, winner: Judgement | None, versions: Mapping[str, str]) -> str:
+    """Name the criterion of `ranked` that puts a server after the winner."""
+    if not other.is_promotable:
+        reason = other.reason.removeprefix(f"{other.address}: ") or f"it is {other.verdict}"
+        if reason.startswith(f"{other.address} "):
+            reason = "it" + reason.removeprefix(other.address)
+        return f"it cannot be asked: {reason}" if other.verdict == "unreachable" else reason
+    if winner is None:
+        return f"it is fit too, and {_lag(other)}"
+    is_lagging = other.verdict == "behind" and (
+        winner.verdict == "ready" or (other.seconds_behind or 0) > (winner.seconds_behind or 0)
+    )
+    if is_lagging:
+        return f"it {_lag(other)}"
+    pair = {each.address: versions[each.address] for each in (other, winner)}
+    is_newer = bool(newer_than(pair, other.address, other.version))
+    if other.priority < winner.priority:
+        return f"its priority is {other.priority}, below the {winner.priority} of {winner.address}"
+    if is_newer:
+        return f"its version {other.version} is newer than {winner.version} at {winner.address}"
+    if other.missing > winner.missing and other.verdict == "behind":
+        return f"it lacked more transactions than {winner.address} at the last comparison"
+    return f"it is as fit as {winner.address}, but comes later in the list of candidates"

@@ -1,0 +1,195 @@
+"""How the journal tells a promotion, and what becomes of the old source."""
+
+from dataclasses import replace
+
+from kingbus.admin.api.schema import Rewound
+from kingbus.admin.channels.guards import Presence
+from kingbus.admin.channels.promotion_evidence import Evidence
+from kingbus.admin.journal.failovers import ATTEMPTS_MAX, REASONS_SECONDS, FailoverStory
+from kingbus.admin.journal.news import FORGET_SECONDS, SOURCE, News, Observation, lines_of
+from kingbus.pb.command_pb2 import FencedServer, JournalLine, Promotion
+from kingbus.source.monitor.monitor import SessionState
+from kingbus.state.instances import FORMER_SOURCE, REPLICA, Instance
+from tests.support.admin.api_client import Browser
+from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD
+from tests.support.admin.fakes import Pair
+
+OLD = Instance(address="old:1", role=FORMER_SOURCE)
+REASONS = ["new:1 is chosen as the only fit candidate", "third:1 is not chosen: it is suspect"]
+FENCED = [FencedServer(address="old:1")]
+
+
+def record(state: str, time: int = 102, **more: object) -> Promotion:
+    fields = {"id": 7, "replaces": "old:1", "candidate": "new:1", "by_guard": True} | more
+    return Promotion(state=state, time=time, **fields)
+
+
+def witnessed(state: str, **more: object) -> Evidence:
+    return Evidence(
+        record=record(state, **more),
+        noticed_at=102,
+        is_witnessed=True,
+        loss="nobody reaches it",
+        alive_at=100.5,
+        guards_reasons=REASONS,
+    )
+
+
+class Journal:
+    """The lines so far. Each call stands for a new leader, which has nothing but these lines."""
+
+    def __init__(self, channel: str = "") -> None:
+        self.channel = channel
+        self.lines: list[JournalLine] = []
+
+    def promotion(self, found: Evidence, now: float) -> list[str]:
+        story = FailoverStory(self.channel, self.lines, now)
+        return self._add(list(story.of_promotions([found], [], "")), now)
+
+    def old_source(self, last: Promotion, entry: Instance | None, seen: Presence) -> list[str]:
+        now = self.lines[-1].time / 1e6 + 60
+        story = FailoverStory(self.channel, self.lines, now)
+        return self._add(list(story.old_sources(last, filter(None, [entry]), {"old:1": seen})), now)
+
+    def _add(self, observed: list[Observation], now: float) -> list[str]:
+        news = News(self.lines).of(SOURCE, observed, now)
+        added = lines_of(news, self.lines[-1].time if self.lines else 0, now)
+        self.lines += added
+        return [each.text for each in added]
+
+
+def test_a_failover_is_told_in_order_and_once() -> None:
+    journal, found = Journal(), replace(witnessed("done", time=103), ended_at=103.25)
+    assert journal.promotion(found, 104) == [
+        (
+            "the source old:1 is lost: nobody reaches it. "
+            "Its last known sign of life was at 1970-01-01T00:01:40.5Z"
+        ),
+        *REASONS,
+        "a guard promoted new:1 in place of old:1",
+        (
+            "writes paused for at most 2.8 s, from the last known sign of life of old:1 at "
+            "1970-01-01T00:01:40.5Z to the end of the promotion at 1970-01-01T00:01:43.2Z"
+        ),
+    ]
+    assert (journal.lines[3].subject, journal.lines[3].state) == ("promotion 7", "promoted, new:1")
+    assert journal.promotion(found, 105) == []
+
+
+def test_the_receivers_state_has_its_place_among_the_steps() -> None:
+    pulling = Observation(kind=SOURCE, subject="", state="any", text="")
+    for address, index in (("old:1", 0), ("new:1", 3)):
+        told = FailoverStory("", (), 104).of_promotions([witnessed("done")], [pulling], address)
+        assert list(told).index(pulling) == index
+
+
+def test_a_new_leader_counts_the_pause_from_the_line_of_the_last_one() -> None:
+    journal = Journal("orders")
+    journal.promotion(witnessed("begun"), 102)
+    promoted, pause = journal.promotion(Evidence(record=record("done", 110), noticed_at=115), 115)
+    assert promoted == "channel orders: a guard promoted new:1 in place of old:1"
+    assert "at most 10.5 s, from the last known sign of life of old:1" in pause
+
+
+def test_a_leader_without_evidence_waits_for_the_guard_and_invents_nothing() -> None:
+    found = Evidence(record=record("done"), noticed_at=105)
+    assert Journal().promotion(found, 105) == []
+    assert Journal().promotion(replace(found, guards_reasons=REASONS), 105)[:2] == REASONS
+    chosen, _, pause = Journal().promotion(found, 105 + REASONS_SECONDS)
+    assert chosen == "new:1 is chosen for reasons that only the guard's output shows"
+    assert pause.endswith("when writes stopped is not known")
+    assert Journal().promotion(found, 200 + FORGET_SECONDS) == []
+
+
+def test_the_leaders_reasons_stand_in_for_those_of_an_older_guard() -> None:
+    found = replace(witnessed("begun"), guards_reasons=(), leaders_reasons=REASONS)
+    assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it)"
+
+
+def test_the_pause_includes_a_candidate_that_was_never_opened() -> None:
+    journal = Journal()
+    journal.promotion(witnessed("switched"), 102)
+    second = witnessed("done", id=9, time=120, replaces="new:1", unfinished=record("switched"))
+    pause = journal.promotion(replace(second, alive_at=115), 130)[-1]
+    assert "at most 20.5 s, from the last known sign of life of old:1" in pause
+
+
+def test_a_switchover_counts_from_the_fence() -> None:
+    journal, begun = Journal(), record("begun", by_guard=False, fenced=FENCED)
+    assert journal.promotion(Evidence(record=begun, noticed_at=90, fenced_at=101.5), 102) == [
+        "new:1 is chosen by an operator",
+        "the promotion makes old:1 read-only",
+    ]
+    done = record("done", by_guard=False, fenced=FENCED)
+    pause = journal.promotion(Evidence(record=done, noticed_at=103, ended_at=102.0), 103)[-1]
+    assert pause.startswith("writes paused for at most 0.5 s, from the fence of the old source")
+    assert journal.old_source(done, OLD, "") == [
+        "the old source old:1 is fenced: it is read-only, and no replica yet"
+    ]
+
+
+def test_the_fence_of_a_source_that_was_read_only_is_not_the_start_of_the_pause() -> None:
+    fenced = [FencedServer(address="old:1", were_on=["read_only"])]
+    done = record("done", by_guard=False, fenced=fenced)
+    pause = Journal().promotion(Evidence(record=done, noticed_at=90, fenced_at=101), 103)[-1]
+    assert pause.endswith("when writes stopped is not known")
+
+
+def test_a_guard_that_fails_again_and_again_does_not_fill_the_journal() -> None:
+    journal = Journal()
+    told = [journal.promotion(witnessed("called-off", id=at), 102 + at) for at in range(1, 50)]
+    assert told[0][-1] == "the promotion of new:1 was called off"
+    assert sum(map(bool, told)) == ATTEMPTS_MAX
+    assert len(journal.promotion(witnessed("done", id=50), 160)) == 5
+
+
+def test_the_old_source_is_followed_until_it_rejoins_even_after_the_next_promotion() -> None:
+    journal, done = Journal(), record("done")
+    journal.promotion(witnessed("done"), 103)
+    assert journal.old_source(done, OLD, "") == []
+    assert journal.old_source(done, OLD, "down") == [
+        "the old source old:1 is down, and has not rejoined"
+    ]
+    assert journal.old_source(done, OLD, "") == journal.old_source(done, OLD, "down") == []
+    later = record("begun", id=9, replaces="new:1")
+    assert journal.old_source(later, replace(OLD, held="it has DDL"), "read-only") == [
+        "the old source old:1 waits for an operator: it has DDL"
+    ]
+    assert journal.old_source(later, replace(OLD, role=REPLICA), "") == [
+        "the old source old:1 has rejoined as a read-only replica"
+    ]
+    assert journal.old_source(later, None, "") == []
+
+
+def test_a_rewind_names_the_transactions_and_their_copy() -> None:
+    report = Rewound(address="old:1", transactions=2, gtids="a:8-9", file="/saved/a.binlog")
+    (told,) = FailoverStory("", (), 0).rewinds([report])
+    assert told.text == (
+        "old:1 was rewound by 2 transactions that no other server has (a:8-9); "
+        "a copy is in /saved/a.binlog"
+    )
+
+
+async def test_the_leader_keeps_what_it_sees_of_a_promotion() -> None:
+    """A guard's reasons may come first, and those for another candidate do not count."""
+    pair = Pair()
+    browser, evidence = Browser(pair.n2), pair.n1.channel.source.promotions.evidence
+    await Browser(pair.n1).data("PUT", "/binlog/syncer/start", CANDIDATES)
+    receiver = pair.n1.receiver
+    await receiver.records.choose(receiver.records.choice(pair.shared.state.source_config))
+    receiver.session = SessionState(is_running=True)
+    assert not evidence.latest()
+    receiver.session = SessionState(failures=1)
+    for candidate in (SECOND, THIRD):
+        body = {"candidate": candidate, "replaces": FIRST, "reasons": [candidate]}
+        await browser.data("POST", "/binlog/syncer/guard/reasons", body)
+    body = {"candidate": SECOND, "replaces": FIRST, "is_lost": True}
+    begun = await browser.data("POST", "/binlog/syncer/promotion", body)
+    for state in ("calling-off", "called-off"):
+        await browser.data("PUT", "/binlog/syncer/promotion", {"id": begun["id"], "state": state})
+    await browser.data("POST", "/binlog/syncer/promotion", {"candidate": THIRD, "replaces": FIRST})
+    first, second = evidence.latest()
+    assert (first.record.state, first.guards_reasons) == ("called-off", [SECOND])
+    assert first.loss == "it does not answer the operator's command"
+    assert 0 < first.alive_at <= first.ended_at
+    assert (second.record.state, second.loss) == ("begun", "")

@@ -1,0 +1,53 @@
+"""Why a guard promotes one candidate and none of the others."""
+
+from dataclasses import replace
+
+import pytest
+
+from kingbus.admin.api.schema import ExplainChoice
+from kingbus.source.choice.fitness import Judgement
+from kingbus.source.choice.reasons import reasons_for
+
+BEST = Judgement(verdict="ready", address="a:1", version="8.0.40")
+OTHER = replace(BEST, address="b:1")
+
+
+@pytest.mark.parametrize(
+    ("other", "reason"),
+    [
+        (OTHER, "it is as fit as a:1, but comes later in the list of candidates"),
+        (replace(OTHER, priority=10), "its priority is 10, below the 50 of a:1"),
+        (replace(OTHER, verdict="behind", seconds_behind=40, priority=90), "it lags by 40 s"),
+        (replace(OTHER, version="8.4.3"), "its version 8.4.3 is newer than 8.0.40 at a:1"),
+        (replace(OTHER, verdict="unfit", reason="b:1 is suspect: x"), "it is suspect: x"),
+        (
+            replace(OTHER, verdict="unreachable", reason="b:1: refused"),
+            "it cannot be asked: refused",
+        ),
+    ],
+)
+def test_the_reason_against_a_server_is_what_ranks_it_lower(other: Judgement, reason: str) -> None:
+    chosen, passed_over = reasons_for("a:1", [BEST, other], {})
+    rank = "the best of 2 fit candidates" if other.is_promotable else "the only fit candidate"
+    assert chosen == f"a:1 is chosen as {rank}: it has caught up, and its priority is 50"
+    assert passed_over == f"b:1 is not chosen: {reason}"
+
+
+def test_a_better_server_that_the_guard_excludes_gets_the_guards_reason() -> None:
+    chosen, passed_over = reasons_for("b:1", [BEST, OTHER], {"a:1": "it has just failed"})
+    assert chosen.startswith("b:1 is chosen as the only fit candidate")
+    assert passed_over == "a:1 is not chosen: it has just failed"
+
+
+def test_no_reason_is_invented_for_a_choice_that_the_judgements_do_not_explain() -> None:
+    assert reasons_for("b:1", [BEST, OTHER], {}) == [
+        "b:1 is chosen for reasons that only the guard's output shows",
+        "a:1 is not chosen: it is fit too, and has caught up",
+    ]
+
+
+def test_the_reasons_for_the_largest_site_fit_into_a_request() -> None:
+    unfit = [Judgement(verdict="unfit", address=f"h{at}:1", reason="x" * 9000) for at in range(62)]
+    reasons = reasons_for("a:1", [*unfit, BEST], {})
+    assert reasons[-1].startswith("not chosen either, and ranked last (46): h16:1, h17:1")
+    ExplainChoice(candidate="a:1", replaces="s:1", reasons=reasons)
