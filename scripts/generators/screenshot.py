@@ -1,20 +1,25 @@
-"""Take the README's screenshot of the page, in Chromium and with made-up data.
+"""Take screenshots of the page in Chromium.
 
-scripts/gen screenshot                   writes docs/page.png
-scripts/gen screenshot --all DIRECTORY   every scene on a desktop and a phone, light and dark
+scripts/gen screenshot                   writes docs/page.png, from real servers after a failover
+scripts/gen screenshot --all DIRECTORY   made-up scenes on a desktop and a phone, light and dark
 """
 
 import argparse
 import copy
+import itertools
 import tempfile
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 
 from kingbus import log
 from scripts.runner import environment
-from tests.support.browser import opened_page
+from tests.support.browser import Page, opened_page
+from tests.support.first_screen_page import wait_for_scene
 from tests.support.health.reports import Facts, healthy_report
-from tests.support.shown_page import busy_past, estate, lags, leaves, teller
+from tests.support.scenes.operator_scenes import AFTER_FAILOVER, operator_scenes
+from tests.support.shown_page import busy_past, dies, estate, guarded, lags, leaves, teller
+from tests.support.world import World
 
 PICTURE = environment.ROOT / "docs/page.png"
 SCREENS = {"desktop": (1440, 900), "phone": (390, 844)}
@@ -44,7 +49,14 @@ def scenes() -> dict[str, tuple[Facts, Facts]]:
     channels["named_sources"] = {"orders": orders, "billing": billing}
     for each in channels["cluster_status"]["replicas"][1::4]:
         each["channel"] = "orders"
+
+    small, large = (estate(copy.deepcopy(healthy), each) for each in (2, 1000))
+    guarded(small, 3)
+    guarded(large, 64)
+    dies(large, 20)
     return {
+        "small-site": (small, busy_past()),
+        "large-site": (large, busy_past()),
         "faults": (faults, busy_past(LAG_SECONDS)),
         "healthy": (estate(healthy, 30), busy_past()),
         "thousand": (many, busy_past(LAG_SECONDS)),
@@ -57,30 +69,44 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("--all", type=Path, metavar="DIRECTORY")
     directory = parser.parse_args(words).all
     log.configure(level="error")
-    shown = scenes()
-    pictures = {PICTURE: ("faults", "desktop", "light")}
-    if directory:
-        directory.mkdir(parents=True, exist_ok=True)
-        pictures = {
-            directory / f"{scene}-{screen}-{scheme}.png": (scene, screen, scheme)
-            for scene in shown
-            for screen in SCREENS
-            for scheme in ("light", "dark")
-        }
     with (
         tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary,
-        teller() as node,
         opened_page(Path(temporary) / "profile") as page,
     ):
-        last = ""
-        for file, (scene, screen, scheme) in pictures.items():
-            page.resize(*SCREENS[screen])
-            page.prefer(scheme)
-            if scene != last:
-                node.tell(*shown[scene])
-                page.open(node.url)
-                page.see("Throughput")
-                last = scene
-            file.write_bytes(page.screenshot())
-            print(file)
+        if directory:
+            take_made_up_scenes(page, directory)
+        else:
+            take_real_site(page, Path(temporary))
     return 0
+
+
+def take_real_site(page: Page, directory: Path) -> None:
+    """Start nodes, servers and a guard in `directory`, and take the manual's picture."""
+    defaults = {"segment_size": "16MB", "heartbeat_interval": "250ms", "election_timeout": "1500ms"}
+    world = World(directory=directory, started=[], defaults=defaults)
+    try:
+        with closing(operator_scenes(world)) as real:
+            scene = next(each for each in real if each.name == AFTER_FAILOVER)
+            page.resize(*SCREENS["desktop"])
+            page.open(scene.admin_url)
+            wait_for_scene(page, scene)
+            PICTURE.write_bytes(page.screenshot())
+            print(PICTURE)
+    finally:
+        world.end()
+
+
+def take_made_up_scenes(page: Page, directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    with teller() as node:
+        for scene, told in scenes().items():
+            node.tell(*told)
+            page.run("document.body.replaceChildren()")
+            page.open(node.url)
+            page.see("Throughput")
+            for screen, scheme in itertools.product(SCREENS, ("light", "dark")):
+                page.resize(*SCREENS[screen])
+                page.prefer(scheme)
+                file = directory / f"{scene}-{screen}-{scheme}.png"
+                file.write_bytes(page.screenshot())
+                print(file)

@@ -10,8 +10,8 @@ const urgency = (site) => Math.min(...Object.keys(QUESTIONS).map((key) => rank(s
 
 // The words up to the first colon are the answer itself, and the rest explains the answer.
 function wording(text) {
-  const [, answer, explanation] = /^(.*?(?::(?= )|$))(.*)$/s.exec(text);
-  return h("p", null, h("strong", null, answer), h("span", null, explanation));
+  const [, answer, explanation] = /^(.*?)(?:: (.*))?$/s.exec(text);
+  return h("p", null, h("strong", null, answer), explanation && [h("span", { class: "colon" }, ": "), h("span", null, explanation)]);
 }
 
 function answers(site) {

@@ -19,6 +19,9 @@ OLD_SOURCE_LINES_MAX: Final = 10
 _PROMOTION: Final = re.compile(r"promotion (?P<id>\d+)(?:/\S+)?(?: (?P<channel>.+))?")
 _OLD_SOURCE: Final = re.compile(r"former-source (?P<address>\S+)(?: (?P<channel>.+))?")
 """These two patterns match the subjects of `kingbus.admin.journal.failovers`."""
+_SIGHTING: Final = "PUT /instances/sighting"
+"""Commands and guards send this for each server that they log in to. It is nobody's decision, so
+the page leaves it to `kingbus audit`."""
 _PAST: Final = {
     "add": "added",
     "bind": "bound",
@@ -42,7 +45,7 @@ _PAST: Final = {
     "transfer": "transferred",
 }
 """What people do themselves. With any other verb they tell kingbus to do it."""
-_NAMING_FIELDS: Final = ("name", "to", "mysql_addr", "mysql_addrs", "uuid", "id")
+_NAMING_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
 """The first of these in a request's body says what it is about."""
 _WITHOUT_NAME: Final = {
     ADMIN_TOKEN.name: "somebody with the admin token",
@@ -79,6 +82,7 @@ def lately(
             text=_sentence(each, summaries),
         )
         for each in audit
+        if not (each.done and each.action == _SIGHTING)
     ]
     events += map(_event, journal)
     return sorted(events, key=lambda each: each["time"])[::-1][:EVENTS_MAX]

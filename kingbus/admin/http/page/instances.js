@@ -6,7 +6,9 @@ import { duration, isKnown, moment, number } from "./words.js";
 
 function fitness(row) {
   const word = isSuccessor(row) ? h("span", { class: "tag successor" }, row.fitness) : row.fitness;
-  return [word, row.reason && `: ${row.reason.replace(`${row.address}: `, "")}`];
+  // The row already has the address and the state, with which many reasons begin.
+  const reason = row.reason.replace(`${row.address}: `, "").replace(`${row.address} is ${row.state}: `, "");
+  return [word, reason && `: ${reason}`];
 }
 
 const COLUMNS = [

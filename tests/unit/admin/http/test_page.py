@@ -126,6 +126,14 @@ def test_changes_and_events_are_shown_together(summaries):
     assert len(events.lately([CHANGE] * 99, [event], {})) == events.EVENTS_MAX
 
 
+def test_sightings_of_servers_do_not_crowd_out_the_events(summaries):
+    sighting = CHANGE.model_copy(update={"action": "PUT /instances/sighting"})
+    refused = sighting.model_copy(update={"done": False})
+    assert sighting.action in summaries
+    told = events.lately([sighting, refused, CHANGE], [], summaries)
+    assert [each["kind"] for each in told] == ["change", "refusal"]
+
+
 def journal_of(*subjects):
     """Make a line for each subject, all within one second, with the subject as its text."""
     return [
