@@ -77,8 +77,8 @@ def _of_source(
             if (each.code, each.subject) == ("commits-wait", name) and COMMITS_WAIT in each.problem:
                 yield each, cause, each.problem
 
-    unready = _first(findings, name, "failover-unready")
-    if unready is None or not source["failover"]["guards"]:
+    unready, readiness = _first(findings, name, "failover-unready"), source.get("failover")
+    if unready is None or not (readiness and readiness["guards"]):
         return  # A missing guard is a fault of its own.
     yield unready, stopped, ""
     if unready.action.startswith(LIST_INSTANCES):
