@@ -250,7 +250,7 @@ def _show_first_screen(report: Report, findings: Sequence[Finding], sites: Seque
     """Show the verdict and the problems, and for sites the four answers and the instances."""
     verdict = verdict_of(report["cluster"], findings)
     above, later = first_screen.split_problems(verdict, findings, sites)
-    say(*first_screen.top_lines(verdict, above, len(later)))
+    say(*first_screen.top_lines(verdict, above, len(later), is_site=bool(sites)))
     for member in report["cluster_status"]["members"] if report["cluster_status"] else ():
         if left_out := member["replicas_left_out"]:
             say(f"! {member['name']}: {left_out} more replicas")

@@ -6,8 +6,9 @@ from typing import Any, Final
 from kingbus.health.checks.finding import Finding, together
 from kingbus.health.site import PRIMARY, SEVERITIES, Site, worst
 from kingbus.health.summary import duration
-from kingbus.health.verdict import Verdict
+from kingbus.health.verdict import OK, Verdict
 from kingbus.inputs.units import parse_time
+from kingbus.texts import counted
 
 SCREEN_COLUMNS: Final = 100
 PROBLEM_ROWS_MAX: Final = 12
@@ -48,14 +49,23 @@ def _rows(lines: Sequence[str]) -> int:
     return sum(1 + (len(line) - 1) // SCREEN_COLUMNS for line in lines)
 
 
-def top_lines(verdict: Verdict, findings: Sequence[Finding], left_out: int) -> list[str]:
-    """Return the verdict and the findings, and say how many more are shown further down."""
+def top_lines(
+    verdict: Verdict, findings: Sequence[Finding], left_out: int, *, is_site: bool = True
+) -> list[str]:
+    """Return the verdict and the findings, and say how many more are shown further down.
+
+    Warnings leave the verdict at OK, which monitors rely on. So that nobody takes that word for a
+    judgement of a site's databases, the first line also counts the warnings.
+    """
+    headline = str(verdict)
+    if is_site and findings and verdict.status == OK:
+        headline += f". But note {counted(len(findings) + left_out, 'warning')}:"
     lines = list(problem_lines(findings))
     if findings and findings[0].text in verdict.reason:
         del lines[0]
     if left_out:
         lines.append(f"! {left_out} more below, under {MORE_PROBLEMS}")
-    return [str(verdict), *lines]
+    return [headline, *lines]
 
 
 def problem_lines(findings: Sequence[Finding]) -> Iterator[str]:

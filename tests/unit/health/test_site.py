@@ -230,6 +230,13 @@ def test_a_failover_is_mentioned_for_an_hour(healthy: Facts) -> None:
     assert told(age=10, state="called-off") is None
 
 
+def test_the_first_line_of_a_site_counts_its_warnings(healthy: Facts, capsys: Captured) -> None:
+    assert "But note" not in shown(guarded(healthy), capsys)
+    down = problem("instance-down", "db2:3306")
+    first = shown(guarded(healthy, problems=[down]), capsys).splitlines()[0]
+    assert first.startswith("OK 3 of 3 members up") and first.endswith("But note 1 warning:")
+
+
 def test_the_obstacle_of_a_single_instance_is_said_once(healthy: Facts, capsys: Captured) -> None:
     obstacle = "the only candidate is the source"
     report = guarded(
