@@ -139,15 +139,17 @@ class Relay:
 
         `otherwise` is the advice for an account that may not manage users.
         """
+        return relay_users.choose(prefix, server_id, self._channel, self._users(otherwise))
+
+    def _users(self, otherwise: str) -> list[UserData]:
         try:
-            users = self._member.api.get_users(seconds=ASK_SECONDS_MAX)
+            return self._member.api.get_users(seconds=ASK_SECONDS_MAX)
         except AdminApiError as error:
             if error.status != _FORBIDDEN:
                 raise
             if not self._channel:
                 raise self._lacks_role(otherwise) from error
-            users = self._users_of_channel(otherwise)  # an account that is bound to the channel
-        return relay_users.choose(prefix, server_id, self._channel, users)
+            return self._users_of_channel(otherwise)  # an account that is bound to the channel
 
     def _users_of_channel(self, otherwise: str) -> list[UserData]:
         try:
@@ -184,9 +186,12 @@ class Relay:
     def drop_user(self, prefix: str, server_id: int) -> str:
         """Drop the user that `create_user` has made. Return its name, or "" if there is none."""
         try:
-            name = self.user_name(prefix, server_id, otherwise="")
+            users = self._users(otherwise="")
         except PromotionError:
             return ""  # an account that may not list users cannot have created it
+        name = relay_users.choose(prefix, server_id, self._channel, users)
+        if all(user["name"] != name for user in users):
+            return ""  # a refused request would look like an intrusion in the audit log
         try:
             self._member.api.delete_users({"name": name}, channel=self._channel)
         except AdminApiError as error:
