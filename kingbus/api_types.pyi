@@ -458,6 +458,7 @@ class InstanceData(TypedDict):
     version: NotRequired[str | None]
     seconds_behind: NotRequired[int | None]
     missing_transactions: NotRequired[int]
+    is_replicating: NotRequired[bool | None]
 
 class IntroductionData(TypedDict):
     cluster_id: str

@@ -198,12 +198,14 @@ def _primary(source: SyncerStatusData) -> Answer:
 
 
 def _commits(source: SyncerStatusData) -> Answer:
+    is_pulled = source["status"] == "running"
+    # Commits also wait for a full disk, or for a semi-sync that the relay has not asked for.
+    if "commits-wait" in _codes(source) and (is_pulled or not source.get("semi_sync")):
+        return _answer(_WAITING, "down")
     if not source.get("semi_sync"):
         return _answer("NOT protected: without semi-sync, a failover may lose commits", "warning")
-    if source["status"] != "running":
+    if not is_pulled:
         return _commits_without_receiver(source)
-    if "commits-wait" in _codes(source):
-        return _answer(_WAITING, "down")
     is_safe = source.get("commits_are_safe")
     if is_safe is False or "second-writer" in _codes(source):
         return _answer("NOT safe: a confirmed commit may be missing from the relay", "degraded")
@@ -330,13 +332,14 @@ def _is_suspect(instance: InstanceData) -> bool:
 def _replica_state(instance: InstanceData, source: SyncerStatusData) -> tuple[str, Severity]:
     """Return the state of a server other than the source, with its severity."""
     has_answered, is_pulled = bool(instance.get("version")), source["status"] == "running"
+    is_stopped = instance.get("code") == "stopped" or instance.get("is_replicating") is False
     states: tuple[tuple[bool, str, Severity], ...] = (
         (instance.get("verdict") == "unreachable", "down", "warning"),
         (instance["awaits_rejoin"] and is_pulled and not has_answered, "lost", "warning"),
         (_is_suspect(instance), "suspect", "warning"),
         (not has_answered, "unknown", "warning"),
         (instance["awaits_rejoin"] or bool(instance["held"]), "not rejoined", "warning"),
-        (instance.get("code") == "stopped", "not replicating", "warning"),
+        (is_stopped, "not replicating", "warning"),
         (instance.get("seconds_behind") is not None, "replicating", "ok"),
     )
     return next(((state, severity) for applies, state, severity in states if applies), ("up", "ok"))

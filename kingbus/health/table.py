@@ -69,6 +69,7 @@ WAY_OUT: Final = (
     "If commits wait for the relay, and must go on without it: "
     "`kingbus source semi-sync off HOST:PORT --as USER`"
 )
+AWAIT_COOL_DOWN: Final = "wait for the cool-down; if the source dies meanwhile, promote by hand"
 LIST_INSTANCES: Final = "kingbus instance list"
 END_MAINTENANCE: Final = "kingbus source maintenance off"
 ADD_VOTERS: Final = (
@@ -446,7 +447,7 @@ _SOURCES: Final = {
         "warning",
         Alert("KingbusFailoverCoolDown", "0s"),
         "a guard has promoted a server, and guards promote no other until `--cool-down` has passed",
-        "wait for the cool-down; if the source dies meanwhile, promote by hand",
+        AWAIT_COOL_DOWN,
         "wait until it ends, or restart the guards with a shorter --cool-down. If the source dies "
         "meanwhile: `kingbus source failover --to HOST:PORT --promote USER`",
         "whatever brought the last source down might bring down one server after another",

@@ -284,6 +284,8 @@ class InstanceData(Data):
     version: str | None = None
     seconds_behind: int | None = None
     missing_transactions: int = 0
+    is_replicating: bool | None = None
+    """Whether a guard sees a replication channel running there; null if no guard reports it."""
 
 
 class SightingData(Data):

@@ -20,7 +20,7 @@ from kingbus.admin.channels.promotions import check_kept
 from kingbus.admin.channels.reach import LOST_COMMITS, SourceReach
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
-from kingbus.health.table import END_MAINTENANCE, LIST_INSTANCES
+from kingbus.health.table import AWAIT_COOL_DOWN, END_MAINTENANCE, LIST_INSTANCES
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Problem
 from kingbus.relay.channel_log import ChannelLog
@@ -201,12 +201,9 @@ class Guards:
             action = "remove that obstacle; if the source dies meanwhile, promote by hand"
         elif (seconds := cool_down_in(found.obstacle)) is not None:
             end = last_failover(self._relay.state.choice or SourceChoice()) + seconds
-            text = (
-                "a dead source would not be replaced until the cool-down after the last failover "
-                f"ends at {schema.time_text(end)}"
-            )
+            action = AWAIT_COOL_DOWN
+            text = f"the cool-down after the last failover ends at {schema.time_text(end)}"
             yield Problem(code="cool-down", subject=address, text=text)
-            return
         elif found.obstacle == _UNCHECKED:
             action = "wait a few seconds; if this stays, read the guard's output"
         else:

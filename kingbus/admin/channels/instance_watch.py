@@ -29,7 +29,14 @@ from kingbus.source.choice.inquiry import Identity, Login
 from kingbus.source.receiver import Receiver
 from kingbus.state.approvals import approve_command, approved_addresses
 from kingbus.state.identity import identity_of
-from kingbus.state.instances import FORMER_SOURCE, REPLICA, SEEDING, SOURCE, Instance
+from kingbus.state.instances import (
+    FORMER_SOURCE,
+    REPLICA,
+    SEEDING,
+    SOURCE,
+    Instance,
+    in_maintenance,
+)
 from kingbus.state.promotion import open_promotion
 from kingbus.state.suspects import record_of
 from kingbus.texts import add_command, plain, shell_word, verify_command
@@ -102,6 +109,16 @@ class InstanceWatch:
         at, facts = self._facts.get(address, (-math.inf, None))
         return facts if trio.current_time() - at < FACTS_SECONDS else None
 
+    def is_replicating(self, address: str) -> bool | None:
+        """Tell whether a channel of the server receives and applies; None without a guard's facts.
+
+        A judgement cannot tell that, because it names only the first obstacle to a promotion.
+        """
+        facts = self.facts(address)
+        if facts is None:
+            return None
+        return any(each.applies and each.receives != "No" for each in facts.links)
+
     def approved(self) -> list[str]:
         """List the addresses at which guards may log in."""
         config = self._relay.state.source_config or SourceConfig()
@@ -136,9 +153,15 @@ class InstanceWatch:
             and (is_recent or open_promotion(choice) is not None)
         )
         if found is None:
-            return is_just_lost
+            return is_just_lost and not self._has_answered_since(entry, choice.promotion.time)
         has_no_facts = self.facts(entry.address) is None
         return found.code == Code.UNREACHABLE and (is_just_lost or has_no_facts)
+
+    def _has_answered_since(self, entry: Instance, unix_time: float) -> bool:
+        """Tell whether a guard has reported facts too late for them to be from before that time."""
+        reported_at, _ = self._facts.get(entry.address, (-math.inf, None))
+        age = trio.current_time() - reported_at
+        return age < FACTS_SECONDS and time.time() - age > unix_time + FACTS_SECONDS
 
     def _identified(self, entry: Instance) -> Instance:
         """Give a suspect entry that has no identity the one of the server last seen there."""
@@ -165,15 +188,16 @@ class InstanceWatch:
         yield from filter(None, (problem_of(each, entries) for each in entries))
         choice = self._relay.state.choice
         is_guarded, approved = choice is not None and choice.is_guarded, self.approved()
+        guards_act = is_guarded and not in_maintenance(choice or SourceChoice(), time.time())
         for entry in self._watched():
             seen, facts = self._seen_at(entry), self.facts(entry.address)
             found = seen.found or Judgement(verdict="unchecked")
             is_down = facts is None and seen.at - seen.silent_since >= DOWN_SECONDS
             if self._is_still_lost(entry, seen.found):
-                yield _down(entry, seen.found or _lost(entry), is_guarded=is_guarded)
+                yield _down(entry, seen.found or _lost(entry), guards_act=guards_act)
             # A configured address that was never logged in to may get the account later.
             elif is_down and (entry.identity or found.code == Code.UNREACHABLE):
-                yield _down(entry, found, is_guarded=is_guarded)
+                yield _down(entry, found, guards_act=guards_act)
             # A guard that has the address as a --candidate reports facts without an approval.
             if is_guarded and facts is None and entry.address not in approved:
                 yield _unapproved(entry.address)
@@ -325,13 +349,13 @@ def _lost(entry: Instance) -> Judgement:
     return Judgement(verdict="unreachable", code=Code.UNREACHABLE, reason=reason)
 
 
-def _down(entry: Instance, found: Judgement, *, is_guarded: bool) -> Problem:
+def _down(entry: Instance, found: Judgement, *, guards_act: bool) -> Problem:
     word = shell_word(entry.address)
     state, action = "does not answer", f"start the database server at {entry.address}"
     if found.code == Code.REFUSED:
         state = "refuses the relay's login, and may be another server now"
         action = f"give {entry.address} the account with which the relay logs in to the source"
-    elif entry.awaits_rejoin and is_guarded and not entry.held:
+    elif entry.awaits_rejoin and guards_act and not (entry.held or entry.is_wiped):
         action += "; a guard then makes it a replica"
     elif entry.role == FORMER_SOURCE:
         action += f" with read_only=ON, then run `kingbus source rejoin {word} --as USER`"

@@ -86,6 +86,7 @@ class Instances:
                 judged[each.address],
                 channel,
                 is_approved=each.address in approved,
+                is_replicating=self.watch.is_replicating(each.address),
             )
             for each in entries
         ]
@@ -333,7 +334,13 @@ def _not_recorded(address: str) -> NotFoundError:
 
 
 def _row(
-    entry: Instance, record: ServerRecord, found: Judgement, channel: str, *, is_approved: bool
+    entry: Instance,
+    record: ServerRecord,
+    found: Judgement,
+    channel: str,
+    *,
+    is_approved: bool,
+    is_replicating: bool | None,
 ) -> replies.InstanceData:
     reason, hint = found.reason, found.hint
     if entry.role == SOURCE:
@@ -364,6 +371,7 @@ def _row(
         version=found.version or None,
         seconds_behind=found.seconds_behind,
         missing_transactions=found.missing,
+        is_replicating=is_replicating,
     )
 
 

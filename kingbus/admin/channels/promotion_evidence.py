@@ -25,6 +25,7 @@ KEPT_MAX: Final = 8
 """How many promotions, guards' explanations and rewinds are remembered."""
 EXPLANATION_SECONDS: Final = 5.0
 """A guard repeats its explanation while it promotes, so an older one is of another attempt."""
+REWIND_SECONDS: Final = 600.0
 _UNREACHED: Final = "a majority of the members cannot reach it"
 
 
@@ -58,7 +59,16 @@ class PromotionEvidence:
         self._explanations: deque[tuple[float, schema.ExplainChoice]] = deque(maxlen=KEPT_MAX)
         self._heard = "", 0.0
         """The source's address, and when the receiver is last known to have heard that source."""
-        self.rewinds: deque[schema.Rewound] = deque(maxlen=KEPT_MAX)
+        self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=KEPT_MAX)
+
+    def note_rewind(self, report: schema.Rewound) -> None:
+        """Keep the report of a rewind until the journal has had time to tell it."""
+        self._rewinds.append((time.time(), report))
+
+    @property
+    def rewinds(self) -> list[schema.Rewound]:
+        """The recent rewinds. An older one would be told again once its line leaves the journal."""
+        return [report for at, report in self._rewinds if time.time() - at < REWIND_SECONDS]
 
     def latest(self) -> Sequence[Evidence]:
         """Return the evidence of the latest promotions, the oldest first. Call it every second."""

@@ -143,7 +143,7 @@ class Promotions:
         summary="Note in the journal that a server was rewound",
     )
     async def note_rewound(self, request: schema.Rewound) -> str:
-        self.evidence.rewinds.append(request)
+        self.evidence.note_rewind(request)
         return ""
 
     @LeaderRoute(

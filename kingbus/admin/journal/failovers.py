@@ -146,7 +146,9 @@ class FailoverStory:
         record = found.record
         if self._line(record, "") or self._line(record, CALLED_OFF):
             return False
-        if record.state not in OPEN and self._now - record.time > FORGET_SECONDS:
+        # An open record that is this old was superseded, or has been told and left the journal.
+        since = max(record.time, found.noticed_at) if record.state in OPEN else record.time
+        if self._now - since > FORGET_SECONDS:
             return False
         if self._line(record, "choice") or not record.by_guard:
             return True

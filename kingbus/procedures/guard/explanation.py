@@ -12,7 +12,8 @@ from kingbus.api_types import ExplainChoice
 from kingbus.procedures.member import Member
 
 REPEAT_SECONDS: Final = 1.0
-ANSWER_SECONDS_MAX: Final = 2.0
+ANSWER_SECONDS_MAX: Final = 30.0
+"""This is long, because after a timeout the client that the promotion shares may change members."""
 
 
 @contextmanager

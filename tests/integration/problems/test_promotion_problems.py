@@ -130,7 +130,6 @@ def test_a_promotion_that_nobody_is_at(world: World, flavor: str) -> None:
 
         new.kill9()
         assert "a shorter --cool-down" in operator.sees("cool-down").advice
-        assert "failover-unready" not in {each["code"] for each in operator.problems()}
         assert processes.stop(guard) == 0
         operator.sees_no_more("failover-unready")
         start_guard(old, "--cool-down", "1s")

@@ -148,6 +148,7 @@ LOST = {"status": "connecting", "error": "refused", "error_code": "source-unreac
         ({"status": "stopped", "source_semi_sync": {"enabled": "OFF"}}, "commits", "NOT safe"),
         ({"status": "stopped", "source_semi_sync": None}, "commits", "NOT safe"),
         ({"problems": [problem("commits-wait", DB1)]}, "commits", "WAITING"),
+        ({"problems": [problem("commits-wait", DB1)], "semi_sync": False}, "commits", "WAITING"),
         ({"problems": [problem("demoted", DB1)]}, "primary", "read-only"),
         ({"problems": [problem("source-suspect", DB1)]}, "primary", "suspect"),
         ({"problems": [problem("second-writer", DB2)]}, "primary", "another server"),
@@ -193,6 +194,7 @@ def test_nothing_is_known_without_a_leader(healthy: Facts) -> None:
         ({"verdict": "unfit", "awaits_rejoin": True}, "not rejoined", "unfit"),
         ({"verdict": "unfit", "suspect": "it crashed"}, "suspect", "unfit"),
         ({"verdict": "unfit", "code": "stopped"}, "not replicating", "unfit"),
+        ({"verdict": "unfit", "is_replicating": False}, "not replicating", "unfit"),
         ({"verdict": "unchecked", "version": None}, "unknown", "unchecked"),
     ],
 )
