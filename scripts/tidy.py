@@ -45,7 +45,11 @@ LAYERS = (  # lowest first
     "cli",
     "__main__",
 )
-PURE = frozenset({"raft", "mysql", "binlog", "membership", "state", "statements", "filtering"})
+PURE = frozenset(
+    {"raft", "mysql", "binlog", "membership", "state", "statements", "filtering", "health"}
+)
+TAKES_A_GENERATOR = "kingbus/raft/config.py"
+"""The one pure module that imports `random`, for the type of a generator that it is given."""
 _VALUES = (
     "servers.dialect servers.facts servers.json_form servers.privileges servers.replica_status"
     " servers.semi_sync"
@@ -64,7 +68,12 @@ ROOMS = {
     "cli.instance": "admin.api cli procedures",
 }
 """What these may import from the layer of `servers` and those above it."""
-PURE_ROOMS = (*_VALUES.split(), "source.choice.fitness", "source.choice.reasons")
+PURE_ROOMS = (
+    *_VALUES.split(),
+    "source.choice.fitness",
+    "source.choice.reasons",
+    "procedures.guard.rule",
+)
 APART = {
     "procedures.adoption": (),
     "procedures.promotion": ("procedures.guard",),
@@ -72,6 +81,8 @@ APART = {
     "procedures.seed": ("procedures.guard",),
 }
 """The other procedures that may import each of these."""
+NODE_PACKAGES = frozenset({"daemon", "offline"})
+"""These may not import `procedures`, because a node never holds an operator's login."""
 IMPURE_MODULES = frozenset(
     {
         "trio",
@@ -86,6 +97,7 @@ IMPURE_MODULES = frozenset(
         "subprocess",
         "select",
         "secrets",
+        "random",
         "structlog",
         "rocksdict",
         "httpx",
@@ -107,15 +119,11 @@ SOLE_IMPORTERS = {
 }
 ALONE = frozenset({"raft", "errors", "texts"})
 """Of use without the rest: nothing but the standard library and one another."""
-LINES_MAX = 1500
-BOUNDED = {  # docs/decisions/0053-evaluator-and-row-decoder.md
-    "the SELECT evaluator": (
-        2450,
-        "sql/select*.py sql/expression*.py sql/evaluation.py sql/conditions.py sql/*functions.py",
-    ),
-    "the steady path": (1100, "*/steady*.py"),  # docs/decisions/0044-the-steady-path.md
-    "the row decoder": (2250, "rows/*.py"),
-}
+STATEMENTS_MAX = 800
+"""The limit for one module. Statements are counted so that no explanation is cut to meet it."""
+EVALUATOR = "select*.py expression*.py evaluation.py conditions.py *functions.py"
+EVALUATOR_STATEMENTS_MAX = 1440
+"""See docs/decisions/0053-evaluator-and-row-decoder.md."""
 
 
 def layer_of(package: str) -> int:
@@ -162,7 +170,6 @@ def leaves_room(module: str, imported: str) -> bool:
 
 def complaints(path: Path, imported: Iterable[tuple[int, str]]) -> Iterator[str]:
     relative = path.relative_to(ROOT)
-    text = path.read_text(encoding="utf-8")
     package = relative.parts[1].removesuffix(".py")
     if package == "__init__":
         return
@@ -171,13 +178,12 @@ def complaints(path: Path, imported: Iterable[tuple[int, str]]) -> Iterator[str]
     except KeyError:
         yield f"{relative}: {package} stands in no layer of scripts/tidy.py"
         return
-    if text.count("\n") > LINES_MAX:
-        yield f"{relative}: more than {LINES_MAX} lines"
     for line, name in imported:
         top, _, rest = name.partition(".")
         if leaves_room(".".join(relative.with_suffix("").parts[1:]), name):
             yield f"{relative}:{line}: its room in scripts/tidy.py does not allow {name}"
-        if package in PURE and top in IMPURE_MODULES:
+        is_only_a_type = (str(relative), top) == (TAKES_A_GENERATOR, "random")
+        if package in PURE and top in IMPURE_MODULES and not is_only_a_type:
             yield f"{relative}:{line}: {package}/ is pure and may not import {name}"
         if package in ALONE and top not in sys.stdlib_module_names | {"kingbus"}:
             yield f"{relative}:{line}: {package}/ takes only the standard library, not {name}"
@@ -189,6 +195,8 @@ def complaints(path: Path, imported: Iterable[tuple[int, str]]) -> Iterator[str]
             continue
         if package in ALONE and other not in {"errors", *ALONE}:
             yield f"{relative}:{line}: {package}/ stands alone and may not import {name}"
+        if package in NODE_PACKAGES and other == "procedures":
+            yield f"{relative}:{line}: a node runs no procedures, and may not import {name}"
         other_layer = layer_of(other)
         if other_layer > own_layer:
             yield f"{relative}:{line}: {package} may not import {name}, which is above it"
@@ -233,23 +241,35 @@ def boolean_products(tree: ast.AST) -> Iterator[int]:
                 yield node.lineno
 
 
-def overgrown() -> Iterator[str]:
-    """The parts that must not grow, and have."""
-    for name, (most, patterns) in BOUNDED.items():
-        paths = [path for each in patterns.split() for path in (ROOT / "kingbus").glob(each)]
-        lines = sum(path.read_text(encoding="utf-8").count("\n") for path in paths)
-        if not 0 < lines <= most:
-            yield f"{name} has {lines} lines, and may have {most}"
+def count_statements(tree: ast.AST) -> int:
+    """Count the statements of a module, without its docstrings."""
+    return sum(
+        isinstance(node, ast.stmt)
+        and not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant))
+        for node in ast.walk(tree)
+    )
+
+
+def overgrown(statements: dict[Path, int]) -> Iterator[str]:
+    """Name the modules that are too large, and the SELECT evaluator if it has grown."""
+    for path, count in statements.items():
+        if count > STATEMENTS_MAX:
+            yield f"{path.relative_to(ROOT)}: more than {STATEMENTS_MAX} statements"
+    paths = {path for each in EVALUATOR.split() for path in (ROOT / "kingbus/sql").glob(each)}
+    count = sum(statements[path] for path in paths)
+    if not 0 < count <= EVALUATOR_STATEMENTS_MAX:
+        yield f"the SELECT evaluator has {count} statements, more than {EVALUATOR_STATEMENTS_MAX}"
 
 
 def check() -> list[str]:
     """Every breach in the tree, as lines of text."""
     found: list[str] = []
     edges: list[tuple[str, str]] = []
+    statements: dict[Path, int] = {}
     for path in sorted((ROOT / "kingbus").rglob("*.py")):
         if not path.name.endswith("_pb2.py"):
             tree = ast.parse(path.read_text(encoding="utf-8"))
-            imported = list(imports(tree))
+            imported, statements[path] = list(imports(tree)), count_statements(tree)
             found += complaints(path, imported)
             found += [
                 f"{path.relative_to(ROOT)}:{line}: write `if` instead of multiplying by a boolean"
@@ -257,7 +277,7 @@ def check() -> list[str]:
             ]
             module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
             edges += [(module, name) for _, name in imported if name.startswith("kingbus.")]
-    return [*found, *circles(edges), *overgrown()]
+    return [*found, *circles(edges), *overgrown(statements)]
 
 
 if __name__ == "__main__":

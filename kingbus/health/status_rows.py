@@ -1,13 +1,13 @@
 """The rows of the tables of `kingbus status`. Pure."""
 
 from collections.abc import Collection, Iterator
-from datetime import datetime
 from typing import Any, Final, TypeGuard, get_args
 
 from kingbus.api_types import ClusterReplicaData, FailoverReadinessData, SyncerStatusData
 from kingbus.health import replica_states
 from kingbus.health.report import Report, SourceStatus, attached_replicas
 from kingbus.health.summary import ReplicaNames, duration, urgency
+from kingbus.inputs.units import parse_time
 
 MEMBER_COLUMNS: Final = {
     "name": "NAME",
@@ -112,7 +112,7 @@ def reach_lines(report: Report, now: float) -> Iterator[str]:
     for channel in report["channels"]:
         if since := channel.get("first_time"):
             name = f" of channel {channel['name']}" if channel["name"] else ""
-            age = duration(max(now - datetime.fromisoformat(since).timestamp(), 0))
+            age = duration(max(now - parse_time(since), 0))
             start = f"the start of {channel.get('first_file')} at {since}"
             if channel.get("first_is_complete"):
                 yield f"The log{name} reaches back {age}, to {start}"

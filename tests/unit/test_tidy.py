@@ -36,6 +36,25 @@ def test_procedures_stay_apart_and_judgements_pure(tidy):
     assert tidy.leaves_room("servers.facts", "time")
 
 
+@pytest.mark.parametrize(
+    ("module", "imported"),
+    [
+        ("daemon/process.py", "kingbus.procedures.undo"),
+        ("health/table.py", "trio"),
+        ("health/table.py", "time"),
+        ("procedures/guard/rule.py", "trio"),
+        ("procedures/guard/rule.py", "time"),
+        ("state/contents.py", "random"),
+    ],
+)
+def test_imports_that_the_architecture_forbids_are_refused(tidy, module, imported):
+    assert len(list(tidy.complaints(ROOT / "kingbus" / module, [(1, imported)]))) == 1
+
+
+def test_docstrings_do_not_count_towards_a_limit_on_size(tidy):
+    assert tidy.count_statements(ast.parse('"""A module."""\nLIMIT = 1\n"""A limit."""')) == 1
+
+
 def test_a_circle_between_subfolders_is_refused(tidy):
     """Also if no single module is part of one."""
     edges = [("kingbus.admin.keys.a", "kingbus.admin.users.b")]
