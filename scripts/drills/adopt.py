@@ -34,9 +34,9 @@ from collections import Counter
 from collections.abc import Sequence
 
 from scripts.runner import seeds, server_choice
-from tests.adoption.databases import Pool
-from tests.adoption.drills import perform
-from tests.adoption.situations import SERVERS, Situation
+from tests.drills.adoption.databases import Pool
+from tests.drills.adoption.drills import perform
+from tests.drills.adoption.situations import SERVERS, Situation
 
 
 def begin(job: seeds.Job) -> seeds.Perform:

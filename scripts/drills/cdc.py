@@ -27,7 +27,7 @@ from collections.abc import Sequence
 
 from scripts.runner import environment
 from scripts.runner.summary import conclude
-from tests.clients.drill import COMMANDS, SERVERS, run
+from tests.drills.clients.drill import COMMANDS, SERVERS, run
 from tests.support.installations import MYSQL_9, RELEASES
 
 

@@ -33,9 +33,9 @@ A cell is `yes`, `no:` with the reason, or a dash with a note where it does not 
 whose compiler or packages are missing is `not run`; the exit status is then 1, as for a `no`.
 
 The readers are short programs of our own, one for each library, in
-`tests/clients/{python,go,node,java}`, with pinned packages. They need `go`, `node` with `npm`, or
-a JDK with `mvn`. They are built once and cached (`KINGBUS_CACHE`, or `.cache`). Each takes a file
-of `NAME=VALUE` lines and prints one line of JSON for each thing it receives:
+`tests/drills/clients/{python,go,node,java}`, with pinned packages. They need `go`, `node` with
+`npm`, or a JDK with `mvn`. They are built once and cached (`KINGBUS_CACHE`, or `.cache`). Each
+takes a file of `NAME=VALUE` lines and prints one line of JSON for each thing it receives:
 
     {"kind": "begin", "gtid": "..."}
     {"kind": "row", "change": "insert", "table": "shop.orders", "values": ...}
@@ -55,8 +55,8 @@ from pathlib import Path
 
 from scripts.runner import environment
 from scripts.runner.summary import conclude
-from tests.clients.program import HEADER, chosen_trials, play, say, scenes
-from tests.clients.table import Row, markdown
+from tests.drills.clients.program import HEADER, chosen_trials, play, say, scenes
+from tests.drills.clients.table import Row, markdown
 
 
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:

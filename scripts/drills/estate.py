@@ -43,9 +43,9 @@ from collections import Counter
 from collections.abc import Sequence
 
 from scripts.runner import environment, seeds
-from tests.estate.databases import Pool
-from tests.estate.drills import perform
-from tests.estate.sequences import Drill
+from tests.drills.estate.databases import Pool
+from tests.drills.estate.drills import perform
+from tests.drills.estate.sequences import Drill
 
 
 def begin(job: seeds.Job) -> seeds.Perform:

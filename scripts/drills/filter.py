@@ -4,10 +4,11 @@
     scripts/drill filter --seeds 20 --server mysql-5.7
     scripts/drill filter --seed 17   one of them again
 
-A real replica reads through a table filter, while `tests/filtering/workloads.py` writes a marker
-into the rows, names and definitions of everything else. The replica must end with the source's
-rows and GTIDs, and a capture of its connection must not contain the marker, even compressed. With
-odd seeds it applies in parallel, and starts from a dump if the server comes with a dump program.
+A real replica reads through a table filter, while `tests/drills/filtering/workloads.py` writes a
+marker into the rows, names and definitions of everything else. The replica must end with the
+source's rows and GTIDs, and a capture of its connection must not contain the marker, even
+compressed. With odd seeds it applies in parallel, and starts from a dump if the server comes with a
+dump program.
 """
 
 import argparse
@@ -15,7 +16,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from scripts.runner import seeds, server_choice
-from tests.filtering import drills
+from tests.drills.filtering import drills
 from tests.support.installations import MARIADB, MYSQL_9
 
 

@@ -91,19 +91,26 @@ from pathlib import Path
 from typing import Generic, TypeVar
 
 from scripts.runner import environment, seeds
-from tests.guarded import faults, instance_faults, interruption_faults, pauses, relay_faults, rounds
-from tests.guarded.earlier_sites import EarlierSite, export
-from tests.guarded.faults import Fault
-from tests.guarded.instance_faults import Series
-from tests.guarded.instance_rounds import InstanceRound
-from tests.guarded.instance_sites import InstanceSite
-from tests.guarded.interruption_faults import Interruption
-from tests.guarded.interruption_rounds import InterruptionRound
-from tests.guarded.interruption_sites import InterruptedSite
-from tests.guarded.layouts import TIDY, Layout
-from tests.guarded.relay_faults import RelayFault
-from tests.guarded.relay_rounds import RelayRound
-from tests.guarded.sites import SERVERS, CrowdedSite, Site
+from tests.drills.guarded import (
+    faults,
+    instance_faults,
+    interruption_faults,
+    pauses,
+    relay_faults,
+    rounds,
+)
+from tests.drills.guarded.earlier_sites import EarlierSite, export
+from tests.drills.guarded.faults import Fault
+from tests.drills.guarded.instance_faults import Series
+from tests.drills.guarded.instance_rounds import InstanceRound
+from tests.drills.guarded.instance_sites import InstanceSite
+from tests.drills.guarded.interruption_faults import Interruption
+from tests.drills.guarded.interruption_rounds import InterruptionRound
+from tests.drills.guarded.interruption_sites import InterruptedSite
+from tests.drills.guarded.layouts import TIDY, Layout
+from tests.drills.guarded.relay_faults import RelayFault
+from tests.drills.guarded.relay_rounds import RelayRound
+from tests.drills.guarded.sites import SERVERS, CrowdedSite, Site
 from tests.support import catalogue
 from tests.support.small_disk import keep_mounts_private
 

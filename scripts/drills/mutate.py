@@ -1,9 +1,10 @@
 """Put known defects into the source, one at a time, and check that a test notices each.
 
-tests/mutations/*.toml lists the defects. Each is applied to a copy of the tree in a temporary
-directory; then the tests run there, first those that the defect names, until one fails. Prints a
-table of which test noticed which defect. Exits 1 if a defect survives; 2 if a defect no longer fits
-the source, breaks an import instead of the behaviour, or if its test fails without it too.
+tests/drills/mutations/*.toml lists the defects. Each is applied to a copy of the tree in a
+temporary directory; then the tests run there, first those that the defect names, until one fails.
+Prints a table of which test noticed which defect. Exits 1 if a defect survives; 2 if a defect no
+longer fits the source, breaks an import instead of the behaviour, or if its test fails without it
+too.
 
 An interrupted run goes on with --continue. What noticed a defect the last time is tried first.
 """
@@ -23,9 +24,9 @@ from pathlib import Path
 
 from scripts.runner import environment
 from scripts.runner.summary import conclude
-from tests.mutations.catalogue import Defect, DriftError, load
-from tests.mutations.results import Results, digest
-from tests.mutations.tree import COPIED, RunError, Tree
+from tests.drills.mutations.catalogue import Defect, DriftError, load
+from tests.drills.mutations.results import Results, digest
+from tests.drills.mutations.tree import COPIED, RunError, Tree
 
 DATA = environment.ROOT.parent / "shared" / "etcd-raft-testdata"
 RESULTS = environment.ROOT / ".cache" / "mutate.json"

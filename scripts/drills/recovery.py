@@ -67,11 +67,11 @@ from collections.abc import Sequence
 from functools import partial
 
 from scripts.runner import environment, seeds
-from tests.recovery import data_drills, drills
-from tests.recovery.databases import Pool
-from tests.recovery.incidents import Incident
-from tests.recovery.judges import SOUND_REFUSED, WRONG_REFUSED, NeedlessRefusalError
-from tests.recovery.sites import WrongDataError
+from tests.drills.recovery import data_drills, drills
+from tests.drills.recovery.databases import Pool
+from tests.drills.recovery.incidents import Incident
+from tests.drills.recovery.judges import SOUND_REFUSED, WRONG_REFUSED, NeedlessRefusalError
+from tests.drills.recovery.sites import WrongDataError
 from tests.support.drill_figures import SHARES, figures
 
 _WRONG, _ERRORS = "wrong with exit 0", "application errors"

@@ -8,7 +8,7 @@
 Each seed draws tables, binary log settings, a mistake and an application's writes. A second server
 runs all but the mistake. A refusal must change nothing, and so must a second undo. The dry run must
 agree with --apply, and neither wait for the application's rows nor make it wait or fail.
-`tests/undo` uses none of kingbus's decoding.
+`tests/drills/undo` uses none of kingbus's decoding.
 
 Two seeds of five draw a deployment: harmless and doubtful migrations before, within and after the
 mistake. Half of them add the real pt-online-schema-change or gh-ost's statements, whose copy may
@@ -47,13 +47,13 @@ from functools import partial
 from pathlib import Path
 
 from scripts.runner import environment, seeds, server_choice
+from tests.drills.undo.deployments import DeploymentDrill
+from tests.drills.undo.drills import Course, Drill, Stage, WrongResultError
+from tests.drills.undo.jobs import JobDrill
+from tests.drills.undo.rollouts import RolloutDrill
 from tests.support.drill_figures import SHARES, figures
 from tests.support.installations import MARIADB, MYSQL_9
 from tests.support.world import World
-from tests.undo.deployments import DeploymentDrill
-from tests.undo.drills import Course, Drill, Stage, WrongResultError
-from tests.undo.jobs import JobDrill
-from tests.undo.rollouts import RolloutDrill
 
 _USUAL = (MYSQL_9, MARIADB, "mysql-5.7", "mysql-8.0")
 _KINDS: tuple[type[Course], ...] = (Drill, JobDrill, *[DeploymentDrill] * 2, RolloutDrill)

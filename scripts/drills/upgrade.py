@@ -29,12 +29,12 @@ from pathlib import Path
 
 from scripts.runner import environment
 from scripts.runner.summary import conclude
-from tests.guarded.relay_faults import FLAVORS
+from tests.drills.guarded.relay_faults import FLAVORS
+from tests.drills.upgrade.guarded import GuardedUpgrade
+from tests.drills.upgrade.releases import RELEASES, has_guard
+from tests.drills.upgrade.rolling import Upgrade
 from tests.support import processes
 from tests.support.world import World
-from tests.upgrade.guarded import GuardedUpgrade
-from tests.upgrade.releases import RELEASES, has_guard
-from tests.upgrade.rolling import Upgrade
 
 _say = functools.partial(print, flush=True)
 

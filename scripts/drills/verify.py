@@ -11,9 +11,9 @@ invisible and generated columns, and with simple, composite, text, nullable or n
 
 During the command, an application updates hot rows, toggles a value, works off a queue, writes all
 over the other tables, and runs migrations. Each odd seed first makes one change of
-`tests/verification/changes.py` at the replica with sql_log_bin=0, such as a FLOAT's last bit. When
-the writes have stopped, the drill reads all rows of both servers to learn the right verdicts.
-These are violations:
+`tests/drills/verification/changes.py` at the replica with sql_log_bin=0, such as a FLOAT's last
+bit. When the writes have stopped, the drill reads all rows of both servers to learn the right
+verdicts. These are violations:
 
 * a difference is missed or invented, or a table has no verdict;
 * the exit status, or `suspect` in `instance list`, disagrees with the verdicts;
@@ -32,11 +32,11 @@ from collections import Counter
 from collections.abc import Sequence
 
 from scripts.runner import seeds, server_choice
+from tests.drills.verification import drills
+from tests.drills.verification.applications import WAIT_SECONDS_MAX
+from tests.drills.verification.sites import VERSIONS, Site, Versions
 from tests.support.waiting import slowdown
 from tests.support.world import World
-from tests.verification import drills
-from tests.verification.applications import WAIT_SECONDS_MAX
-from tests.verification.sites import VERSIONS, Site, Versions
 
 _FOUND, _EQUAL, _SLOW = "differences found", "equal replicas", "seeds with a write over 1 s"
 

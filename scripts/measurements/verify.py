@@ -29,11 +29,11 @@ from scripts.benchmark.runs import say
 from scripts.benchmark.tables import aligned
 from scripts.measurements.undo_speed import fill
 from scripts.runner import environment
+from tests.drills.verification.sites import Site, Versions
 from tests.support import installations
 from tests.support.installations import MYSQL_80
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
 from tests.support.world import World
-from tests.verification.sites import Site, Versions
 
 _ROWS = 5_000_000
 _SETTINGS = ("innodb_buffer_pool_size=1500M", "innodb_redo_log_capacity=1G")

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.clients.program import say
-from tests.clients.readers import READERS, try_reader
-from tests.clients.scene import Scene
-from tests.clients.tools import MYSQLBINLOG, try_tool
+from tests.drills.clients.program import say
+from tests.drills.clients.readers import READERS, try_reader
+from tests.drills.clients.scene import Scene
+from tests.drills.clients.tools import MYSQLBINLOG, try_tool
 from tests.support.installations import Installation
 from tests.support.world import World
 

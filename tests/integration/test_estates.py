@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.estate import judges
-from tests.estate.advice import commands_in, consents_in, size_of
-from tests.estate.databases import TABLE, Pool
-from tests.estate.drills import perform
-from tests.estate.estates import Estate
-from tests.estate.sequences import Drill, Step
-from tests.estate.steps import Fate
+from tests.drills.estate import judges
+from tests.drills.estate.advice import commands_in, consents_in, size_of
+from tests.drills.estate.databases import TABLE, Pool
+from tests.drills.estate.drills import perform
+from tests.drills.estate.estates import Estate
+from tests.drills.estate.sequences import Drill, Step
+from tests.drills.estate.steps import Fate
 from tests.support.waiting import wait_for
 
 MARIADB_SEEDS, MYSQL_SEEDS = (5, 26), (4,)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.filtering import drills
+from tests.drills.filtering import drills
 from tests.support.installations import Installation
 from tests.support.world import World
 

@@ -7,11 +7,11 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from tests.estate.estates import ViolationError
-from tests.guarded import faults, rounds
-from tests.guarded.applications import Commit
-from tests.guarded.faults import Fault
-from tests.guarded.sites import Site
+from tests.drills.estate.estates import ViolationError
+from tests.drills.guarded import faults, rounds
+from tests.drills.guarded.applications import Commit
+from tests.drills.guarded.faults import Fault
+from tests.drills.guarded.sites import Site
 from tests.support import skips
 from tests.support.journal import wait_for_story
 from tests.support.servers import REPLICATION_USER

@@ -14,7 +14,7 @@ import pytest
 from kingbus.procedures.shared.old_source import OldSource
 from kingbus.security.secrets import Secret
 from kingbus.servers.server import Account
-from tests.estate.estates import linger
+from tests.drills.estate.estates import linger
 from tests.support import processes, servers
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80

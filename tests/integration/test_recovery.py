@@ -11,7 +11,7 @@ from kingbus.procedures.restore import checks
 from kingbus.procedures.restore.target import Target
 from kingbus.procedures.restore.target_status import TargetError, TargetStatus
 from kingbus.security.secrets import Secret
-from tests.recovery.drills import (
+from tests.drills.recovery.drills import (
     Drill,
     compare,
     end_of,

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.recovery.data_drills import perform
-from tests.recovery.databases import Pool
-from tests.recovery.hints import hint_in, numbers_in, options_in, statements_in
-from tests.recovery.incidents import Incident
-from tests.recovery.judges import CLEAN, REFUSED, WARNED, ending_of, judge
-from tests.recovery.operators import Operator
-from tests.recovery.sites import Site, ViolationError
+from tests.drills.recovery.data_drills import perform
+from tests.drills.recovery.databases import Pool
+from tests.drills.recovery.hints import hint_in, numbers_in, options_in, statements_in
+from tests.drills.recovery.incidents import Incident
+from tests.drills.recovery.judges import CLEAN, REFUSED, WARNED, ending_of, judge
+from tests.drills.recovery.operators import Operator
+from tests.drills.recovery.sites import Site, ViolationError
 
 INDEPENDENT_ROWS, CUT_OFF = 8, 23
 

@@ -10,8 +10,8 @@ import pymysql
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from tests.recovery.drills import type_by_hand
-from tests.recovery.hints import hint_in
+from tests.drills.recovery.drills import type_by_hand
+from tests.drills.recovery.hints import hint_in
 from tests.support import backups, servers
 from tests.support.cluster import run_kingbus
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER

@@ -4,11 +4,11 @@ import shlex
 
 import pytest
 
+from tests.drills.undo.drills import REFUSED, UNDONE, Drill, Stage
+from tests.drills.undo.jobs import JobDrill
 from tests.support.installations import Installation
 from tests.support.manual import text_of, typed_parts
 from tests.support.world import World
-from tests.undo.drills import REFUSED, UNDONE, Drill, Stage
-from tests.undo.jobs import JobDrill
 
 pytestmark = pytest.mark.mysql
 

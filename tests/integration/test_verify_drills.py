@@ -2,11 +2,11 @@
 
 import pytest
 
+from tests.drills.verification import drills
+from tests.drills.verification.changes import CHANGES
+from tests.drills.verification.sites import Site, Versions
 from tests.support.installations import MARIADB, MYSQL_9
 from tests.support.world import World
-from tests.verification import drills
-from tests.verification.changes import CHANGES
-from tests.verification.sites import Site, Versions
 
 pytestmark = pytest.mark.mysql
 

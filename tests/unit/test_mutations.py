@@ -4,9 +4,9 @@ import shutil
 
 import pytest
 
-from tests.mutations.catalogue import ROOT, Defect, DriftError, Edit, load
-from tests.mutations.results import Results, Verdict
-from tests.mutations.tree import RunError, Tree
+from tests.drills.mutations.catalogue import ROOT, Defect, DriftError, Edit, load
+from tests.drills.mutations.results import Results, Verdict
+from tests.drills.mutations.tree import RunError, Tree
 
 DEFECTS = load()
 
@@ -83,13 +83,15 @@ filterwarnings = ["error"]
 def test_a_defect_is_judged_by_what_fails_because_of_it(tmp_path, monkeypatch):
     """Not by a test that fails by chance or always; and the source is as before in the end."""
     source = tmp_path / "source"
-    shutil.copytree(ROOT / "tests" / "mutations", source / "tests" / "mutations")
+    shutil.copytree(
+        ROOT / "tests" / "drills" / "mutations", source / "tests" / "drills" / "mutations"
+    )
     (source / "tests" / "support").mkdir()
     shutil.copy(ROOT / "tests" / "support" / "forking.py", source / "tests" / "support")
     for name, text in SMALL_TREE.items():
         (source / name).parent.mkdir(exist_ok=True)
         (source / name).write_text(text)
-    monkeypatch.setattr("tests.mutations.tree.TEST_SECONDS", 3)
+    monkeypatch.setattr("tests.drills.mutations.tree.TEST_SECONDS", 3)
     results = Results(tmp_path / "results.json", sources="these")
     tree = Tree(tmp_path / "copy", tmp_path, results, source=source)
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.upgrade.keys import lost, paths_of
+from tests.drills.upgrade.keys import lost, paths_of
 
 RELEASED = {"away": [], "replicas": [{"host": "a", "tls": {"mode": None}}]}
 

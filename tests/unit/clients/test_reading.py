@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.clients.reading import Reading, UnreadableError, difference
+from tests.drills.clients.reading import Reading, UnreadableError, difference
 
 
 def reading(*transactions: tuple[str, tuple[str, ...]], whole: bool = True) -> Reading:

@@ -1,7 +1,7 @@
 """The table of clients as text."""
 
-from tests.clients.table import ATTACH, COLUMNS, GTID, RESUME, TLS, Row, markdown
-from tests.clients.tools import comparable
+from tests.drills.clients.table import ATTACH, COLUMNS, GTID, RESUME, TLS, Row, markdown
+from tests.drills.clients.tools import comparable
 
 
 def test_a_no_is_not_covered_by_a_later_yes() -> None:

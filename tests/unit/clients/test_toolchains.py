@@ -6,8 +6,8 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from tests.clients import toolchains
-from tests.clients.readers import READERS, try_reader
+from tests.drills.clients import toolchains
+from tests.drills.clients.readers import READERS, try_reader
 
 _EXACT = re.compile(r"v?\d+(\.\w+)+(-[\d.]+)?$")
 

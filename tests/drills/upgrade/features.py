@@ -1,0 +1,254 @@
+"""Each feature that a released main lacks, tried and judged by data.
+
+A feature returns what it has seen, or raises RefusedError. Add new ones to `FEATURES`.
+"""
+
+import json
+import signal
+from collections.abc import Callable
+
+import pymysql
+
+from tests.drills.upgrade.sites import MARIA, PAID, SOLD, Site, address
+from tests.support import processes
+from tests.support.cluster import LISTENER_USER
+from tests.support.servers import ADMIN_USER
+from tests.support.waiting import wait_for
+
+
+class RefusedError(Exception):
+    """kingbus has said that it does not do this."""
+
+
+def _do(site: Site, *words: str) -> str:
+    done = site.run(*words)
+    # With 3, a failover has waited in vain, and the source is the same.
+    assert done.returncode in {0, 1, 3} and "unexpected" not in done.stderr, done
+    if done.returncode:
+        raise RefusedError((done.stderr or done.stdout).strip().splitlines()[-1])
+    return done.stdout
+
+
+def _check_payroll_is_left_out(site: Site, user: dict[str, str], file: str) -> str:
+    dumps = site.dumps(user.get("user") or user["name"], user["password"], file)
+    for node, dump in zip(site.cluster, dumps, strict=True):
+        assert SOLD.encode() in dump, f"{node.name} leaves out too much"
+        assert PAID.encode() not in dump, f"{node.name} sends what was to be left out"
+    return "no member sends the payroll"
+
+
+def _create_user(site: Site, *options: str) -> dict[str, str]:
+    return dict(
+        json.loads(_do(site, "user", "create", "cdc", "--role=replication", *options, "--json"))
+    )
+
+
+def tables(site: Site, patterns: str = "shop.*") -> str:
+    user = _create_user(site, f"--tables={patterns}")
+    try:
+        return _check_payroll_is_left_out(site, user, site.asked.get("/binlog/files")[0]["name"])
+    finally:
+        site.asked.ask("DELETE", "/users", {"name": "cdc"})
+
+
+def wildcards(site: Site) -> str:
+    return tables(site, "sh*.*,!shop.drafts")
+
+
+def queries_as(site: Site) -> str:
+    user = _create_user(site, f"--queries-as={ADMIN_USER}")
+    try:
+        site.wait_equal()
+        for node in site.cluster:
+            with pymysql.connect(
+                host=node.host, port=node.listen_port, user="cdc", password=user["password"]
+            ) as session:
+                assert session.cursor().execute("SELECT * FROM shop.orders WHERE id = 1") == 1
+    finally:
+        site.asked.ask("DELETE", "/users", {"name": "cdc"})
+    return "every member passes a SELECT on"
+
+
+def _recovery(site: Site, file: str, *options: str) -> str:
+    begun = json.loads(_do(site, "recover", "begin", *options, "--json"))
+    try:
+        return _check_payroll_is_left_out(site, begun, file)
+    finally:
+        site.asked.ask("DELETE", "/recoveries", {"name": begun["name"]})
+
+
+def recovery_only(site: Site) -> str:
+    end = site.commit("INSERT INTO shop.documents () VALUES ()")
+    file = site.asked.get("/binlog/files")[0]["name"]
+    return _recovery(site, file, f"--after={end}", "--only=shop.*", "--unchecked")
+
+
+def recovery_empties(site: Site) -> str:
+    end = site.maria.gtid_executed()
+    prefix, _, number = end.rpartition("-")
+    options = f"--channel={MARIA}", f"--after={end}", f"--without={prefix}-{int(number) - 1}"
+    return _recovery(site, site.channel.files(site.asked)[0]["name"], *options)
+
+
+def undo(site: Site) -> str:
+    mistake = site.commit("UPDATE payroll.t SET v = 'wrong'")
+    try:
+        _do(site, "recover", "undo", mistake, f"--target={site.target()}", "--apply")
+    except RefusedError:
+        assert site.source.value("SELECT v FROM payroll.t") == "wrong"
+        site.commit(f"UPDATE payroll.t SET v = '{PAID}'")
+        raise
+    assert site.source.value("SELECT v FROM payroll.t") == PAID
+    return "the row is back"
+
+
+def server_check(site: Site) -> str:
+    checked = _do(site, "server", "check", f"--user={LISTENER_USER}")
+    assert all(node.listen_address in checked for node in site.cluster), checked
+    return "every listener is read"
+
+
+def primary(site: Site) -> str:
+    def ask() -> list[tuple[int, str]]:
+        servers = site.source, site.standby
+        replies = [site.asked.request("GET", f"/primary/{address(each)}") for each in servers]
+        assert replies[1].status == 503, "writes would go to the standby"
+        is_final = replies[0].status == 200 or "version" in replies[0].message
+        return [(each.status, each.message) for each in replies] if is_final else []
+
+    (status, message), _ = wait_for(ask, what="an answer for the source")
+    if status != 200:
+        raise RefusedError(message)
+    return "200 for the source, 503 for the standby"
+
+
+def clear_incident(site: Site) -> str:
+    _do(site, "source", "clear-incident")
+    return "there is none"
+
+
+def semi_sync(site: Site) -> str:
+    def switch(word: str) -> None:
+        _do(site, "source", "semi-sync", word, f"--as={ADMIN_USER}")
+        assert site.source.value("SELECT @@rpl_semi_sync_source_enabled") == (word == "on")
+        site.application.wait_for_more()
+
+    switch("off")
+    before = site.settings()
+    try:
+        switch("on")
+    except RefusedError as error:
+        assert site.settings() == before, "a refused switch has changed something"
+        site.source.execute("SET GLOBAL rpl_semi_sync_source_enabled = ON")
+        assert _is_mixed(site), "it is refused after the upgrade"
+        return f"off; on is refused: {error}"
+    return "off and on, and commits go on"
+
+
+def guard(site: Site) -> str:
+    """In a mixed cluster it must say that it would not act; nothing is killed here."""
+    log = site.directory / "guard.log"
+    log.write_text("")
+    words = ["source", "guard", f"--as={ADMIN_USER}", f"--candidate={address(site.standby)}"]
+    process = processes.start_kingbus(words, log=log, environment=site.environment())
+
+    def conclusions() -> list[str]:
+        signs = "would promote", "too old", "later version"
+        return [line for line in log.read_text().splitlines() if any(map(line.count, signs))]
+
+    try:
+        line = wait_for(conclusions, what="the guard's word", seconds=60, explain=log.read_text)[0]
+    finally:
+        process.send_signal(signal.SIGTERM)
+        process.wait(60)
+    if "would promote" not in line:
+        raise RefusedError(line)
+    return line
+
+
+def maintenance(site: Site) -> str:
+    _do(site, "source", "maintenance", "on")
+    assert not _is_mixed(site), "an older leader would promote all the same"
+    return _do(site, "source", "maintenance", "off").strip()
+
+
+def switchover(site: Site) -> str:
+    """Under writes, which then pause, so that the new source is quiet."""
+    old, new = site.source, site.standby
+    _do(site, "source", "failover", f"--to={address(new)}", f"--promote={ADMIN_USER}", "--wait=45s")
+    site.source, site.standby = new, old
+    try:
+        assert old.value("SELECT @@read_only") and not new.value("SELECT @@read_only")
+        return f"{_record(site)}; {_quiet_end(site)}; {_rejoin(site)}"
+    finally:
+        site.application.server = new
+        site.application.wait_for_more()
+
+
+def _is_mixed(site: Site) -> bool:
+    return len({member["version"] for member in site.asked.get("/members")}) > 1
+
+
+def _record(site: Site) -> str:
+    record = site.cluster.leader().receiver_status().get("promotion")
+    assert record["state"] == "done" if record else _is_mixed(site), record
+    return "recorded" if record else "not recorded"
+
+
+def _quiet_end(site: Site) -> str:
+    """The leader learns of the end with a heartbeat. An older member would stop at its entry."""
+
+    def is_at_end() -> bool:
+        ends = {node.listener_status()["last_file_position"] for node in site.cluster}
+        return ends == {site.source.binlog_position()[1]}
+
+    if not _is_mixed(site):
+        wait_for(is_at_end, what="all members to be at the quiet source's end")
+        return "all members are at the quiet source's end"
+    heard = set()
+
+    def has_heard_more() -> bool:
+        heard.add(site.cluster.leader().receiver_status().get("received_until", "not reported"))
+        return len(heard - {None}) > 2 or "not reported" in heard
+
+    wait_for(has_heard_more, what="heartbeats of the quiet source", seconds=60)
+    site.wait_equal()
+    return "all members agree at the quiet source"
+
+
+def _rejoin(site: Site) -> str:
+    """It must work under any leader, since guards depend on it."""
+    done = site.run("source", "rejoin", address(site.standby), f"--as={ADMIN_USER}")
+    assert done.returncode == 0, done
+    return "rejoined"
+
+
+def instance_add(site: Site) -> str:
+    server = site.replica
+    server.stop_replica()
+    try:
+        _do(site, "instance", "add", address(server), f"--as={ADMIN_USER}", "--no-promote")
+    except RefusedError:
+        assert server.replica_status()["Replica_IO_Running"] == "No", "refused, but attached"
+        server.start_replica()
+        raise
+    _do(site, "instance", "remove", address(server))
+    return "attached and recorded"
+
+
+FEATURES: dict[str, Callable[[Site], str]] = {
+    "user --tables": tables,
+    "user --tables with * and !": wildcards,
+    "user --queries-as": queries_as,
+    "recover begin --only": recovery_only,
+    "recover begin --without, MariaDB": recovery_empties,
+    "recover undo": undo,
+    "server check": server_check,
+    "GET /primary": primary,
+    "source clear-incident": clear_incident,
+    "source semi-sync": semi_sync,
+    "source guard": guard,
+    "source maintenance": maintenance,
+    "instance add": instance_add,
+    "source failover --promote": switchover,
+}

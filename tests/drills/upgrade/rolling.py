@@ -1,0 +1,153 @@
+"""One upgrade from a released main to this tree; `scripts/drill upgrade --help` has the method."""
+
+import json
+import subprocess
+from collections.abc import Callable
+
+from tests.drills.upgrade.answers import Answers
+from tests.drills.upgrade.features import FEATURES, RefusedError
+from tests.drills.upgrade.keys import lost
+from tests.drills.upgrade.releases import Installed
+from tests.drills.upgrade.sites import Site, lead
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
+from tests.support.processes import THIS_TREE, Program
+from tests.support.raw_reader import RawReader
+from tests.support.scenes.member_tls import restart
+from tests.support.scenes.replicas import assert_equal
+from tests.support.scenes.semi_sync import held
+from tests.support.waiting import wait_for
+from tests.support.world import World
+
+
+def wait_for_check(run: Callable[..., "subprocess.CompletedProcess[str]"]) -> None:
+    """Wait until `upgrade-check` says that any member can be stopped."""
+
+    def check() -> bool:
+        done = run("cluster", "upgrade-check")
+        assert done.returncode == 0, done.stdout + done.stderr
+        return True
+
+    wait_for(check, what="upgrade-check", seconds=60, every=0.5, tolerate=(AssertionError,))
+
+
+class Upgrade:
+    """`violations` lists those after which it could go on; the others are raised."""
+
+    def __init__(self, world: World, commit: str, say: Callable[[str], None]) -> None:
+        self.violations: list[str] = []
+        self._say = say
+        self._installed = Installed(commit, world.directory / "installed")
+        self._released = self._installed.version()
+        say(f"{commit} is installed from git, as {self._released}")
+        self._site = Site(world, self._installed.program)
+
+    def run(self) -> None:
+        site, installed = self._site, self._installed
+        first, second, third = site.cluster
+        commands = installed.json_commands()
+        with site.application:
+            before = Answers(
+                site,
+                installed.program,
+                lambda *words: installed.run(*words, environment=site.environment()),
+                commands,
+                "before",
+            )
+            before.collect()
+            self._upgrade(first, THIS_TREE)
+            self._try_features(leader=third, when="one member upgraded, the leader not")
+            self._upgrade(second, THIS_TREE)
+            self._try_features(leader=second, when="the leader upgraded, one member not")
+            self._upgrade(third, THIS_TREE)
+            self._try_features(leader=second, when="all upgraded", may_refuse=False)
+            after = Answers(site, THIS_TREE, site.run, commands, "after")
+            after.collect()
+            self._compare(before, after)
+            self._install_over_it(third)
+        self._check_data()
+
+    def _violated(self, text: str) -> None:
+        self.violations.append(text)
+        self._say(f"VIOLATION: {text}")
+
+    def _upgrade(self, node: KingbusNode, program: Program) -> None:
+        site = self._site
+        wait_for_check(site.run)
+        restart(node, program)
+        version = node.status()["version"]
+        assert version != self._released, f"the upgraded member still shows {version}"
+        wait_for(
+            lambda: (site.cluster.member(node.name) or {}).get("version") == version,
+            what=f"the leader to know the version of {node.name}",
+        )
+        site.application.wait_for_more()
+        site.wait_equal()
+        self._say(f"{node.name} runs {version}")
+
+    def _try_features(self, *, leader: KingbusNode, when: str, may_refuse: bool = True) -> None:
+        site = self._site
+        self._say(f"{when}:")
+        for name, feature in FEATURES.items():
+            lead(site.cluster, leader)
+            site.settle()
+            before = site.settings()
+            try:
+                self._say(f"  works    {name}: {feature(site)}")
+            except RefusedError as refusal:
+                self._say(f"  refused  {name}: {refusal}")
+                site.settle()
+                if (after := site.settings()) != before:
+                    self._violated(f"{name} was refused, but changed {before} to {after}")
+                if not may_refuse:
+                    self._violated(f"{name} is refused after the upgrade")
+            site.wait_equal()
+
+    def _compare(self, before: Answers, after: Answers) -> None:
+        for failure in (*before.failures, *after.failures):
+            self._violated(f"no answer to compare from {failure}")
+        for name, paths in before.paths.items():
+            gone, hidden = lost(paths, after.paths[name]) if name in after.paths else (["all"], [])
+            if gone:
+                self._violated(f"{name} has lost {', '.join(gone)}")
+            if hidden:
+                self._say(f"  not compared, since null or empty now: {name} {', '.join(hidden)}")
+        count = sum(
+            not each.endswith((".", "[]", "=")) for p in before.paths.values() for each in p
+        )
+        self._say(f"{count} keys of {len(before.paths)} answers are compared with the release")
+
+    def _install_over_it(self, node: KingbusNode) -> None:
+        self._installed.install("HEAD")
+        version = self._installed.version()
+        assert version != self._released, "pip has installed nothing"
+        self._say(f"pip install git+URL@HEAD replaces {self._released} by {version}")
+        self._upgrade(node, self._installed.program)
+
+    def _check_data(self) -> None:
+        site = self._site
+        site.settle()
+        confirmed = site.application.confirmed
+        assert confirmed <= held(site.source), f"LOST: {sorted(confirmed - held(site.source))}"
+        for server in (site.standby, site.replica):
+            assert_equal(server, site.source)
+        site.wait_equal()
+        scrubbed = site.run("cluster", "scrub")
+        assert scrubbed.returncode == 0, scrubbed
+        streams = set()
+        for node in site.cluster:
+            with RawReader(
+                port=node.listen_port,
+                user=LISTENER_USER,
+                password=LISTENER_PASSWORD,
+                non_blocking=True,
+            ) as reader:
+                seen = reader.join()
+            assert (seen.end, seen.faults) == ("eof", []), seen
+            assert len(seen.transactions) == len(set(seen.transactions)), "one was sent twice"
+            files = node.get("/binlog/files"), site.channel.files(node)
+            streams.add((seen.digest, len(seen.transactions), json.dumps(files)))
+        assert len(streams) == 1, f"the members' files differ: {streams}"
+        self._say(
+            f"{len(confirmed)} confirmed commits, none lost; both replicas equal the source;"
+            " the members' states, files and streams are equal"
+        )
