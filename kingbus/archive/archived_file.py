@@ -1,8 +1,9 @@
-"""An archived file as the store describes it.
+"""Describes an archived binlog file.
 
-Owns the names of a file's objects and the format of its entry, which has everything that a dump
-needs before it reads the file. A file without an entry is described by its pieces. Must not know
-how a file gets into the store.
+This module defines the names of a file's objects in the store and the format of its catalogue
+entry. The entry has everything that a dump needs before it reads the file. A file that has no entry
+yet is described by its pieces (the parts uploaded while the file was open). This module must not
+depend on how a file gets into the store.
 """
 
 import json
@@ -37,26 +38,29 @@ VERSION: Final = 1
 CATALOGUE: Final = "catalogue/"
 FILES: Final = "files/"
 ENTRY_BYTES_MAX: Final = 64 << 20
-"""A GTID set of a million intervals is about 40 MB of text; no entry is larger."""
+"""The size limit for a catalogue entry. Even a GTID set of a million intervals is only about 40 MB
+of text.
+"""
 NOT_AN_ENTRY: Final = (
     *(ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError),
     MalformedGtidSetError,
     MalformedPositionError,
 )
-"""Errors when parsing JSON that is not kingbus's."""
+"""The exceptions that parsing can raise if a JSON document was not written by kingbus."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchivedFile:
-    """One entry. `row` is the file's row of the relay state; `size` counts the bytes held of the
-    file.
+    """The catalogue entry of one archived binlog file.
 
-    `chunks` are the stored sizes of its chunks, `crcs` the CRC32s of their uncompressed bytes.
-    `before` and `after` are the GTID sets executed at the start and at the end of the file.
+    `row` is the file's row in the relay state, and `size` is the number of bytes that the relay
+    received of the file. `chunks` has the stored size of each chunk, and `crcs` the CRC32 of each
+    uncompressed chunk. `before` and `after` are the executed GTID sets at the start and at the end
+    of the file.
 
-    A file that only exists in `pieces` has no entry yet, and may still be open. Then it is
-    described as it was right after a transaction. Each piece is a chunk, and `chunks` has the sizes
-    of the parts in use.
+    A file that exists only as `pieces` has no entry in the store yet, and may still be open. Such a
+    file is described up to the end of a complete transaction. Each piece counts as one chunk, and
+    `chunks` has the size of the part of each piece that is in use.
     """
 
     row: FileRow
@@ -69,12 +73,14 @@ class ArchivedFile:
     crcs: Sequence[int]
     pieces: Pieces | None = None
     origin: Origin = field(default=Origin(), compare=False)
-    """For a restore. Not compared, because two leaders may describe it differently."""
+    """The cluster and source that the file came from, which a restore needs. Comparisons ignore
+    this field, because two leaders may describe the same file differently.
+    """
     notes: str = field(default="", compare=False)
-    """Its tables and statements, in the form of `file_notes`; empty if they are not known."""
+    """The file's tables and statements, encoded by `file_notes`; empty if they are unknown."""
 
     def summary(self) -> tuple[GtidSet, Contents | None]:
-        """Its transactions, and its contents if they are known."""
+        """Return the GTIDs in the file, and its tables and statements if they are known."""
         return self.after.subtract(self.before), contents_in(self.notes)
 
     @property
@@ -82,14 +88,18 @@ class ArchivedFile:
         return not self.row.gaps
 
     def is_before(self, following: FileRow, before: GtidSet) -> bool:
-        """Whether a file that began with `before` continues this one, or an accepted gap does."""
+        """Return whether the file `following`, which starts at the GTID set `before`, continues
+        this file. A gap that an operator has accepted may lie between them.
+        """
         if following.missing_before:
             before = before.subtract(missing_before(following))
         return self.after == before
 
     @property
     def key(self) -> str:
-        """The object that holds the file itself, or its last piece."""
+        """The key of the object that stores the whole file, or else the key of the file's last
+        piece.
+        """
         if self.pieces is not None and self.pieces.last is not None:
             return self.pieces.key(self.pieces.last)
         return file_key(self.row.served_name, self.compression)
@@ -99,19 +109,21 @@ class ArchivedFile:
         return entry_key(self.row)
 
     def object_of(self, number: int) -> str:
-        """The object that holds a chunk."""
+        """Return the key of the object that stores the chunk with this number."""
         if self.pieces is not None:
             return self.pieces.key(self.pieces.parts[number][0])
         return self.key
 
     def chunk_size(self, number: int) -> int:
-        """The uncompressed size of a chunk."""
+        """Return the uncompressed size of the chunk with this number."""
         if self.pieces is not None:
             return self.chunks[number]
         return min(CHUNK_BYTES, self.size - number * CHUNK_BYTES)
 
     def chunk(self, store: Store, number: int) -> bytes:
-        """One chunk of the file, uncompressed. Blocks. Raises StoreError and DamagedError."""
+        """Read one chunk from the store and decompress it. Blocks, and raises StoreError or
+        DamagedError.
+        """
         if self.pieces is not None:
             key, part = self.object_of(number), self.pieces.parts[number][1]
             read = partial(store.get, key, 0, OBJECT_BYTES_MAX)
@@ -205,20 +217,24 @@ class ArchivedFile:
     # -- pieces -----------------------------------------------------------------------------
 
     def encode_piece(self, piece: Piece, data: bytes, compression: str) -> bytes:
-        """The object of a piece. If it is whole, the file ends with it for now."""
+        """Encode a piece as an object for the store, with a header that describes the file up to
+        the end of that piece.
+        """
         fields = self._fields() | {"start": piece.start, "size": piece.end}
         fields["closed"] = self.row.closed
         for name in _ONLY_IN_ENTRIES:
             del fields[name]
         if piece.start:
-            del fields["gtids_before"]  # it can be large, and the first piece has it
+            del fields["gtids_before"]  # the set can be large, and the first piece has it
         return wrap(fields, data, compression)
 
     @classmethod
     def of_pieces(cls, store: Store, pieces: Pieces, known: Self | None = None) -> Self | None:
-        """The archived part of the file; None before the end of its first transaction.
+        """Build a file's description from its pieces in the store; return None if they have no
+        complete transaction yet.
 
-        `known` is the file as it was read before. Blocks. Raises StoreError and DamagedError.
+        `known` is an earlier description of the same file, which saves reading the first piece
+        again. Blocks, and raises StoreError or DamagedError.
         """
         if pieces.last is None:
             return None
@@ -253,7 +269,7 @@ class ArchivedFile:
         *,
         origin: Origin,
     ) -> Self:
-        """The description of a file that exists in pieces."""
+        """Create the description of a file that exists only as pieces."""
         return cls(
             row=row,
             size=pieces.last.end if pieces.last is not None else 0,
@@ -312,10 +328,12 @@ def _row(fields: Mapping[str, Any]) -> FileRow:
 
 
 def file_key(served_name: str, compression: str) -> str:
-    """The object of a file; names are unique among all files that a relay ever held."""
+    """Return the key of a binlog file's object. Served names are unique among all files that a
+    relay has ever stored.
+    """
     return f"{FILES}{served_name}{SUFFIXES[compression]}"
 
 
 def entry_key(row: FileRow) -> str:
-    """The object of a file's entry; sorted by name they are in the order of the files."""
+    """Return the key of a file's catalogue entry. The keys sort in the order of the files."""
     return f"{CATALOGUE}{row.ordinal:010}-{row.served_name}.json"

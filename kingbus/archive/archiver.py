@@ -1,8 +1,8 @@
-"""Uploads closed files to the archive, oldest first, while this node leads.
+"""Uploads closed binlog files to the archive, oldest first, while this node is the leader.
 
-Owns what is to be uploaded, the order (a file before its entry), retries while the store is
-unavailable, and the status. Parts of an interrupted upload are reused. Must not know the kind of
-store, or how the leader is determined.
+This module decides which files to upload, writes each file before its catalogue entry, retries
+while the store is unavailable, and reports the status. Parts of an interrupted upload are reused.
+It must not depend on the kind of store, or on how the leader is determined.
 """
 
 import math
@@ -37,7 +37,7 @@ from kingbus.state.gaps import executed_after
 POLL_SECONDS: Final = 1.0
 """The pause between checks for closed files; files are closed every few minutes at most."""
 REFRESH_SECONDS: Final = 30.0
-"""The pause between reads of what others have added to the archive."""
+"""The interval for reading the catalogue again, to find files that other members have archived."""
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
 
@@ -46,7 +46,9 @@ _log = get_logger("archive")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveStatus:
-    """Status for operators. `error` is that of the last attempt, "" after a success."""
+    """The archive's status as shown to operators. `error` is the error of the last attempt, or ""
+    after a success.
+    """
 
     target: str
     serving: bool
@@ -59,12 +61,16 @@ class ArchiveStatus:
     error: str
     errors: int
     files_missing: int
-    """Files purged before they were archived; nothing before the last of them is served."""
+    """The number of files that were purged before they were archived. Dumps cannot start before the
+    last of these files.
+    """
     damaged: list[str]
 
 
 class Archiver:
-    """Archives files. `leads` returns whether this node should upload now."""
+    """Uploads the node's binlog files to the archive. `leads` returns whether this node is the
+    leader and should upload now.
+    """
 
     def __init__(
         self,
@@ -78,9 +84,11 @@ class Archiver:
         open_every: float | None = None,
         quiet_at: Callable[[], float | None] = lambda: None,
     ) -> None:
-        """The open file is archived at least every `open_every` seconds; None: once it closes.
+        """Set up the archiver.
 
-        `quiet_at` returns the last time when the log had everything from the source, if known.
+        The open binlog file is archived at least every `open_every` seconds; with None, a file is
+        archived only after it is closed. `quiet_at` returns the last time at which the log had
+        caught up with the source, or None if that is unknown.
         """
         self._log = log
         self._catalogue = catalogue
@@ -91,22 +99,30 @@ class Archiver:
         self._serving = serving
         self._last_success: float | None = None
         self._failures: dict[str, str] = {}
-        """The errors of tasks whose last attempt failed."""
+        """The error message of each background task whose last attempt failed, by task name."""
         self._lacking_key: set[str] = set()
-        """The tasks whose last failure was about the archive's key."""
+        """The names of the tasks whose last attempt failed because of a wrong or missing encryption
+        key.
+        """
         self._errors = 0
         self._reading = trio.Lock()
         self._readings_begun = self._readings_ended = 0
         self._not_read: StoreError | None = None
-        """Why the last reading of the catalogue failed."""
+        """The error of the last attempt to read the catalogue; None if that attempt succeeded."""
         self._last_step: tuple[int, int] | None = None
-        """The ordinal that the last step archived, and how many readings had ended before."""
+        """The ordinal of the file that the last step archived, and the number of catalogue reads
+        completed before that step.
+        """
         self._measured_at = -math.inf
         self.also: dict[str, Callable[[], Awaitable[object]]] = {}
-        """Further tasks in the archive, repeated and shown in the status like the archiving."""
+        """Additional archive tasks by name. `run` repeats them, and the status shows their errors,
+        just as for the uploads.
+        """
         self._quiet_at = quiet_at
         self._quiet_since = (0, 0), 0.0
-        """A position that was the end of the log, and the last time when it was."""
+        """The last (file ordinal, position) at which the archive had caught up with the source, and
+        the last time when that was so.
+        """
         self.pieces = PieceWriter(
             log=log,
             catalogue=catalogue,
@@ -126,13 +142,15 @@ class Archiver:
 
     @property
     def key_error(self) -> str:
-        """Why a task fails, if that is because of the archive's key."""
+        """The error of a task that fails because of a wrong or missing encryption key; empty if
+        there is none.
+        """
         failures = self._failures.items()
         return next((text for what, text in failures if what in self._lacking_key), "")
 
     @property
     def unreadable(self) -> str:
-        """Why this node cannot read all entries of the archive; empty if it can."""
+        """The reason why this node cannot read all catalogue entries; empty if it can read them."""
         catalogue = self._catalogue
         reasons = (self._not_read, *catalogue.locked.values(), *catalogue.damaged.values())
         if reason := next(filter(None, reasons), self.key_error):
@@ -140,24 +158,30 @@ class Archiver:
         return "the first reading has not finished" if catalogue.read_at is None else ""
 
     def behind(self) -> list[FileRow]:
-        """Closed files that are held and not archived, oldest first; none that was cut."""
+        """Return the closed files on this node that are not archived yet, oldest first. Files whose
+        beginning was cut off are left out.
+        """
         closed = [row for row in self._log.state.files if row.closed and not row.cut_position]
         return [row for row in closed if not self.has(row)]
 
     def has(self, row: FileRow) -> bool:
-        """Whether exactly this file is in the archive, not another one with its number."""
+        """Return whether exactly this file is archived. A different file with the same ordinal does
+        not count.
+        """
         file = self._catalogue.entry(row.ordinal)
         return file is not None and _is_same(file, row)
 
     def _is_entered(self, row: FileRow) -> bool:
-        """Whether there is nothing to upload: the file is archived, or its entry is locked."""
+        """Return whether the file needs no upload, because it is archived or has an entry that is
+        encrypted with a missing key.
+        """
         return self.has(row) or entry_key(row) in self._catalogue.locked
 
     def _due(self) -> list[FileRow]:
         return [row for row in self.behind() if not self._is_entered(row)]
 
     def files(self) -> list[ArchivedFile]:
-        """The files that are archived as a whole, oldest first."""
+        """Return the files that are archived as whole files rather than as pieces, oldest first."""
         return self._catalogue.entries()
 
     def status(self) -> ArchiveStatus:
@@ -178,10 +202,12 @@ class Archiver:
         )
 
     def recoverable(self) -> tuple[float | None, GtidSet]:
-        """The time up to which everything is archived, and what was executed then.
+        """Return the time up to which the archive is complete, and the executed GTID set at that
+        time.
 
-        This is the time of the last archived transaction. If none followed it, it is the last time
-        when the source had no more, and neither had the log. None if nothing is archived.
+        The time is the commit time of the last archived transaction. If no transaction has
+        followed, it is the last time at which both the log and the archive had caught up with the
+        source. The time is None if nothing is archived.
         """
         end = self._catalogue.recoverable_until()
         if end is None:
@@ -195,14 +221,17 @@ class Archiver:
         quiet_at = self._quiet_at()
         if quiet_at is not None and end is not None and files:
             newest = files[-1]
-            # No piece is written for a gap alone.
+            # If the file ends with a gap, the archive ends before it, because no piece is written
+            # for a gap alone.
             ends = [gap.start for gap in newest.gaps if gap.end == newest.end_position]
             if end.ordinal == newest.ordinal and end.position in {newest.end_position, *ends}:
                 self._quiet_since = (end.ordinal, end.position), quiet_at
         metrics.ARCHIVE_RECOVERABLE_UNTIL.set(self.recoverable()[0] or 0)
 
     def _missing(self) -> int:
-        """Files after the oldest archived one that are neither archived nor held."""
+        """Count the files after the oldest archived file that are neither in the archive nor on
+        this node.
+        """
         archived, held = self._catalogue.files(), self._log.state.files
         if not archived or not held:
             return 0
@@ -213,7 +242,7 @@ class Archiver:
     # -- archiving --------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Runs as long as the node."""
+        """Run all archive tasks until the node stops."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._repeat, "closed files", self.step)
             nursery.start_soon(self._repeat, "open file", self.pieces.step)
@@ -233,16 +262,17 @@ class Archiver:
                 self._failures.pop(what, None)
                 backoff.reset()
                 await trio.sleep(0 if is_there_more else POLL_SECONDS)
-            # Both walk all files, which is too much for each file of a backlog.
+            # Both metrics need a pass over all files, which is too slow to repeat for each file of
+            # a backlog.
             if not is_there_more or trio.current_time() - self._measured_at >= POLL_SECONDS:
                 metrics.ARCHIVE_FILES_BEHIND.set(len(self.behind()))
                 self._note_end()
                 self._measured_at = trio.current_time()
 
     async def step(self) -> bool:
-        """Read changes of the catalogue if that is due, and archive one file.
+        """Refresh the catalogue if that is due, and archive one file.
 
-        Returns whether there was one. Raises ArchiveErrors.
+        Returns whether there was a file to archive. Raises ArchiveError.
         """
         last, self._last_step = self._last_step, None
         at = self._catalogue.read_at
@@ -256,17 +286,19 @@ class Archiver:
         if not behind:
             return self._leads() and await self._join_pieces()
         if at is not None:
-            await self.refresh()  # an earlier leader may have done so meanwhile
+            await self.refresh()  # an earlier leader may have archived the file by now
             behind = self._due()
         if behind:
             await self._archive(behind[0])
         return bool(behind)
 
     async def _following(self, ordinal: int, readings: int) -> FileRow | None:
-        """The next file of a backlog, found without listing the catalogue or walking all files.
+        """Find the next file of a backlog without listing the catalogue or iterating over all
+        files.
 
-        None if there is none, or if the catalogue has to be read or searched first: it was read
-        since, the last entry is gone (an unmounted disk), or another leader has written the next.
+        Returns None if there is no such file, or if this shortcut is unsafe. It is unsafe if the
+        catalogue has been read since the last step, if the last entry has disappeared (as with an
+        unmounted disk), or if another leader has written the next entry.
         """
         done = self._catalogue.entry(ordinal)
         row = self._log.state.file(ordinal + 1)
@@ -278,13 +310,15 @@ class Archiver:
             return None
         if await self._runner(self._store.size, entry_key(row)) is not None:
             return None
-        row = self._log.state.file(row.ordinal)  # it may have been purged or cut meanwhile
+        row = self._log.state.file(row.ordinal)  # the file may be purged or cut by now
         if row is None or row.cut_position or readings != self._readings_ended:
             return None
         return row
 
     async def _join_pieces(self) -> bool:
-        """Archive a file as a whole that exists only in pieces; returns whether there was one."""
+        """Join the pieces of one closed file that this node no longer has in full, and archive the
+        result. Return whether there was such a file.
+        """
         for file in self._catalogue.files():
             held = self._log.state.file(file.row.ordinal)
             is_left = held is None or held.cut_position
@@ -295,15 +329,17 @@ class Archiver:
         return False
 
     def require_key(self) -> None:
-        """Raise ArchiveKeyError if the files are unknown for lack of a key."""
+        """Raise ArchiveKeyError if the catalogue could not be read because of a wrong or missing
+        key.
+        """
         if isinstance(error := self._not_read, ArchiveKeyError):
             raise error.with_traceback(None)
 
     async def refresh(self) -> None:
-        """Read changes of the catalogue. Raises StoreError.
+        """Read the catalogue's changes from the store. Raises StoreError.
 
-        Calls during a reading share the next one: the first reading of a large archive takes long,
-        and every replica that needs the archive waits for it.
+        All calls that arrive during one read share the next read. The first read of a large archive
+        is slow, and every replica that needs the archive waits for it.
         """
         begun = self._readings_begun
         async with self._reading:
@@ -386,12 +422,13 @@ class Archiver:
 
     async def _enter(self, file: ArchivedFile) -> None:
         entry = file.encode()
-        file = ArchivedFile.decode(entry, file.entry_key)  # as all others will read it
+        file = ArchivedFile.decode(entry, file.entry_key)  # as other members will read the entry
         try:
             await self._runner(self._store.put, file.entry_key, entry)
         except ConflictError:
-            # An earlier leader was faster, or an answer was lost. That leader may have another
-            # version or compression, so only the file's content is compared.
+            # An earlier leader wrote the entry first, or the store's reply to an earlier attempt
+            # was lost. That leader may use another version or compression, so only the file's
+            # checksum is compared.
             stored = await self._runner(self._store.get, file.entry_key, 0, ENTRY_BYTES_MAX)
             found = ArchivedFile.decode(stored, file.entry_key)
             if found.sha256 != file.sha256:
@@ -401,9 +438,11 @@ class Archiver:
 
 
 def _is_same(file: ArchivedFile, row: FileRow) -> bool:
-    """Whether both are one file of the source, though its beginning may be cut off here.
+    """Return whether an archived file and a row of the log describe the same binlog file of the
+    source.
 
-    Log indexes are no criterion, because they change after a restore.
+    The file's beginning may be cut off in the log. Log indexes are not compared, because they
+    change after a restore.
     """
     size = row.end_position - sum(gap.end - gap.start for gap in row.gaps)
     return (file.row.served_name, file.row.start.created, file.size) == (
@@ -415,7 +454,7 @@ def _is_same(file: ArchivedFile, row: FileRow) -> bool:
 
 @contextmanager
 def _reading(name: str) -> Iterator[None]:
-    """Turn errors of the log into those that the status shows."""
+    """Convert errors from reading the log into StoreError, which the archive's status shows."""
     try:
         yield
     except (ArchiveError, PurgedWhileReadingError):
@@ -425,7 +464,9 @@ def _reading(name: str) -> Iterator[None]:
 
 
 class _LogReader:
-    """Reads a file of the log from its beginning on, and rests between the chunks."""
+    """Reads a binlog file from the node's log, chunk by chunk, and pauses between chunks to limit
+    the load.
+    """
 
     def __init__(self, log: ChannelLog, name: str) -> None:
         self._log = log
@@ -434,7 +475,8 @@ class _LogReader:
         self._began = trio.current_time()
 
     async def __call__(self, size: int) -> bytes:
-        # The upload counts as work, so that a store that hardly keeps up is not slowed down.
+        # The pacing counts the upload time as work, so that a store that barely keeps up is not
+        # slowed down further.
         await self._log.pacing.rest(self._began, size)
         self._began = trio.current_time()
         with _reading(self._name):
@@ -446,7 +488,7 @@ class _LogReader:
 
 
 class _PieceReader:
-    """Reads a file from its pieces."""
+    """Reads a binlog file from its pieces in the store."""
 
     def __init__(self, file: ArchivedFile, store: Store, runner: Runner) -> None:
         self._file = file

@@ -1,8 +1,10 @@
-"""The archive's copy of the registered backups and the filtered replicas, for a restore.
+"""Reads and encodes the archive's copy of the registered backups and filtered replicas, which a
+restore needs.
 
-Objects are never replaced, so each change adds a whole list with the next number, and the highest
-number counts. A store that refuses to delete the earlier lists therefore brings no forgotten backup
-back. Every call blocks. Must not know when a list is written.
+Objects in the store are never replaced. Each change therefore adds a complete list with the next
+number, and the list with the highest number is the valid one. Even if the store refuses to delete
+earlier lists, a forgotten backup does not reappear. Every call blocks. This module must not depend
+on when a list is written.
 """
 
 import json
@@ -23,13 +25,17 @@ from kingbus.state.choice import decoded, encoded
 
 BACKUPS: Final = "backups/"
 UNKNOWN: Final = "unknown-before-restore"
-"""Registered by a restore in place of backups that it cannot know; it keeps every file."""
+"""The name of a placeholder backup that a restore registers if the real backups are unknown. It
+prevents the deletion of any archived file.
+"""
 UNKNOWN_TEXT: Final = (
     "the archive did not say which backups need its files, so none is deleted: register them again "
     f"with kingbus backup note, then run kingbus backup forget {UNKNOWN}"
 )
 LIST_BYTES_MAX: Final = 8 * BACKUPS_BYTES_MAX
-"""The sets are text here, which is longer than their form in the log."""
+"""The size limit for a list. GTID sets are stored as text here, which is longer than their binary
+form in the log.
+"""
 _KEY: Final = re.compile(rf"{BACKUPS}\d{{10}}\.json")
 
 
@@ -39,11 +45,13 @@ class BackupList:
 
     backups: Mapping[str, Backup]
     identity: int
-    """Of the cluster that wrote it; see `Origin.identity`."""
+    """The identity of the cluster that wrote the list; see `Origin.identity`."""
     is_kept_current: bool
-    """False while a member may lead whose version does not write lists."""
+    """Whether the list can be trusted to be current. False while an older member, whose version
+    does not write lists, could become the leader.
+    """
     filtered: tuple[FilteredReplica, ...] = ()
-    """The servers that must not become the source."""
+    """The replicas that receive only some tables, and so must not become the source."""
 
     def encode(self) -> bytes:
         fields: dict[str, object] = {
@@ -60,7 +68,7 @@ class BackupList:
 
     @classmethod
     def decode(cls, data: bytes, key: str) -> Self:
-        """Raises DamagedError."""
+        """Parse a stored list and verify its checksum. Raises DamagedError."""
         try:
             fields = json.loads(data)
             if fields.pop("crc") != _sum(fields):
@@ -101,7 +109,7 @@ def _sum(fields: Mapping[str, object]) -> str:
 
 
 def list_keys(store: Store) -> list[str]:
-    """The keys of all lists, the newest last. Raises StoreError."""
+    """Return the keys of all backup lists in the store, the newest last. Raises StoreError."""
     return [key for key in store.names(BACKUPS) if _KEY.fullmatch(key)]
 
 
@@ -111,7 +119,9 @@ def key_after(keys: list[str]) -> str:
 
 
 def read_list(store: Store, key: str) -> BackupList | DamagedError:
-    """Raises StoreError."""
+    """Read one backup list. If the list is unreadable, return a DamagedError instead of raising it.
+    Raises StoreError.
+    """
     try:
         return read_twice(
             lambda: store.get(key, 0, LIST_BYTES_MAX), lambda data: BackupList.decode(data, key)
@@ -119,17 +129,19 @@ def read_list(store: Store, key: str) -> BackupList | DamagedError:
     except DamagedError as error:
         return error
     except FormerKeyError as error:
-        # The log has the same list, and writes it again with the current key.
+        # The log has the same list, so the leader will write it again with the current key.
         return DamagedError(f"{key}: {error}")
 
 
 def newest_list(store: Store) -> BackupList | DamagedError | None:
-    """The list that counts; None if there is none. Raises StoreError."""
+    """Read the newest backup list, which is the valid one; return None if there is no list. Raises
+    StoreError.
+    """
     keys = list_keys(store)
     try:
         return read_list(store, keys[-1]) if keys else None
     except StoreError:
-        newer = list_keys(store)[-1:]  # a running cluster may have just replaced it
+        newer = list_keys(store)[-1:]  # a running cluster may have replaced the list
         if newer in ([], keys[-1:]):
             raise
         return read_list(store, newer[0])

@@ -1,8 +1,9 @@
-"""Keeps the archive's list of backups and filtered replicas current while this node leads.
+"""Keeps the archive's list of backups and filtered replicas up to date while this node is the
+leader.
 
-The log decides: it has every backup that was registered since the cluster began or was restored.
-The list of another cluster is left alone. Must not know the kind of store, or how the leader is
-determined.
+The Raft log is authoritative, because it has every backup that was registered since the cluster was
+created or restored. A list written by another cluster is never replaced. This module must not
+depend on the kind of store, or on how the leader is determined.
 """
 
 import math
@@ -21,19 +22,20 @@ from kingbus.node.machine import Runner
 from kingbus.relay.channel_log import ChannelLog
 
 LISTS_VERSION: Final = 11
-"""Members of this log version write lists."""
+"""The first log version whose members write backup lists to the archive."""
 WAIT_SECONDS_MAX: Final = 3.0
-"""How long the request that changed the backups waits for the store."""
+"""How long a request that changes the backups waits for the new list to be written to the store."""
 DELETIONS_MAX: Final = 10
-"""Earlier lists that are deleted after a change."""
+"""The maximum number of outdated lists that are deleted after one change."""
 
 _log = get_logger("archive")
 
 
 class BackupMirror:
-    """`lowest_version` returns the log version that every member understands.
+    """Copies the list of registered backups from the log to the archive.
 
-    `has_former_key` blocks, and returns whether a list would keep an old archive key needed.
+    `lowest_version` returns the log version that every member understands. `has_former_key` blocks,
+    and returns whether a stored list is still encrypted with an old archive key.
     """
 
     def __init__(
@@ -54,18 +56,23 @@ class BackupMirror:
         self._has_former_key = has_former_key
         self._lock = trio.Lock()
         self._written: BackupList | None = None
-        """What the archive had after the last step."""
+        """The list that the archive contained after the last `step`."""
         self._compare_at = -math.inf
 
     async def refresh(self) -> None:
-        """`step` after a change, and regularly: a deposed leader may have written late."""
+        """Run `step` if the backups have changed, and also at regular intervals, because a former
+        leader may have written a stale list late.
+        """
         if not self._leads():
             self._compare_at = -math.inf
         elif trio.current_time() >= self._compare_at or self._written != self._current():
             await self.step()
 
     async def changed(self) -> str:
-        """Write a change before it is confirmed; returns a warning if `refresh` has to retry."""
+        """Write the changed list to the archive before the change is confirmed to the client.
+
+        Returns "" on success, or a warning if the write failed and `refresh` has to retry.
+        """
         reason = "the store does not answer"
         with trio.move_on_after(WAIT_SECONDS_MAX):
             try:
@@ -79,7 +86,9 @@ class BackupMirror:
         return warning
 
     async def step(self) -> None:
-        """Write the log's list unless the archive has it. Raises ArchiveErrors."""
+        """Write the log's backup list to the archive, unless the archive already has that list.
+        Raises ArchiveError.
+        """
         async with self._lock:
             if not self._log.state.has_identity:
                 return
@@ -91,7 +100,8 @@ class BackupMirror:
                 try:
                     await self._runner(self._write, current, keys)
                 except ConflictError:
-                    # An earlier leader has written late; `_read` raises if it was another cluster.
+                    # A former leader's write arrived late. `_read` raises an error if the writer
+                    # was another cluster.
                     keys, _ = await self._read()
                     await self._runner(self._write, current, keys)
             self._written = current
@@ -100,7 +110,7 @@ class BackupMirror:
     async def require_own(self) -> None:
         """Raise an ArchiveError unless the log knows all backups that need the archive's files.
 
-        Writes nothing, so that a full store can be freed.
+        The check writes nothing, so that files can still be deleted from a full store.
         """
         async with self._lock:
             await self._read()
@@ -115,7 +125,9 @@ class BackupMirror:
         )
 
     async def _read(self) -> tuple[list[str], BackupList | None]:
-        """The keys of all lists, and the newest list if it is readable."""
+        """Return the keys of all lists, and the newest list if it is readable. Raises ConflictError
+        if another cluster wrote that list.
+        """
         keys = await self._runner(list_keys, self._store)
         if not keys:
             return keys, None
@@ -131,6 +143,6 @@ class BackupMirror:
 
     def _write(self, current: BackupList, earlier: list[str]) -> None:
         self._store.put(key_after(earlier), current.encode())
-        with suppress(StoreError):  # deleting may be forbidden, and earlier lists do no harm
+        with suppress(StoreError):  # deleting may be forbidden, and old lists do no harm
             for each in earlier[:DELETIONS_MAX]:
                 self._store.delete(each)

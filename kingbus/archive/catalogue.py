@@ -1,7 +1,7 @@
-"""The catalogue of an archive: one JSON object per file, written once the file is complete.
+"""Reads an archive's catalogue, which has one JSON entry for each completely archived binlog file.
 
-Owns a node's view of all entries, which are read once and never change, and of the files that only
-exist in pieces. Must not know how a file gets into the store.
+This module keeps a node's view of all entries, which never change and so are read only once, and of
+the files that exist only as pieces. It must not depend on how a file gets into the store.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -20,7 +20,9 @@ from kingbus.relay.log_end import LogEnd, last_commit_second
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SeenPieces:
-    """A file's pieces in the store, and what was `known` about the file before reading them."""
+    """The result of reading a file's pieces. `file` is the new description, and `known` is the
+    description that the node had before the read.
+    """
 
     ordinal: int
     file: ArchivedFile | None
@@ -28,7 +30,9 @@ class SeenPieces:
 
 
 Found = tuple[str, ArchivedFile | SeenPieces | DamagedError | FormerKeyError | None]
-"""An object's key, and its content; None if it was removed."""
+"""One result of `Catalogue.load`: an object's key with its decoded content, its error, or None if
+the object was removed.
+"""
 
 
 class Catalogue:
@@ -37,35 +41,46 @@ class Catalogue:
     def __init__(self, store: Store) -> None:
         self.store = store
         self.read_at: float | None = None
-        """When it was last read completely, on trio's clock; set by the reader."""
+        """The time of the last complete read of the catalogue, on trio's clock. The caller of
+        `load` sets it.
+        """
         self.damaged: dict[str, str] = {}
-        """Unusable entries, with the reasons."""
+        """The keys of the entries that cannot be parsed, each with the error message."""
         self.corrupt: dict[str, str] = {}
-        """Entries whose files have failed a check on this node, with the reasons."""
+        """The keys of the entries whose files failed verification on this node, each with the error
+        message.
+        """
         self.locked: dict[str, FormerKeyError] = {}
-        """Entries under a former key that is missing. Their files are neither damaged nor gone."""
+        """The entries that are encrypted with a former key that this node lacks. Their files count
+        as neither damaged nor deleted.
+        """
         self._keys: dict[str, int] = {}
-        """Keys of the entries in use, with the ordinals of the files."""
+        """The file ordinal of each loaded entry, by the entry's key."""
         self._files: dict[int, ArchivedFile] = {}
         self._in_pieces: dict[int, ArchivedFile] = {}
-        """Files without an entry: the open one, and closed ones before it that are being archived.
+        """The files that exist only as pieces, by ordinal: the open file, and closed files whose
+        upload as a whole is still pending.
         """
 
     def load(self) -> list[Found]:
-        """Objects that are new, changed or removed, or were unusable before. Raises StoreError."""
+        """Read the objects that are new, changed or removed, and retry those that were unreadable.
+        Raises StoreError.
+        """
         found: list[Found] = []
         used = set(self._keys)
         locked = dict(self.locked)
         known = used.union(self.damaged, locked)
         listed = self.store.names(CATALOGUE)
         if len(used) > 1 and used.isdisjoint(listed) and self.store.size(max(used)) is None:
-            # If this were accepted, replicas would get an error after which they do not reconnect.
+            # If the archive counted as empty, replicas would get an error after which they do not
+            # reconnect.
             raise StoreError(
                 f"{self.store.shown} is empty, but it had {len(used)} files",
                 hint="check that its disk is mounted; if it was emptied on purpose, restart the"
                 " members",
             )
-        # A list may be incomplete, so entries missing from it are requested individually.
+        # The store's listing may be incomplete, so each known entry that it omits is requested
+        # individually.
         gone = sorted(known.difference(listed))
         found += [(key, None) for key in gone if self.store.size(key) is None]
         missing_keys: set[str] = set()
@@ -73,7 +88,7 @@ class Catalogue:
             if key in used or not key.endswith(".json"):
                 continue
             if key in locked and locked[key].key_id in missing_keys:
-                continue  # one entry shows whether a key is back
+                continue  # trying one entry per key shows whether the key is back
             try:
                 found.append((key, self.read_entry(key)))
             except DamagedError as error:
@@ -85,12 +100,14 @@ class Catalogue:
         return found + self._load_pieces(entered.union(self._files))
 
     def read_entry(self, key: str) -> ArchivedFile:
-        """An entry as the store has it now. Raises DamagedError and StoreError."""
+        """Read and parse one entry from the store, bypassing the cache. Raises DamagedError or
+        StoreError.
+        """
         read = partial(self.store.get, key, 0, ENTRY_BYTES_MAX)
         return read_twice(read, partial(ArchivedFile.decode, key=key))
 
     def _load_pieces(self, entered: Collection[int]) -> list[Found]:
-        """Find files in pieces, starting at the first file without an entry."""
+        """Find the files that exist only as pieces, starting at the first file without an entry."""
         last = min(entered, default=0)
         while last + 1 in entered:
             last += 1
@@ -113,7 +130,9 @@ class Catalogue:
         return found
 
     def _with_unlisted(self, listed: Pieces | None, known: Pieces) -> Pieces:
-        """The listed pieces, and known ones that exist although an incomplete list lacks them."""
+        """Return the listed pieces, plus any known pieces that still exist although an incomplete
+        listing omits them.
+        """
         if listed is None:
             listed = Pieces(known.ordinal, known.name)
         if listed.name != known.name:
@@ -123,7 +142,9 @@ class Catalogue:
         return Pieces(known.ordinal, known.name, {*listed.all, *there}) if there else listed
 
     def take(self, found: Sequence[Found]) -> None:
-        """Add what was loaded or written."""
+        """Update the cached view with objects that `load` has read or that this node has
+        written.
+        """
         for key, file in found:
             if isinstance(file, FormerKeyError):
                 self.locked[key] = file
@@ -135,7 +156,8 @@ class Catalogue:
             self.damaged.pop(key, None)
             self.corrupt.pop(key, None)
             if isinstance(file, SeenPieces):
-                # Otherwise this node has written more of them meanwhile.
+                # If the description has changed, this node wrote more pieces during the read, and
+                # the result is stale.
                 if self._in_pieces.get(file.ordinal) is file.known:
                     self.take_pieces(file.ordinal, file.file)
             elif file is not None:
@@ -149,9 +171,11 @@ class Catalogue:
                     del self._files[ordinal]
 
     def require_keys(self) -> None:
-        """Raise FormerKeyError if files are unknown for lack of a key.
+        """Raise FormerKeyError if some entries cannot be read because their encryption key is
+        missing.
 
-        For readers that need more than the known files, so that they do not call the rest purged.
+        Callers that need files older than the readable ones use this check, so that they do not
+        report those files as purged.
         """
         if not self.locked:
             return
@@ -164,7 +188,9 @@ class Catalogue:
         )
 
     def take_pieces(self, ordinal: int, file: ArchivedFile | None) -> None:
-        """Replace the description of a file in pieces."""
+        """Replace the description of a file that exists only as pieces, or remove the description
+        if `file` is None.
+        """
         if file is not None:
             self._in_pieces[ordinal] = file
         else:
@@ -174,30 +200,40 @@ class Catalogue:
         return len(self._files)
 
     def entry(self, ordinal: int) -> ArchivedFile | None:
-        """The file with that ordinal, if it is archived as a whole."""
+        """Return the file with this ordinal if it is archived as a whole file, and otherwise
+        None.
+        """
         return self._files.get(ordinal)
 
     def entries(self) -> list[ArchivedFile]:
-        """The files that are archived as a whole, oldest first."""
+        """Return the files that are archived as whole files rather than as pieces, oldest first."""
         return [self._files[ordinal] for ordinal in sorted(self._files)]
 
     def in_pieces(self, ordinal: int) -> ArchivedFile | None:
-        """The archived part of a file without an entry."""
+        """Return the description of a file that exists only as pieces; None if there is no such
+        file.
+        """
         return self._in_pieces.get(ordinal)
 
     def file(self, ordinal: int) -> ArchivedFile | None:
-        """A closed file that is archived completely, as a whole or in pieces."""
+        """Return the file with this ordinal if it is closed and completely archived, whether as a
+        whole file or as pieces.
+        """
         file = self._files.get(ordinal) or self._in_pieces.get(ordinal)
         return file if file is not None and file.row.closed else None
 
     def files(self) -> list[ArchivedFile]:
-        """All archived files, oldest first. The last may be open: then `row.closed` is not set."""
+        """Return all archived files, oldest first. The last file may still be open, in which case
+        `row.closed` is False.
+        """
         files = self._in_pieces | self._files
         last = max(files, default=0)
         return [files[at] for at in sorted(files) if files[at].row.closed or at == last]
 
     def recoverable_until(self) -> LogEnd | None:
-        """The last transaction that is archived; None if nothing is."""
+        """Return the position, GTID set and time of the last archived transaction; None if the
+        archive is empty.
+        """
         at = max([*self._files, *self._in_pieces], default=0)
         last = file = self._files.get(at) or self._in_pieces.get(at)
         if last is None:
@@ -214,10 +250,12 @@ class Catalogue:
         )
 
     def before(self, row: FileRow) -> Iterator[ArchivedFile]:
-        """The files right before this one, newest first, up to one that is missing."""
+        """Yield the archived files that directly precede this file, newest first, and stop at the
+        first gap.
+        """
         previous = GtidSet.decode(row.previous_gtids) if row.previous_gtids else GtidSet()
         while (file := self.file(row.ordinal - 1)) is not None:
-            # It may be another cluster's.
+            # A file with the right ordinal may still belong to another cluster.
             if not file.is_before(row, previous) or file.row.last_index >= row.first_index:
                 return
             yield file

@@ -1,8 +1,8 @@
-"""Checks the archive for a node's API, part by part.
+"""Verifies the archive for a node's API, one part per request.
 
-Limits the work for one request: some seconds, one request at a time. `verify` defines the faults. A
-file's checksum is computed over several requests; if two clients check at once, only the checksums
-of the chunks are compared.
+Requests run one at a time, and each works for only a few seconds. The faults are defined in
+`verify`. A file's checksum is computed over several requests, so if two clients verify at once,
+only the checksums of the chunks are compared.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,12 +21,16 @@ from kingbus.node.machine import Runner
 from kingbus.relay.channel_log import ChannelLog
 
 PART_SECONDS: Final = 5.0
-"""After this time the request is answered; a chunk from a slow store may take longer."""
+"""How long one request keeps verifying chunks before it is answered. A chunk from a slow store may
+exceed this time.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Checked:
-    """The result of one request. `next_chunk` is for the next one; None at the end of the file."""
+    """The result of one verification request. `next_chunk` is where the next request continues, or
+    None at the end of the file.
+    """
 
     size: int
     next_chunk: int | None = None
@@ -34,7 +38,9 @@ class Checked:
 
 
 class ArchiveChecks:
-    """The checks. `refresh` reads changes of the catalogue."""
+    """Verifies the catalogue and the archived files. `refresh` reads the catalogue's changes from
+    the store.
+    """
 
     def __init__(
         self,
@@ -53,17 +59,21 @@ class ArchiveChecks:
         self._running: FileCheck | None = None
 
     def purged(self) -> GtidSet:
-        """The GTIDs that neither the archive nor the log has."""
+        """Return the GTIDs that are neither in the archive nor in the log."""
         return self._state.purged
 
     def complete_backup(self) -> str | None:
-        """A registered backup that has all that is purged. Without GTIDs nobody can tell."""
+        """Return the name of a registered backup that contains all purged transactions.
+
+        Returns None if there is no such backup, or if no GTIDs are purged: without GTIDs,
+        completeness cannot be determined.
+        """
         purged, backups = self.purged(), self._log.state.backups
         complete = (name for name, each in backups.items() if purged and each.contains(purged))
         return next(complete, None)
 
     async def files(self) -> tuple[list[ArchivedFile], list[Fault]]:
-        """The archived files, and faults of the catalogue. Raises StoreError."""
+        """Return the archived files and the faults found in the catalogue. Raises StoreError."""
         async with self._one:
             await self._refresh()
             faults = await self._runner(lambda: list(faults_of(self._catalogue)))
@@ -71,7 +81,8 @@ class ArchiveChecks:
             return files, [*faults, *gap_to_log(files, self._log.state.files)]
 
     async def check(self, name: str, chunk: int) -> Checked | None:
-        """Check a part of a file from this chunk on; None if there is no such file or chunk.
+        """Verify part of a file, starting at this chunk; return None if the file or chunk does not
+        exist.
 
         Raises StoreError.
         """

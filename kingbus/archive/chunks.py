@@ -1,7 +1,8 @@
-"""Parts of archived files in their stored form, each of which can be read by itself.
+"""Compresses and decompresses chunks, the parts of an archived file that can each be read
+independently.
 
-Owns compression, and how often data is read before it counts as damaged. Must not know which file a
-chunk belongs to.
+This module also decides how often data is read before it counts as damaged. It must not depend on
+which file a chunk belongs to.
 """
 
 from collections.abc import Callable
@@ -12,25 +13,28 @@ import zstandard
 from kingbus.archive.errors import DamagedError, StoreError
 
 CHUNK_BYTES: Final = 4 << 20
-"""Each chunk of this size is compressed separately, so that reading may begin at any of them."""
+"""The uncompressed size of a chunk. Each chunk is compressed separately, so that reading can begin
+at any chunk.
+"""
 ZSTD_LEVEL: Final = 3
 SUFFIXES: Final = {"none": "", "zstd": ".zst"}
 _T = TypeVar("_T")
 
 
 def pack(chunk: bytes, compression: str) -> bytes:
-    """A chunk in its stored form."""
+    """Compress a chunk for the store, unless `compression` is "none"."""
     if compression == "none":
         return chunk
     return zstandard.ZstdCompressor(level=ZSTD_LEVEL, write_checksum=True).compress(chunk)
 
 
 def unpack(data: bytes, compression: str, size: int) -> bytes:
-    """The uncompressed chunk. Raises DamagedError if it does not have `size` bytes."""
+    """Decompress a stored chunk. Raises DamagedError if the result does not have `size` bytes."""
     try:
         chunk = data
         if compression != "none":
-            # A size that the frame states would replace the limit.
+            # zstd ignores `max_output_size` if the frame states its own size, so check that size
+            # first.
             if (stated := zstandard.frame_content_size(data)) > CHUNK_BYTES:
                 raise DamagedError(f"a chunk has {stated} bytes instead of {size}")
             chunk = zstandard.ZstdDecompressor().decompress(data, max_output_size=CHUNK_BYTES)
@@ -42,10 +46,10 @@ def unpack(data: bytes, compression: str, size: int) -> bytes:
 
 
 def read_twice(read: Callable[[], bytes], use: Callable[[bytes], _T]) -> _T:
-    """The result of `use` for the bytes read; if it fails, they are read a second time.
+    """Call `read` and return `use(data)`. If `use` reports damage, read the data once more.
 
-    Raises DamagedError if both readings gave the same bytes, and StoreError if they differ: then
-    something is wrong with the transfer.
+    Raises DamagedError if both reads gave the same bytes. Raises StoreError if they differ and both
+    are unusable, because then the transfer is faulty rather than the stored object.
     """
     data = read()
     try:

@@ -1,7 +1,9 @@
-"""The format of an encrypted object: a header, and blocks that can each be read alone. Pure.
+"""Defines the format of an encrypted object: a header, followed by blocks that can each be
+decrypted alone. Does no I/O.
 
-AES-SIV (RFC 5297) needs no nonce, and gives the same bytes for the same object. Uploads rely on
-that: a new leader keeps the parts of the former one. See docs/reference/archive-format.md.
+AES-SIV (RFC 5297) needs no nonce, and always gives the same bytes for the same object. Uploads rely
+on that, because a new leader reuses the parts that the former leader uploaded. See
+docs/reference/archive-format.md.
 """
 
 import hmac
@@ -19,28 +21,38 @@ from kingbus.security.secrets import ClusterSecret
 MAGIC: Final = b"\x89KBARC1\n"
 HEADER_BYTES: Final = 36
 BLOCK_BYTES: Final = 64 << 10
-"""The content of each block but the last, which is always shorter, and may be empty."""
+"""The plaintext size of a block. The last block of an object is always shorter, and may be
+empty.
+"""
 _ADDED_BYTES: Final = 17
-"""The tag, and the byte that says whether a block is the last."""
+"""The overhead of an encrypted block: the authentication tag, and one byte that marks the last
+block.
+"""
 STORED_BLOCK_BYTES: Final = BLOCK_BYTES + _ADDED_BYTES
 _KEY_ID: Final = slice(8, 16)
 _CRC_AT: Final = 32
 
 
 def is_encrypted(start: bytes) -> bool:
-    """Whether an object that begins so is encrypted, even if its magic number is damaged."""
+    """Return whether an object with these first bytes is encrypted, even if its magic number is
+    damaged.
+    """
     return start.startswith(MAGIC) or _is_intact(MAGIC + start[len(MAGIC) : HEADER_BYTES])
 
 
 def key_id_in(start: bytes, name: str) -> str:
-    """The id of an object's key. The checksum tells a DamagedError from an unknown key."""
+    """Return the id of the encryption key from an object's header.
+
+    Raises DamagedError if the header's checksum is wrong, so that damage is not mistaken for an
+    unknown key.
+    """
     if not _is_intact(start):
         raise DamagedError(f"{name}: its header is not what was archived")
     return start[_KEY_ID].hex()
 
 
 def content_size(stored: int) -> int:
-    """The size of the content of an encrypted object of this size."""
+    """Return the plaintext size of an encrypted object that occupies `stored` bytes."""
     blocks, rest = divmod(max(0, stored - HEADER_BYTES), STORED_BLOCK_BYTES)
     return blocks * BLOCK_BYTES + max(0, rest - _ADDED_BYTES)
 
@@ -63,19 +75,23 @@ class ObjectCipher:
 
     @classmethod
     def for_content(cls, key: ClusterSecret, name: str, start: bytes) -> Self:
-        """For a new object; `start` has at least the content of its first block."""
+        """Create the cipher for a new object. `start` must contain at least the plaintext of the
+        first block.
+        """
         named = name.encode() + b"\0" + start[:BLOCK_BYTES]
         object_id = hmac.digest(_derived(key, b"object id", 32), named, "sha256")[:16]
         fields = MAGIC + bytes.fromhex(key.key_id) + object_id
         return cls(key, name, fields + crc32(fields).to_bytes(4))
 
     def encrypt(self, number: int, content: bytes) -> bytes:
-        """One block; a short one is the last."""
+        """Encrypt one block. A block shorter than `BLOCK_BYTES` is marked as the object's last."""
         is_last = len(content) < BLOCK_BYTES
         return self._siv.encrypt(bytes([is_last]) + content, self._place(number))
 
     def decrypt(self, numbers: range, stored: bytes) -> bytes:
-        """The content of these blocks, or of those up to the last. Raises DamagedError."""
+        """Decrypt the blocks with these numbers, stopping after the object's last block. Raises
+        DamagedError.
+        """
         found, left = [], memoryview(stored)
         for number in numbers:
             block, left = left[:STORED_BLOCK_BYTES], left[STORED_BLOCK_BYTES:]
@@ -97,7 +113,7 @@ class ObjectCipher:
 
 
 class Encryption:
-    """Turns the content of one object, given in parts of any size, into its stored bytes."""
+    """Encrypts one object incrementally. The plaintext may be passed in parts of any size."""
 
     def __init__(self, key: ClusterSecret, name: str) -> None:
         self._key = key
@@ -107,7 +123,7 @@ class Encryption:
         self._rest = b""
 
     def add(self, content: bytes, *, is_end: bool = False) -> bytes:
-        """The next stored bytes."""
+        """Add plaintext, and return the encrypted bytes of all blocks that are now complete."""
         content, stored = self._rest + content, []
         end = (len(content) // BLOCK_BYTES + is_end) * BLOCK_BYTES
         for at in range(0, end, BLOCK_BYTES):

@@ -1,9 +1,10 @@
-"""Deletes old files and leftovers of uploads from the archive while this node leads.
+"""Deletes old files and the remains of unfinished uploads from the archive while this node is the
+leader.
 
-Owns the order: first a file's entry, so that no new reader starts, and its objects once every
-member has read the catalogue again. Objects are found in a list, by their names, so it does not
-matter which leader deleted the entry. `keep_policy` decides which files go. Must not know the kind
-of store, or how the leader is determined.
+A file's catalogue entry is deleted first, so that no new reader starts. The file's objects are
+deleted once every member has read the catalogue again. Objects are found by listing the store, so
+it does not matter which leader deleted the entry. `keep_policy` decides which files to delete. This
+module must not depend on the kind of store, or on how the leader is determined.
 """
 
 import math
@@ -32,36 +33,45 @@ from kingbus.state.retention import Calendar
 
 POLL_SECONDS: Final = 5.0
 OBJECTS_AFTER_SECONDS: Final = 2 * REFRESH_SECONDS + 5
-"""Between the deletion of an entry and that of its objects, so that all members have noticed it."""
+"""The delay between deleting a catalogue entry and deleting the file's objects, which lets all
+members notice the deletion.
+"""
 SWEEP_PAUSE_SECONDS: Final = REFRESH_SECONDS
-"""The shortest pause between two searches for objects to delete; each lists the whole store."""
+"""The minimum pause between two searches for objects to delete, because each search lists the whole
+store.
+"""
 EXCESS_SECONDS: Final = 60.0
-"""An archive that has been held over its limit for this long is reported."""
+"""How long the archive must stay over its limit before the status reports the excess."""
 ENTRIES_AT_ONCE: Final = 100
-"""Entries deleted between two checks of the readers."""
+"""The maximum number of entries deleted before checking again which files are being read."""
 ABANDONED_SECONDS: Final = 2 * 86400.0
-"""Nobody will complete an upload that began so long ago."""
+"""The age after which an unfinished upload counts as abandoned and is aborted."""
 TIDY_SECONDS: Final = 86400.0
-"""Between two searches for leftover uploads and objects."""
+"""The interval between two searches for abandoned uploads and orphaned objects."""
 
 _log = get_logger("archive")
 
 
 class _GracePeriods:
-    """Knows which files have been without an entry for `OBJECTS_AFTER_SECONDS`.
+    """Tracks which files have had no catalogue entry for `OBJECTS_AFTER_SECONDS`, so that their
+    objects can be deleted.
 
-    Entries are deleted oldest first, so it is enough to remember when the oldest entry changed.
-    A later deletion never extends the grace period of an earlier one.
+    Entries are deleted oldest first, so it is enough to remember when the oldest entry changed. A
+    later deletion never extends the grace period of an earlier deletion.
     """
 
     def __init__(self) -> None:
         self.over_before = 0
         """The grace period is over for all files before this ordinal."""
         self._running: deque[tuple[float, int]] = deque()
-        """The end of each running period, with the ordinal before which it covers the files."""
+        """The running grace periods. Each has its end time and an ordinal, and covers the files
+        before that ordinal.
+        """
 
     def note(self, oldest: int, now: float) -> None:
-        """Note the ordinal of the oldest file that has an entry now."""
+        """Start and expire grace periods, given the ordinal of the oldest file that still has an
+        entry.
+        """
         while self._running and self._running[-1][1] > oldest:  # an older entry has appeared
             self._running.pop()
         while self._running and self._running[0][0] <= now:
@@ -72,11 +82,11 @@ class _GracePeriods:
 
 
 class Housekeeping:
-    """Deletes old files.
+    """Deletes old files from the archive.
 
-    `refresh` reads changes of the catalogue. `read` returns the files that are being read on any
-    member, by name or key; None if that is unknown now. `require_own` raises an ArchiveError if
-    the archive lists backups that this cluster does not know.
+    `refresh` reads the catalogue's changes. `read` returns the names or keys of the files that any
+    member is reading, or None if they are unknown at the moment. `require_own` raises an
+    ArchiveError if the archive lists backups that this cluster does not know.
     """
 
     def __init__(
@@ -110,29 +120,37 @@ class Housekeeping:
         self._next_abort_at = 0.0
         self._grace = _GracePeriods()
         self._swept_before = 0
-        """The objects of files before this ordinal have been deleted since this node leads."""
+        """Since becoming the leader, this node has deleted the objects of all files before this
+        ordinal.
+        """
         self._swept_at = -math.inf
 
     @property
     def lasting_excess(self) -> Excess | None:
-        """What has kept the archive over its limit for `EXCESS_SECONDS`; only on the leader."""
+        """The reason why the archive has been over its limit for at least `EXCESS_SECONDS`, if it
+        has. Always None on a follower.
+        """
         if self._excess is None or not self._leads():
             return None
         return self._excess if trio.current_time() >= self._excess_since + EXCESS_SECONDS else None
 
     async def poll(self) -> None:
-        """`step`, but not more often than necessary."""
+        """Run `step` if the poll interval has passed. The interval is longer while a reader blocks
+        the deletion.
+        """
         if trio.current_time() >= self._next_poll_at:
             is_held_up = await self.step()
             pause = REFRESH_SECONDS if is_held_up else POLL_SECONDS
             self._next_poll_at = trio.current_time() + pause
 
     async def step(self) -> bool:
-        """Delete what is due; returns whether a reader prevents it. Raises ArchiveErrors."""
+        """Delete the files that are due, and return whether a reader prevented that. Raises
+        ArchiveError.
+        """
         now = self._calendar.now(self._clock(), trio.current_time())
         is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
         if is_known and not self._keep.is_all:
-            self._note_oldest()  # on followers too, so that a change of leader postpones nothing
+            self._note_oldest()  # also on followers, so that a new leader need not wait again
         if not is_known or not self._leads():
             self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
             return False
@@ -144,16 +162,16 @@ class Housekeeping:
             _log.warning(UNKNOWN_TEXT)
         self._has_warned_of_unknown = has_unknown_backups
         if has_unknown_backups:
-            self._excess = None  # the status has a problem of its own for that
+            self._excess = None  # the status reports unknown backups separately
             return False
-        if self._catalogue.locked:  # deleting the files after locked ones would leave a gap
+        if self._catalogue.locked:  # deleting files after undecryptable ones would leave a gap
             await self._note_excess(now, ())
             return False
         is_held_up = False
         names: Collection[str] | None = ()
         if await self._outdated(now):
             await self._require_own()
-            await self._refresh()  # an earlier leader may have done so meanwhile
+            await self._refresh()  # an earlier leader may have deleted the files by now
             names = await self._names_read()
             files = await self._outdated(now, names) if names is not None else []
             await self._delete_entries(files)
@@ -177,7 +195,9 @@ class Housekeeping:
             _log.info("aborted uploads that nobody finished", uploads=dropped)
 
     async def _names_read(self) -> set[str] | None:
-        """The names of the files that are being read; None if that is unknown now."""
+        """Return the names of the files that any member is reading; None if they are unknown at the
+        moment.
+        """
         read = await self._read()
         return None if read is None else {_name_of(each) for each in read}
 
@@ -205,7 +225,9 @@ class Housekeeping:
         return next((need.replica for need in needs), "")
 
     async def _note_excess(self, now: float, read: Collection[str] | None) -> None:
-        """Find out what keeps the archive over its limit. `read` is as from `_names_read`."""
+        """Record the reason why the archive is over its limit, if it is. `read` is the result of
+        `_names_read`.
+        """
         state, files = self._log.state, self._catalogue.entries()
         obstacle: tuple[Reason, str] | None = None
         if self._catalogue.locked:
@@ -261,22 +283,24 @@ class Housekeeping:
                 return
             if row.served_name in names:
                 swept_before = min(swept_before, row.ordinal)
-            # An entry may be of a later version, or missing in an incomplete list.
+            # Ask for the entry itself: it may have a newer format, or be omitted from an incomplete
+            # listing.
             elif await self._runner(self._store.size, entry_key(row)) is None:
                 await self._runner(self._store.delete, key)
         self._swept_before, self._swept_at = swept_before, trio.current_time()
 
     def _objects(self) -> dict[str, str]:
-        """The keys of all files and pieces, with the files' names."""
+        """List the keys of all stored files and pieces, each with the name of its binlog file."""
         found = {key: _name_of(key) for key in self._store.names(FILES)}
         for pieces in find_pieces(self._store.names(PIECES)):
             found |= {pieces.key(piece): pieces.name for piece in pieces.all}
         return found
 
     def _left_behind(self, objects: Mapping[str, str]) -> Iterator[tuple[str, FileRow]]:
-        """Yield the objects whose grace period is over, with the name and number of each file.
+        """Yield the key of each object whose grace period is over, with a row that has the file's
+        name and ordinal.
 
-        Only names of this relay's own files count.
+        Objects whose names this relay has never used are ignored.
         """
         for key, name in objects.items():
             ordinal = self._log.state.names_used.ordinal(name)
@@ -285,7 +309,7 @@ class Housekeeping:
 
 
 def _name_of(read: str) -> str:
-    """The name of a file, from that name or from the key of its object."""
+    """Return a binlog file's name, given either that name or the key of the file's object."""
     if not read.startswith(FILES):
         return read
     return read.removeprefix(FILES).removesuffix(SUFFIXES["zstd"])

@@ -1,7 +1,7 @@
-"""An archive in a directory: a mounted disk or a network file system.
+"""Stores an archive in a directory, such as a mounted disk or a network file system.
 
-Owns how objects are stored: under their keys, written to a `.partial` file first, and synced and
-renamed when complete. So the directory shows the files under their own names.
+An object's key is its relative path, so the binlog files appear under their own names. Each object
+is written to a `.partial` file, which is synced and renamed when it is complete.
 """
 
 import errno
@@ -15,18 +15,22 @@ from kingbus.durable_files import make_directory, sync_directory, without_others
 
 _PARTIAL = ".partial"
 _NO_LINKS = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK})
-"""Errors of file systems without hard links."""
+"""The error numbers with which a file system reports that it cannot create a hard link."""
 
 
 class DirectoryStore:
-    """Implements `store.Store`."""
+    """A `store.Store` that keeps each object as a file below a directory."""
 
     def __init__(self, path: Path, *, owner: str) -> None:
-        """`owner` is part of the names of unfinished files, so only this process writes to them."""
+        """Set up the store. `owner` becomes part of the names of unfinished files, so that no other
+        process writes to them.
+        """
         self._path = path
         self._suffix = f".{owner}{_PARTIAL}"
         self._seen: set[str] = set()
-        """Known folders. None is ever removed, so if one is missing, the disk is not mounted."""
+        """The folders that have been seen to exist. kingbus never removes a folder, so a missing
+        folder means that the disk is not mounted.
+        """
 
     @property
     def shown(self) -> str:
@@ -36,7 +40,7 @@ class DirectoryStore:
         try:
             return self._file(key).stat().st_size
         except FileNotFoundError:
-            self._require()  # otherwise all objects would count as deleted
+            self._require()  # with an unmounted disk, all objects would count as deleted
             return None
         except OSError as error:
             raise _failed(self._file(key), error) from error
@@ -102,14 +106,14 @@ class DirectoryStore:
         return dropped
 
     def _require(self) -> None:
-        """Check that the archive is still there.
+        """Raise StoreError if the archive's directory or a known folder in it has disappeared.
 
-        Neither its directory nor a known folder is created again, because if the disk is not
-        mounted, that would write to the underlying disk.
+        They are not created again: if the archive's disk is not mounted, that would write to the
+        underlying disk.
         """
         if not self._path.is_dir():
             raise StoreError(f"{self._path} does not exist")
-        for prefix in tuple(self._seen):  # other threads add to it
+        for prefix in tuple(self._seen):  # a copy, because other threads add to the set
             if not self._file(prefix).is_dir():
                 raise StoreError(
                     f"{self._file(prefix)} is no longer there",
@@ -121,7 +125,9 @@ class DirectoryStore:
 
 
 class DirectoryUpload:
-    """Implements `store.Upload`."""
+    """A `store.Upload` that writes to a `.partial` file, and reuses the bytes that an earlier
+    attempt left there.
+    """
 
     def __init__(self, path: Path, partial: Path) -> None:
         self._path = path
@@ -135,8 +141,9 @@ class DirectoryUpload:
             mode = "r+b" if self._present else "w+b"
             with open(self._partial, mode, opener=without_others) as opened:
                 is_there = self._has(opened, data)
-                # Each part was synced before the next. After a failed sync the last part may exist
-                # only in memory, although the kernel considers it written.
+                # Always rewrite the last part that is present. Earlier parts were synced, but after
+                # a failed sync the last part may exist only in memory, although the kernel
+                # considers it written.
                 if not is_there or self._present == end:
                     opened.truncate(self._at)
                     opened.seek(self._at)
@@ -169,7 +176,7 @@ class DirectoryUpload:
             raise _failed(self._path, error) from error
 
     def _name(self) -> None:
-        """Rename the file to its final name, unless that exists already."""
+        """Give the `.partial` file its final name. Raises FileExistsError if that name is taken."""
         try:
             os.link(self._partial, self._path)
         except OSError as error:

@@ -1,8 +1,9 @@
-"""Dumps that start before the log: from the archive first, and then from the log.
+"""Serves dumps that start before the node's log, first from the archive and then from the log.
 
-Owns the choice between the log alone and the archive before it, for each dump, the retries while
-the store is unavailable, and the replica's error if they fail. Implements `server_context.Dumper`,
-using the one that serves the log. Must not know connections or statements.
+This module decides for each dump whether the archive is needed, retries while the store is
+unavailable, and chooses the replica's error if the retries fail. It implements
+`server_context.Dumper` by wrapping the dumper that serves the log. It must not depend on
+connections or statements.
 """
 
 import math
@@ -39,23 +40,32 @@ from kingbus.replicas.wire.streams import SendingSink
 from kingbus.state.gaps import before_files
 
 DUMPS_MAX: Final = 16
-"""The limit of simultaneous dumps. Each holds a chunk and a few batches, 20 MB, and uses the node's
-own process."""
+"""The maximum number of simultaneous dumps from the archive. Each keeps a chunk and a few batches
+(20 MB) in memory, and runs in the node's own process.
+"""
 RETRY_FOR_SECONDS: Final = 30.0
 """How long an unavailable store is retried while a replica waits. The replica receives nothing
-meanwhile, so the limit is at most its heartbeat period; replicas wait for a multiple of that."""
+meanwhile, so the time is also capped at its heartbeat period; replicas time out only after a
+multiple of that period.
+"""
 RETRY_SECONDS_MIN: Final = 0.1
-"""An interrupted answer is repeated soon, so that a short heartbeat period leaves time for it."""
+"""The first retry delay. It is small so that an interrupted request can be repeated even within a
+short heartbeat period.
+"""
 RETRY_SECONDS_MAX: Final = 1.0
 FRESH_SECONDS: Final = 5.0
-"""A catalogue read this recently is not read again for a dump that finds nothing in it."""
+"""If a dump's start is not in the catalogue, the catalogue is read again, unless the last read is
+more recent than this.
+"""
 
 _T = TypeVar("_T")
 _log = get_logger("archive")
 
 
 class ArchiveDumper:
-    """Serves dumps from archive and log. `refresh` reads the catalogue; it raises StoreError."""
+    """Serves dumps from the archive and the log. `refresh` reads the catalogue's changes, and may
+    raise StoreError.
+    """
 
     def __init__(
         self,
@@ -81,11 +91,11 @@ class ArchiveDumper:
         """The relay state as replicas see it, including archived files."""
 
     def files(self) -> list[FileRow]:
-        """The archived files in which a dump may start, oldest first."""
+        """Return the archived files in which a dump may start, oldest first."""
         return [file.row for file in self.state.archived()]
 
     def purged(self) -> GtidSet:
-        """The GTIDs that neither the archive nor the log has."""
+        """Return the GTIDs that are neither in the archive nor in the log."""
         return self.state.purged
 
     async def __call__(
@@ -140,7 +150,11 @@ class ArchiveDumper:
             raise self._error_to_send(error) from None
 
     def _error_to_send(self, error: DumpRefusedError) -> DumpRefusedError:
-        """The error to send: 1236 stops replicas for good, but they can retry what is archived."""
+        """Replace a "purged during the dump" error by a retryable error if the purged files are
+        archived.
+
+        The original error 1236 would stop the replica permanently.
+        """
         if error.stop is not errors.DumpStop.PURGED_MEANWHILE:
             return error
         if self._catalogue.file(self._log.state.files[0].ordinal - 1) is None:
@@ -152,13 +166,15 @@ class ArchiveDumper:
     # -- the choice -------------------------------------------------------------------------
 
     async def _needs_archive(self, request: DumpRequest) -> bool:
-        """Whether a dump starts in an archived file. Raises DumpRefusedError if that is unknown."""
+        """Return whether a dump starts in an archived file. Raises DumpRefusedError if the archive
+        cannot be read to find out.
+        """
         if not self._lies_before_log(request):
             return False
         if self._begins_archived(request):
             return True
-        # A list may be stale or incomplete. Replicas stop for good if a file is in neither, so it
-        # is checked twice.
+        # The store's listing may be stale or incomplete, so read it twice. A replica stops
+        # permanently if its file is found neither in the log nor in the archive.
         for _ in range(0 if self._is_fresh() else 2):
             try:
                 await self._with_retries(self._refresh, request)
@@ -172,7 +188,9 @@ class ArchiveDumper:
         return False
 
     def _lies_before_log(self, request: DumpRequest) -> bool:
-        """Whether what is requested cannot be in the log."""
+        """Return whether the dump asks for a file or for transactions that the node's log does not
+        contain.
+        """
         state = self._log.state
         if not state.files:
             return False
@@ -181,8 +199,8 @@ class ArchiveDumper:
         if request.file_name:
             return state.file_named(request.file_name) is None
         if request.gtid_set is None:
-            return True  # from the oldest file on
-        # A recovery may need transactions that were given up after its end.
+            return True  # the dump starts at the oldest file
+        # A recovery may need transactions that an operator gave up after the recovery's end point.
         given_up = state.given_up if request.end is None else GtidSet()
         if isinstance(request.gtid_set, Position):
             return begins_after(request.gtid_set, state.files[0], state, given_up)
@@ -200,7 +218,8 @@ class ArchiveDumper:
                 self.state if end is None else EndedState(lambda: self.state, end)
             )
         except DumpRefusedError as error:
-            # The log alone may not know of this gap, and would not name it.
+            # Use the archive for a gap too: the log alone may not know the gap, so its error would
+            # not name it.
             return error.stop is errors.DumpStop.GAP_REACHED
         held = self._log.state.files
         return isinstance(found, Begin) and found.file.ordinal < held[0].ordinal
@@ -214,7 +233,9 @@ class ArchiveDumper:
         return await self._with_retries(once, request)
 
     async def _with_retries(self, call: Callable[[], Awaitable[_T]], request: DumpRequest) -> _T:
-        """Retry the call for a while. Raises StoreError."""
+        """Call the store, and retry after a StoreError until the time limit or the replica's
+        heartbeat period has passed. Then raise the error.
+        """
         timeout = min(self._retry_for_seconds, request.heartbeat_period_s or math.inf)
         give_up_at = trio.current_time() + timeout
         backoff = Backoff(RETRY_SECONDS_MIN, RETRY_SECONDS_MAX)
@@ -229,5 +250,7 @@ class ArchiveDumper:
 
 
 def _retry_later(why: str) -> DumpRefusedError:
-    """Error 1105 instead of 1236, so that a replica retries after its connect-retry."""
+    """Build a refusal with error 1105 instead of 1236, so that the replica reconnects after its
+    retry interval.
+    """
     return refused(errors.internal_error(f"{why}; try again later"))

@@ -1,8 +1,9 @@
-"""The store that all others are used through: it encrypts what is written, and decrypts it again.
+"""Wraps every store, to encrypt objects on writing and decrypt them on reading.
 
-Owns which key is used. Sizes and ranges are those of the content. Each key that was ever used has a
-marker in the store, and only who has the newest one may write, so a member that lacks it adds
-neither clear text nor objects that the others cannot read. Every call blocks.
+This module decides which key is used. Sizes and ranges refer to the plaintext. Each key that was
+ever used has a marker object in the store, and only a member with the newest key may write. A
+member that lacks this key therefore adds neither plaintext nor objects that other members cannot
+read. Every call blocks.
 """
 
 import re
@@ -46,9 +47,12 @@ _NEVER_CLEAR_TEXT: Final = b"This archive was empty when it got its first key.\n
 
 
 class EncryptingStore:
-    """Implements `store.Store`; `get` also raises DamagedError. Without `keys` it writes clear
-    text, unless the archive is encrypted. `origin` says in messages where keys come from.
-    Unless `reads_clear` is given, clear objects are read only if the archive began with them.
+    """A `store.Store` that encrypts the objects of another store. `get` may also raise
+    DamagedError.
+
+    Without `keys` it writes plaintext, or refuses to write if the archive is encrypted. `origin`
+    names the source of the keys in error messages. `reads_clear` allows or forbids reading
+    unencrypted objects; by default they are read only if the archive began unencrypted.
     """
 
     def __init__(
@@ -62,7 +66,9 @@ class EncryptingStore:
         self._store = store
         self.keys = keys
         self.obstacle: Callable[[], str] = lambda: ""
-        """Why a clear archive cannot become an encrypted one yet."""
+        """Returns the reason why an unencrypted archive must not be encrypted yet, or "" if
+        encryption may begin.
+        """
         self._reads_clear = reads_clear
         self._was_never_clear = False
         self._origin = origin
@@ -74,43 +80,53 @@ class EncryptingStore:
         return [(int(each[1]), each[2]) for each in found if each is not None]
 
     def used_key_ids(self) -> list[str]:
-        """All keys that the archive was ever written with."""
+        """Return the ids of all keys that the archive was ever written with."""
         return [key_id for _, key_id in self._markers()]
 
     def current_key_id(self) -> str:
-        """The key that writers must have; empty for a clear archive."""
+        """Return the id of the key that writers must use; empty for an unencrypted archive."""
         return max(self._markers(), default=(0, ""))[1]
 
     def key_id_of(self, key: str) -> str | None:
-        """The key that an object needs; empty if it is clear, None if it is gone. DamagedError."""
+        """Return the id of an object's encryption key: empty if the object is unencrypted, None if
+        it does not exist. Raises DamagedError.
+        """
         header = self._header(key)
         if header is None:
             return None
         return key_id_in(header, key) if is_encrypted(header) else ""
 
     def has_former_key(self, key: str) -> bool:
-        """Whether an object would be encrypted differently now."""
+        """Return whether an object was written with anything other than the archive's current
+        key.
+        """
         return self.keys is not None and self.key_id_of(key) != self.current_key_id()
 
     def check_keys(self) -> None:
-        """Raise ArchiveKeyError if a key is missing that the archive needs. Only reads."""
+        """Raise ArchiveKeyError if the archive needs a key that this node lacks. The check writes
+        nothing.
+        """
         if not (current := self.current_key_id()):
             return
-        self._is_never_clear()  # remembered, in case the marker is removed later
+        self._is_never_clear()  # caches the result, in case the marker is removed later
         held, names = self._key(current).key_ids, self._store.names(CATALOGUE)
         if set(self.used_key_ids()).issubset(held):
-            del names[1:]  # if any is clear, the oldest is
+            del names[1:]  # if any entry is unencrypted, the oldest entry is
         else:
             names += self._store.names(PIECES)
         for name in names:
-            with suppress(DamagedError):  # the catalogue reports it
+            with suppress(DamagedError):  # the catalogue reports damaged entries
                 if key_id := self.key_id_of(name):
                     self._key(key_id)
                 elif key_id is not None:
                     self._allow_clear(name)
 
     def key_for_writing(self) -> ClusterSecret | None:
-        """The archive's newest key. The first of `keys` becomes that if it was never used."""
+        """Return the archive's newest key, or None for an unencrypted archive.
+
+        If the first key of `keys` has never been used, write its marker, which makes it the newest
+        key.
+        """
         keys, markers = self.keys, self._markers()
         number, newest = max(markers, default=(0, ""))
         current = self._key(newest) if newest else None
@@ -118,12 +134,14 @@ class EncryptingStore:
             return current
         if current is None and (obstacle := self.obstacle()):
             raise StoreError(obstacle)
-        with suppress(ConflictError):  # another member was faster
+        with suppress(ConflictError):  # another member wrote the marker first
             self._store.put(f"{MARKERS}{number + 1:010}-{keys.key_id}", _MARKER_TEXT)
-            # After the marker, which stops members without the key.
+            # Check for an empty archive only after writing the marker, which stops members that
+            # lack the key.
             if current is None and not any(map(self._store.names, _CONTENT)):
                 self._store.put(_NEVER_CLEAR, _NEVER_CLEAR_TEXT)
-        # Of two members that begin at once with different keys, only one may go on.
+        # If two members start at once with different keys, only the member whose key became current
+        # may continue.
         return self._key(self.current_key_id() or keys.key_id)
 
     def _key(self, key_id: str) -> ClusterSecret:
@@ -135,7 +153,7 @@ class EncryptingStore:
         raise self.lack_of(key_id)
 
     def lack_of(self, key_id: str) -> ArchiveKeyError:
-        """The error for a key that is not among `keys`."""
+        """Build the error for an encryption key that is not among `keys`."""
         keys = self.keys
         has = "is not set" if keys is None else f"has only {', '.join(keys.key_ids)}"
         return ArchiveKeyError(
@@ -178,16 +196,17 @@ class EncryptingStore:
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
         if self.keys is None:
-            # No further request for clear archives: who reads within a file has read its entry.
+            # Skip the header request if no keys are configured. A caller that reads from the middle
+            # of a file has already read the file's entry, which would have revealed encryption.
             found = self._store.get(key, start, size_max)
             if start or not is_encrypted(found):
                 return found
-        # Headers are not remembered, because an object may be removed and archived again.
+        # Headers are not cached, because an object may be deleted and archived again.
         read = partial(self._stored, key, start, size_max)
         return read_twice(read, partial(self._content, key, start, size_max))
 
     def _stored(self, key: str, start: int, size_max: int) -> bytes:
-        """An object's first bytes, followed by those that hold this range."""
+        """Read an object's header, followed by the stored bytes that cover this plaintext range."""
         blocks = _blocks(start, size_max)
         size = len(blocks) * STORED_BLOCK_BYTES
         if not blocks.start:
@@ -205,7 +224,8 @@ class EncryptingStore:
             return stored[at : at + size_max]
         cipher = ObjectCipher(self._key(key_id_in(header, key)), key, header)
         if blocks.start and len(stored) == HEADER_BYTES:
-            # Only the last block can tell a range beyond the end from an object that was cut off.
+            # The range lies beyond the stored bytes. Decrypt the last block to verify that the
+            # object is not truncated.
             last = (self.size(key) or 0) // BLOCK_BYTES
             at = HEADER_BYTES + last * STORED_BLOCK_BYTES
             cipher.decrypt(range(last, last + 1), self._store.get(key, at, STORED_BLOCK_BYTES))
@@ -226,14 +246,15 @@ class EncryptingStore:
         upload = self._store.upload(key)
 
         def check_key() -> None:
-            # Otherwise clear text, or a key that was shown as not needed, would come back.
+            # Otherwise a slow upload could add plaintext, or an object under a key already reported
+            # as unused.
             if self.key_for_writing() != secret:
                 raise StoreError(f"{key}: the archive's key has changed; restarting the upload")
 
         checked = _CheckedUpload(upload, check_key)
         return checked if secret is None else _EncryptingUpload(checked, Encryption(secret, key))
 
-    # All other attributes are the store's own.
+    # The remaining methods pass calls on to the wrapped store unchanged.
 
     @property
     def shown(self) -> str:
@@ -250,12 +271,16 @@ class EncryptingStore:
 
 
 def _blocks(start: int, size: int) -> range:
-    """The blocks of a range and of the byte after it: reading up to the end checks the end."""
+    """Return the numbers of the blocks that cover a range plus one byte. The extra byte makes a
+    read up to the end also verify the last block.
+    """
     return range(start // BLOCK_BYTES, (start + size) // BLOCK_BYTES + 1)
 
 
 class _CheckedUpload:
-    """Implements `store.Upload`. `check` raises an error if the object must not appear."""
+    """A `store.Upload` that calls `check` before it finishes. `check` raises an error if the object
+    must not be created.
+    """
 
     def __init__(self, upload: Upload, check: Callable[[], None]) -> None:
         self._upload = upload
@@ -270,7 +295,9 @@ class _CheckedUpload:
 
 
 class _EncryptingUpload:
-    """Implements `store.Upload`. Parts are cut anew, because they must all have one size."""
+    """A `store.Upload` that encrypts the data. The encrypted bytes are split into new parts,
+    because all parts must have the same size.
+    """
 
     def __init__(self, upload: Upload, encryption: Encryption) -> None:
         self._upload = upload

@@ -1,4 +1,4 @@
-"""The errors of an archive. Messages name the object."""
+"""The archive's exceptions. Their messages name the affected object."""
 
 from kingbus.errors import KingbusError
 
@@ -8,7 +8,9 @@ class ArchiveError(KingbusError):
 
 
 class StoreError(ArchiveError):
-    """The store failed: it is unavailable, full or refuses. Try again later."""
+    """The store is unavailable or full, or it refused the request. The caller should try again
+    later.
+    """
 
 
 class ConflictError(ArchiveError):
@@ -21,15 +23,21 @@ class ConflictError(ArchiveError):
 
 
 class DamagedError(ArchiveError):
-    """An object that does not match its catalogue entry, or an invalid entry; it was read twice."""
+    """An object does not match its catalogue entry, or an entry is invalid. A second read has
+    confirmed the damage.
+    """
 
 
 class ArchiveKeyError(StoreError):
-    """The key is wrong or missing. As with any StoreError, nothing counts as damaged or absent."""
+    """The encryption key is wrong or missing. As with any StoreError, no object counts as damaged
+    or absent because of this error.
+    """
 
 
 class FormerKeyError(ArchiveKeyError):
-    """An object needs a former key, which is missing. Those under the current key can be read."""
+    """An object is encrypted with a former key that this node lacks. Objects under the current key
+    can still be read.
+    """
 
     def __init__(self, message: str, key_id: str, *, hint: str = "") -> None:
         super().__init__(message, hint=hint)

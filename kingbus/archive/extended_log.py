@@ -1,11 +1,12 @@
-"""The node's log preceded by the archive's files, for one dump.
+"""Presents the archived files and the node's log as one continuous log, for a single dump.
 
-Owns which archived files continue without a gap to the start of the log, and reading them batch by
-batch in the order of the log. A dump uses it like the log itself, so all decisions about what is
-sent (ROTATE events, positions, known transactions) are made in one place. Files that are still held
-are read from the log. Must not know sockets, or how a file gets into the archive.
+This module determines which archived files lead without a gap to the start of the log, and reads
+them batch by batch. A dump uses the result like the log itself, so all decisions about what to send
+(ROTATE events, positions, skipped transactions) stay in one place. Files that the node still stores
+are read from the log. This module must not depend on sockets, or on how a file gets into the
+archive.
 
-Reading goes forward; to go back, the file is read again from its start. Only a few batches are in
+Files are read forwards; to go back, a file is read again from its start. Only a few batches are in
 memory.
 """
 
@@ -41,22 +42,27 @@ from kingbus.state.gaps import missing_before
 from kingbus.state.rising_names import RisingNames
 
 ROWS_MIN: Final = 2
-"""The minimum number of rows returned, if there are that many, because a dump reads its present row
-again."""
+"""The minimum number of rows that `read_rows` returns if that many exist. A dump reads its current
+row again, so it needs two to advance.
+"""
 
 _T = TypeVar("_T")
 _Batches = deque[tuple[Row, ServedBatch]]
 
 
 class ExtendedState:
-    """The relay state as if the archived files were still held. It follows the present state."""
+    """A live view of the relay state that also includes the archived files, as if they had never
+    been purged.
+    """
 
     def __init__(self, live: Callable[[], ServedState], catalogue: Catalogue) -> None:
         self._live = live
         self._catalogue = catalogue
 
     def archived(self) -> list[ArchivedFile]:
-        """The archived files that continue without a gap to the first one held, oldest first."""
+        """Return the archived files that lead without a gap to the node's oldest file, oldest
+        first.
+        """
         held = self._live().files
         return list(self._catalogue.before(held[0]))[::-1] if held else []
 
@@ -78,7 +84,7 @@ class ExtendedState:
         live, archived = self._live(), self.archived()
         if not archived:
             return live.purged
-        purged = live.purged.subtract(archived[-1].after)  # the gaps from there on
+        purged = live.purged.subtract(archived[-1].after)  # the gaps after the archived files
         purged.update(archived[0].before)
         for file in archived:
             if file.row.missing_before:
@@ -145,7 +151,9 @@ class ExtendedState:
 
 
 class ExtendedLog:
-    """Implements `served_rows.Readable` for one dump."""
+    """A `served_rows.Readable` that gives one dump the archived files followed by the node's
+    log.
+    """
 
     def __init__(
         self,
@@ -156,10 +164,11 @@ class ExtendedLog:
         fetch: Callable[[ArchivedFile, int], Awaitable[bytes]],
         passed: Callable[[], None] = lambda: None,
     ) -> None:
-        """`refresh` reads changes of the catalogue, `fetch` returns a chunk of a file.
+        """Set up the log for one dump.
 
-        Both retry for a while; their errors end the dump. `passed` is called once the dump has
-        reached the log.
+        `refresh` reads the catalogue's changes, and `fetch` returns one chunk of a file. Both retry
+        for a while, and their errors end the dump. `passed` is called once the dump has left the
+        archive and reached the log.
         """
         self._passed = passed
         self._live = live
@@ -170,7 +179,8 @@ class ExtendedLog:
         self._file: ArchivedFile | None = None  # the file being read
         self._stream: FileStream | None = None
         self._next_chunk = 0
-        # It starts at the dump's present batch, which may belong to the previous file.
+        # The batches in memory. The first is the dump's current batch, which may belong to the
+        # previous file.
         self._window: _Batches = deque()
 
     @property
@@ -188,11 +198,15 @@ class ExtendedLog:
         await self._live.wait_beyond(visible)
 
     def stored(self, row: Row) -> PacketFile | None:
-        """None for archived rows, which are not in a segment."""
+        """Return where a row's packets are stored in a log segment; None for archived rows, which
+        are in no segment.
+        """
         return self._live.stored(row) if row.index < INDEX_BASE else None
 
     def summary_of(self, file: FileRow) -> Summary | None:
-        """What the entry of an archived file says; None for one that is held."""
+        """Return the function that summarizes an archived file from its entry; None for a file in
+        the node's log.
+        """
         archived = self._catalogue.file(file.ordinal) if file.first_index >= INDEX_BASE else None
         return None if archived is None else archived.summary
 
@@ -207,10 +221,12 @@ class ExtendedLog:
     async def read_rows(
         self, after_index: int, limit: int, *, join_after: int | None = None
     ) -> list[Row]:
-        """The next rows, like the log's. After an archived file it continues with the next file.
+        """Return the rows after `after_index`, continuing from each archived file into the next
+        file.
 
-        Raises PurgedWhileReadingError if a file is in neither, or if the part of the log that was
-        being read is purged: the archive has other batches.
+        Raises PurgedWhileReadingError if a file is neither in the archive nor in the log. The error
+        is also raised if the part of the log being read is purged, because the archive splits the
+        same events into different batches.
         """
         index = after_index + 1
         if index < INDEX_BASE:
@@ -225,7 +241,8 @@ class ExtendedLog:
         while True:
             await self._fill()
             rows = [row for row, _ in self._window][:limit]
-            # A reader that joins all of them has none yet, and may not want the next file.
+            # A caller that joins all rows has no current row, so one row is enough. It may not need
+            # the next file.
             if len(rows) >= ROWS_MIN or (rows and join_after == after_index):
                 return rows
             following = await self._following()
@@ -237,7 +254,7 @@ class ExtendedLog:
                 return rows + held_rows
 
     async def _following(self) -> ArchivedFile | None:
-        """The next archived file; None if the log holds it."""
+        """Return the next archived file, or None if the next file is in the node's log."""
         assert self._file is not None
         ordinal = self._file.row.ordinal + 1
         for fresh in (False, True):
@@ -251,7 +268,9 @@ class ExtendedLog:
         raise PurgedWhileReadingError(f"file {ordinal} is neither in the log nor in the archive")
 
     async def _first_held(self, limit: int) -> list[Row]:
-        """The first rows of the log; none if they are just being purged."""
+        """Return the first rows of the file in the log that follows the archived files; an empty
+        list if that file is being purged.
+        """
         assert self._file is not None
         row = self._live.state.file(self._file.row.ordinal + 1)
         if row is None:
@@ -312,7 +331,9 @@ class ExtendedLog:
     # -- the window -------------------------------------------------------------------------
 
     def _open(self, file: ArchivedFile) -> None:
-        """Begin with a file, unless its start is in the window."""
+        """Start reading a file from its beginning, unless the window already starts with the file's
+        first batch.
+        """
         if self._window and _begins(self._window[0][0], file):
             return
         self._window.clear()
@@ -323,7 +344,7 @@ class ExtendedLog:
         self._file, self._stream, self._next_chunk = file, stream, 0
 
     async def _fill(self) -> None:
-        """Load batches until the window has enough, or the file ends."""
+        """Load batches until the window has `ROWS_MIN` rows or the file ends."""
         while len(self._window) < ROWS_MIN and await self._load():
             pass
 
@@ -332,7 +353,9 @@ class ExtendedLog:
             self._window.popleft()
 
     async def _load(self) -> bool:
-        """Load the next part of the file; False at its end."""
+        """Load the next chunk of the current file into the window. Return False at the end of the
+        file.
+        """
         file, stream = self._file, self._stream
         assert file is not None
         if stream is None:
@@ -349,5 +372,5 @@ class ExtendedLog:
 
 
 def _begins(row: Row, file: ArchivedFile) -> bool:
-    """Whether this row is the first of the file."""
+    """Return whether this row is the first row of the file."""
     return (row.row.file, row.row.start_position) == (file.row.ordinal, FIRST_POSITION)

@@ -1,7 +1,9 @@
-"""The notes of an archived file: its tables and statements, so that a search need not fetch it.
+"""Encodes an archived file's notes, which list its tables and statements so that a search can skip
+the file without fetching it.
 
-They are one text in the file's entry: `relay.contents.Contents`, compressed with zstd, in Base64.
-Every node keeps all entries in memory, so the text is only opened for a search.
+The notes are one string in the file's catalogue entry: a `relay.contents.Contents`, compressed with
+zstd and encoded in Base64. Every node keeps all entries in memory, so the string is decoded only
+for a search.
 """
 
 from base64 import b64decode, b64encode
@@ -25,7 +27,9 @@ def notes_text(contents: Contents) -> str:
 
 
 def contents_in(notes: str) -> Contents | None:
-    """None if there are no notes, or they cannot be read; then the file itself has to be."""
+    """Decode a file's notes. Return None if they are missing or unreadable, in which case the
+    caller has to read the file itself.
+    """
     try:
         frame = b64decode(notes, validate=True)
         if not 0 <= zstandard.frame_content_size(frame) <= _OPENED_BYTES_MAX:
@@ -36,7 +40,11 @@ def contents_in(notes: str) -> Contents | None:
 
 
 async def contents_of_file(log: Readable, file: FileRow) -> Contents:
-    """From the notes of its spans, and from the rows that have none. Raises what reading raises."""
+    """Collect the tables and statements of a file in the log.
+
+    The notes of the file's spans are used where they exist, and the other rows are read and parsed.
+    Errors from reading the log are passed on.
+    """
     walk, whole = FileWalk(log, file), Contents()
     of_batch = partial(contents_of, has_checksums=bool(file.start.checksum_algorithm))
     while rows := await walk.rows():
@@ -49,7 +57,9 @@ async def contents_of_file(log: Readable, file: FileRow) -> Contents:
 
 
 def _with_noted(whole: Contents, rows: list[Row]) -> tuple[Contents, list[Row]]:
-    """The contents with those of the rows that have a note, and the other rows."""
+    """Add the contents of all rows that have a note to `whole`. Return the result and the rows
+    without a note.
+    """
     unnoted = []
     for row in rows:
         if (own := row.contents()) is None:

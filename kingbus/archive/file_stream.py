@@ -1,8 +1,9 @@
-"""Turns an archived file back into batches and their rows, in order, as if the log still held it.
+"""Converts an archived file back into batches and their index rows, as if the file were still in
+the log.
 
-Owns turning a file's bytes into packets again; the receiver's code cuts them into batches. One
-chunk, one batch and one packet are in memory at a time. Must not know where chunks come from, or
-who uses the batches.
+This module turns the file's bytes into MySQL packets, and the receiver's code splits the packets
+into batches. Only one chunk, one batch and one packet are in memory at a time. This module must not
+depend on where chunks come from, or on who uses the batches.
 """
 
 from collections.abc import Iterator
@@ -22,28 +23,34 @@ from kingbus.relay.served_rows import INDEX_BASE, Row
 from kingbus.state.batch_rows import row_of
 
 ROW_BITS: Final = 24
-"""Bits of an index for the number of a row in its file: sixteen million batches of a megabyte."""
+"""The number of low bits of an archived row's index that number the row within its file. They allow
+sixteen million batches of a megabyte.
+"""
 _AFTER_FIRST_EVENT: Final = 3
 """The number of the packet that follows a dump's ROTATE and FORMAT_DESCRIPTION."""
 
 
 def first_index(ordinal: int) -> int:
-    """The index of a file's first row, unless that is also its last."""
+    """Return the index of an archived file's first row. A file with a single row uses `last_index`
+    instead.
+    """
     return INDEX_BASE + (ordinal << ROW_BITS)
 
 
 def last_index(ordinal: int) -> int:
-    """The index of a file's last row."""
+    """Return the index of an archived file's last row."""
     return first_index(ordinal + 1) - 1
 
 
 def ordinal_at(index: int) -> int:
-    """The file of the row with that index."""
+    """Return the ordinal of the archived file that contains the row with this index."""
     return (index - INDEX_BASE) >> ROW_BITS
 
 
 def served_row(row: FileRow) -> FileRow:
-    """A file's row as it is served; the number of its batches in the log is unknown."""
+    """Copy a file's row and give it the index range for archived files, because the number of the
+    file's batches is unknown.
+    """
     served = FileRow()
     served.CopyFrom(row)
     served.first_index, served.last_index = first_index(row.ordinal), last_index(row.ordinal)
@@ -51,7 +58,9 @@ def served_row(row: FileRow) -> FileRow:
 
 
 def stream_of_file(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> IngestStream:
-    """A stream for the `FilePackets` of a file, which adds its transactions to `executed`."""
+    """Create the stream that splits a file's `FilePackets` into batches. The stream adds the file's
+    transactions to `executed`.
+    """
     return IngestStream(
         ResumePoint(
             channel=0,
@@ -73,10 +82,11 @@ def stream_of_file(row: FileRow, executed: GtidSet, *, gtid_mode: bool) -> Inges
 
 
 class FileStream:
-    """Receives bytes by `feed` and returns batches. Only computes, so it may run in any thread.
+    """Converts the bytes of an archived file, passed to `feed`, into batches. It does no I/O, so it
+    may run in any thread.
 
-    Indexes rise from file to file, and the last row of a file has the last index of its range. They
-    differ from the batches' indexes in the log, where the batches may have been cut differently.
+    Indexes rise from file to file, and a file's last row gets the last index of the file's range.
+    These indexes differ from those in the log, where the batches may have been split differently.
     """
 
     def __init__(self, file: ArchivedFile, *, gtid_mode: bool = True) -> None:
@@ -87,7 +97,9 @@ class FileStream:
         self._stream = stream_of_file(file.row, file.before.copy(), gtid_mode=gtid_mode)
 
     def feed(self, data: bytes) -> list[tuple[Row, ServedBatch]]:
-        """The batches completed by the next bytes of the file. Raises DamagedError."""
+        """Add the next bytes of the file, and return the batches that are now complete. Raises
+        DamagedError.
+        """
         try:
             for packets in self._packets.feed(data):
                 self._stream.receive(packets)
@@ -96,7 +108,7 @@ class FileStream:
             raise self._damaged(str(error)) from error
 
     def finish(self) -> list[tuple[Row, ServedBatch]]:
-        """The remaining batches, after all bytes were fed. Raises DamagedError."""
+        """Return the remaining batches after all bytes have been fed. Raises DamagedError."""
         try:
             if self._packets.is_inside:
                 raise self._damaged("ends inside an event")
@@ -116,7 +128,9 @@ class FileStream:
     def _rows(
         self, batches: list[IngestedBatch], *, is_last: bool
     ) -> list[tuple[Row, ServedBatch]]:
-        """The batches' rows. One is held back: the last one of a file gets the last index."""
+        """Give each batch an index row. The newest batch is kept back until the next call, because
+        the file's last batch must get the last index.
+        """
         found: list[tuple[Row, ServedBatch]] = []
         if self._held is not None:
             batches = [self._held, *batches]
@@ -135,7 +149,9 @@ class FileStream:
 
 
 class FilePackets:
-    """The packets with which a dump sends the file: a ROTATE, events, heartbeats for gaps."""
+    """Converts a binlog file into the packets of a dump: a ROTATE event, the file's events, and a
+    heartbeat for each gap.
+    """
 
     def __init__(self, row: FileRow, shown: str) -> None:
         self._row = row
@@ -145,23 +161,28 @@ class FilePackets:
         self._unread = bytearray()
         self._position = -1  # before the magic number
         self._sequence = 1
-        # For an event of several packets: what remains of the event, and of the present packet.
+        # For an event that spans several packets: the bytes remaining in the event, and in the
+        # current packet.
         self._event_left = 0
         self._packet_left = 0
         self._was_full = False
 
     @property
     def is_inside(self) -> bool:
-        """Whether there are bytes of an incomplete event."""
+        """Whether the bytes fed so far end in the middle of an event."""
         return bool(self._unread) or bool(self._packet_left)
 
     @property
     def gap_left(self) -> int:
-        """The gap at the file's end, after which there is no event."""
+        """The size in bytes of the gaps that no event has followed yet. After the last event, this
+        is the gap at the file's end.
+        """
         return sum(end - start for start, end in self._gaps)
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """The packets, complete or in parts, that these bytes make."""
+        """Add the next bytes of the file, and yield the resulting packets, which may be complete or
+        partial.
+        """
         unread = self._unread
         unread += data
         at = 0
@@ -183,9 +204,10 @@ class FilePackets:
         del unread[:at]
 
     def ending(self) -> bytes:
-        """What a stream needs after the last byte to hand out a file that has only one event.
+        """Return a final ROTATE packet if the file has only one event, and otherwise no bytes.
 
-        It waits for the list of GTIDs, which MySQL 5.6 does not write without them.
+        Without that packet the stream would keep waiting for a PREVIOUS_GTIDS event, which MySQL
+        5.6 does not write when GTIDs are off.
         """
         if self._sequence != _AFTER_FIRST_EVENT:
             return b""
@@ -196,7 +218,9 @@ class FilePackets:
         return DamagedError(f"{self._shown} {why}")
 
     def _whole_events(self, at: int, gathered: list[bytes]) -> int:
-        """Collect the packets of events from `at` on, up to one that is too large or incomplete."""
+        """Append the packets of the events from offset `at` to `gathered`, and return the new
+        offset. Stop at an event that is incomplete or needs several packets.
+        """
         unread = self._unread
         while not self._packet_left and len(unread) - at >= HEADER_BYTES:
             size = int.from_bytes(unread[at + EVENT_SIZE_AT : at + EVENT_SIZE_AT + 4], "little")
@@ -220,13 +244,13 @@ class FilePackets:
         return at
 
     def _packet(self, event: bytes | bytearray) -> bytes:
-        """An event in one packet."""
+        """Wrap an event in a single packet."""
         head = len(event) + 1 | (self._sequence & 0xFF) << 24
         self._sequence += 1
         return head.to_bytes(5, "little") + event
 
     def _header(self) -> bytes:
-        """Begin the next packet of a large event."""
+        """Start the next packet of a large event, and return that packet's header."""
         size = min(self._event_left, PACKET_PAYLOAD_MAX)
         self._event_left -= size
         self._packet_left = size
@@ -235,10 +259,10 @@ class FilePackets:
         return size.to_bytes(3, "little") + bytes(((self._sequence - 1) & 0xFF,))
 
     def _passed(self, size: int) -> bytes:
-        """Count bytes of the present packet; returns the header of the next packet if it is
-        complete.
+        """Count `size` bytes of the current packet as sent, and return the next packet's header if
+        one is due.
 
-        A packet of full length is always followed by another one, which may be empty.
+        A packet of full length is always followed by another packet, which may be empty.
         """
         self._packet_left -= size
         if self._packet_left:

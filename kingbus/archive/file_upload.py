@@ -1,7 +1,7 @@
-"""Uploads one closed file as a whole.
+"""Uploads one closed binlog file as a single object.
 
-Owns cutting it into chunks, and the handling of objects and parts that already exist. Must not know
-where the file's bytes come from.
+This module splits the file into chunks, and handles objects and parts that already exist in the
+store. It must not depend on where the file's bytes come from.
 """
 
 import hashlib
@@ -23,7 +23,7 @@ PART_BYTES: Final = 8 << 20
 
 
 class FileUpload:
-    """The upload of one file; `read` returns its next bytes, up to a given number."""
+    """Uploads one binlog file. `read(n)` returns up to n further bytes of the file."""
 
     def __init__(
         self,
@@ -47,7 +47,9 @@ class FileUpload:
     async def run(
         self, after: GtidSet, compression: str, may_go_on: Callable[[], bool]
     ) -> ArchivedFile | None:
-        """The file's entry, once the file is complete; None if this node may no longer upload."""
+        """Upload the file and return its catalogue entry. Return None if `may_go_on` stops the
+        upload.
+        """
         key = file_key(self._row.served_name, compression)
         there = await self._runner(self._store.size, key)
         target: Upload = (
@@ -84,7 +86,9 @@ class FileUpload:
         return file
 
     async def _is_stored(self, file: ArchivedFile) -> bool:
-        """Whether the file's object has exactly this content."""
+        """Return whether the file's object in the store has exactly the content that this entry
+        describes.
+        """
         if await self._runner(self._store.size, file.key) != sum(file.chunks):
             return False
         found = hashlib.sha256()
@@ -107,7 +111,9 @@ class FileUpload:
         metrics.ARCHIVE_BYTES.inc(await self._runner(self._put_part, target))
 
     def _put_part(self, target: Upload) -> int:
-        """Upload the next part, copying it only once; returns the bytes that had to be sent."""
+        """Upload the next part, copying its data only once. Return the number of bytes sent, which
+        is 0 if the store already had the part.
+        """
         *whole, last = self._unsent
         view, room = memoryview(last), PART_BYTES - sum(map(len, whole))
         part = b"".join((*whole, view[:room]))
@@ -121,7 +127,9 @@ class FileUpload:
 
 
 class _Comparison:
-    """Used instead of an upload if the object already exists: its content must be the same."""
+    """Replaces an upload if the object already exists. It compares the data with the stored object,
+    and raises ConflictError if they differ.
+    """
 
     def __init__(self, store: Store, key: str) -> None:
         self._store = store

@@ -1,10 +1,12 @@
-"""Decides which archived files may be deleted. Must not know clocks, stores and readers.
+"""Decides which archived files may be deleted. This module must not depend on clocks, stores or
+readers.
 
-* Files are deleted oldest first, so what is left has no gap.
-* A file is deleted if it was received too long ago, or while the archive is too large. As in the
-  log, this uses the time when it was received, not the times in its events.
-* A file stays if the log still has it (it would be archived again), if it is being read, or if a
-  registered backup lacks its transactions. So do all files after it, and always the newest one.
+* Files are deleted oldest first, so that the remaining files have no gap.
+* A file is deleted if it is too old, or while the archive is too large. As in the log, age counts
+  from the time when the file was received, not from the timestamps of its events.
+* A file is kept if the log still has it (it would be archived again), if it is being read, or if a
+  registered backup lacks its transactions. All later files are then kept too. The newest file is
+  always kept.
 """
 
 import sys
@@ -21,13 +23,17 @@ from kingbus.state.backups import Backup
 from kingbus.state.retention import received_by
 
 Reason: TypeAlias = Literal["log", "backup", "reader", "recovery", "member", "key"]
-"""Why files stay: the log holds them, a backup, reader or recovery needs them, a member does not
-say what it reads, or the key of older entries is missing."""
+"""The reasons for keeping a file beyond the limit: the log still has the file; a backup, reader or
+recovery needs it; a member does not report which files it reads; or the encryption key of older
+entries is missing.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Keep:
-    """How long files are kept, and how many stored bytes of them. None: no limit."""
+    """The archive's retention limits: the maximum age of a file in seconds, and the total stored
+    size in bytes. None means no limit.
+    """
 
     seconds: float | None = None
     size: int | None = None
@@ -47,10 +53,10 @@ def outdated(
     given_up: GtidSet | None = None,
     now: float,
 ) -> list[ArchivedFile]:
-    """The files that may be deleted, oldest first.
+    """Return the archived files that may be deleted, oldest first.
 
-    `files` are all archived ones in their order, `first_held` the ordinal of the first file of the
-    log, `read` the names of the files that are being read. `now` is in seconds since 1970.
+    `files` are all archived files in order. `first_held` is the ordinal of the log's first file,
+    and `read` has the names of the files that are being read. `now` is a Unix timestamp.
     """
     closed = [file for file in files if file.row.closed]
     times = received_by([file.row for file in closed], now)
@@ -70,14 +76,18 @@ def outdated(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Excess:
-    """The files that are beyond the archive's limit, and why some of them have to stay."""
+    """The number of files beyond the archive's limit, and the reason why some of them cannot be
+    deleted.
+    """
 
     files: int
     first_within: str
     """The name of the oldest file that is within the limit."""
     reason: Reason
     name: str
-    """The name of the backup or recovery, or else of the oldest file that has to stay."""
+    """The name of the backup or recovery that needs the files, or else the name of the oldest file
+    that must be kept.
+    """
 
 
 def excess(
@@ -91,10 +101,11 @@ def excess(
     obstacle: tuple[Reason, str] | None = None,
     now: float,
 ) -> Excess | None:
-    """Return what keeps the archive over its limit; None if deleting files can meet the limit.
+    """Return the reason why the archive stays over its limit; None if deleting files can meet the
+    limit.
 
-    `obstacle` is a reason, with its name, for which no file at all may be deleted. The other
-    arguments are those of `outdated`.
+    `obstacle` is a (reason, name) pair that forbids deleting any file at all. The other arguments
+    are the same as for `outdated`.
     """
     beyond = outdated(files, keep, first_held=sys.maxsize, now=now)
     closed = [file for file in files if file.row.closed]
@@ -127,9 +138,12 @@ def stored_bytes(file: ArchivedFile) -> int:
 def _is_in_all(
     file: ArchivedFile, following: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None
 ) -> bool:
-    """Whether every backup has all transactions of the file, and so does not need it."""
+    """Return whether every backup contains all transactions of the file, so that no backup needs
+    the file.
+    """
     own = file.after.subtract(file.before).subtract(given_up or GtidSet())
-    # Where MariaDB's numbers fall, a backup with a higher one may be from before the file's end.
+    # MariaDB's sequence numbers can decrease, so a backup with a higher number may still predate
+    # the file's end.
     last = position_of(own, following.row.fallen)
     return all(
         backup.contains(own)

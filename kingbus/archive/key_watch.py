@@ -1,7 +1,9 @@
-"""Keeps a node's archive keys equal to its key file, and finds out early if they do not fit.
+"""Reloads a node's archive keys from its key file, and detects early if they do not match the
+archive.
 
-Every member does this, not only the leader: the first one with a key marks the archive as
-encrypted, which stops a leader without it. Must not know where the keys come from.
+Every member does this, not only the leader. The first member with a key marks the archive as
+encrypted, which stops a leader that lacks the key from writing. This module must not depend on
+where the keys come from.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,9 +15,10 @@ from kingbus.security.secrets import ClusterSecret, SecretError
 
 
 class KeyWatch:
-    """`load` reads the key file. `too_old` returns the members that cannot encrypt, by name.
+    """Keeps the store's encryption keys in step with the key file, which `load` reads.
 
-    Right after a start that list may be incomplete, until `knows_versions`.
+    `too_old` returns the names of the members whose version cannot encrypt. Right after a start
+    that list may be incomplete, until `knows_versions` returns True.
     """
 
     def __init__(
@@ -34,19 +37,26 @@ class KeyWatch:
         self._knows_versions = knows_versions
         self._is_marked = False
         self._checked: list[str] = []
-        """The ids of the keys that were last found to fit."""
+        """The ids of the keys that last passed the check against the archive."""
         self._last_obstacle = self.obstacle()
-        """A copy for the store's threads, which must not read the cluster's state."""
+        """The last result of `obstacle`, cached for the store's threads, which must not read the
+        cluster's state.
+        """
         store.obstacle = lambda: self._last_obstacle
 
     def obstacle(self) -> str:
-        """Why the archive is not safe from clear text; empty if it is."""
+        """Return the reason why some member might still write unencrypted files; empty if all
+        members can encrypt.
+        """
         if names := ", ".join(self._too_old()):
             return f"the version on {names} cannot encrypt, and archives clear text when it leads"
         return ""
 
     async def step(self) -> None:
-        """Raises ArchiveErrors. The keys stay in use while their file is unreadable."""
+        """Reload the key file and check its keys against the archive.
+
+        Raises ArchiveError. While the file is unreadable, the previous keys stay in use.
+        """
         self._last_obstacle = self.obstacle()
         await self._runner(self._check, self._knows_versions() and not self._last_obstacle)
 

@@ -1,7 +1,8 @@
-"""The part of an archive entry that describes the relay, so that the relay can be restored.
+"""Defines the part of a catalogue entry that describes the relay, so that the relay can be
+restored.
 
-Owns the form of that part of an entry: the source of the file, and the names of all files before
-it. Names must stay unique after a restore, also those of files that the archive never had.
+That part has the file's source and the names of all earlier files. File names must stay unique
+after a restore, including the names of files that were never archived.
 """
 
 import re
@@ -15,28 +16,36 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.relay_state import RelayState
 
 NAMES_MAX: Final = 10_000_000
-"""More files than any relay ever has; a larger number in an entry is damage."""
+"""The maximum number of file names in an entry. No relay ever has this many files, so a larger
+number means that the entry is damaged.
+"""
 _NUMBERED: Final = re.compile(r"(.*\.)(\d{1,18})")
 
 Names = tuple[str, int, int]
-"""A name, how many consecutive names start with it, and their epoch."""
+"""A run of consecutively numbered file names, as (first name, count, epoch)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
-    """The parts are missing in entries of earlier versions."""
+    """The source and relay that an archived file came from. Entries written by earlier versions may
+    lack any of the fields.
+    """
 
     source: ReceiverSession | None = None
-    """The source's properties, without those of a session; None if another source followed."""
+    """The source's properties, without the fields specific to one session; None if the relay
+    already had another source when the file was archived.
+    """
     names: tuple[Names, ...] = ()
     given_up: str = ""
-    """The GTID set that had been given up when the entry was written."""
+    """The transactions that an operator had given up when the entry was written, as a GTID set."""
     identity: int = 0
-    """What the relay's server id and uuid are derived from; 0: from its cluster id."""
+    """The random number from which the relay's server id and UUID are derived. With 0, they are
+    derived from the cluster id.
+    """
 
     @classmethod
     def of(cls, state: RelayState, row: FileRow) -> Self:
-        """What the relay knows now about one of its files."""
+        """Build the origin of a file from the current relay state."""
         source = None
         if state.source is not None and state.source.epoch == row.epoch:
             source = _without_session(state.source)
@@ -45,7 +54,7 @@ class Origin:
         return cls(source=source, names=names, given_up=given_up, identity=identity)
 
     def encode(self) -> dict[str, Any]:
-        """The fields for the entry."""
+        """Return the JSON fields that this origin adds to a catalogue entry."""
         fields: dict[str, Any] = {"names_before": [list(each) for each in self.names]}
         if self.given_up:
             fields["gtids_given_up"] = self.given_up
@@ -100,7 +109,9 @@ def _without_session(session: ReceiverSession) -> ReceiverSession:
 
 
 def packed(names: Iterable[tuple[str, int]], before: Iterable[Names] = ()) -> tuple[Names, ...]:
-    """Names with their epochs, in order, as runs of consecutive numbers that continue `before`."""
+    """Compress ordered (name, epoch) pairs into runs of consecutive numbers, appended to the runs
+    in `before`.
+    """
     runs = list(before)
     following = numbered(*runs[-1][:2]) if runs else ""
     for name, epoch in names:
@@ -114,12 +125,14 @@ def packed(names: Iterable[tuple[str, int]], before: Iterable[Names] = ()) -> tu
 
 
 def unpacked(runs: Iterable[Names]) -> list[tuple[str, int]]:
-    """The names with their epochs, from runs."""
+    """Expand runs of file names into (name, epoch) pairs."""
     return [(numbered(first, at), epoch) for first, count, epoch in runs for at in range(count)]
 
 
 def numbered(name: str, by: int) -> str:
-    """The name of the file `by` places after this one, or before it; "" if there is none."""
+    """Add `by`, which may be negative, to the number in a binlog file name. Return "" if no such
+    name exists.
+    """
     found = _NUMBERED.fullmatch(name)
     if not by or found is None:
         return "" if by else name

@@ -1,4 +1,6 @@
-"""The problem of an archive that stays over its limit, with the advice for each reason. Pure."""
+"""Builds the status problem for an archive that stays over its limit, with advice for each cause.
+Does no I/O.
+"""
 
 from typing import Final
 

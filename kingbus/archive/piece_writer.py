@@ -1,9 +1,10 @@
-"""Archives the open file in pieces, so that the archive is never more than seconds behind.
+"""Archives the open binlog file in small pieces, so that the archive is never more than seconds
+behind.
 
-Owns when a piece is due, what it begins with, and when pieces are joined or removed. A closed file
-gets its last piece immediately, and the next file is started, however long it takes to archive the
-closed one as a whole. Pieces of an earlier leader are compared and continued. Must not know how
-closed files are archived.
+This module decides when a piece is due, where it starts, and when pieces are joined or deleted.
+When a file is closed, its last piece is written at once and the next file is started, however long
+the upload of the whole closed file takes. Pieces from an earlier leader are compared with the log
+and continued. This module must not depend on how closed files are archived.
 """
 
 import math
@@ -41,18 +42,20 @@ from kingbus.state.gaps import executed_after
 from kingbus.state.relay_state import RelayState
 
 AT_ONCE_BYTES: Final = 16 << 20
-"""This many bytes are archived without waiting for the next interval."""
+"""Once this many bytes are waiting, a piece is written without waiting for the next interval."""
 REST_BYTES_MAX: Final = 64 << 20
-"""If a closed file lacks more than this, it is only archived as a whole."""
+"""If more than this many bytes of a closed file are not archived yet, no more pieces are written,
+and the file is uploaded as a whole.
+"""
 TIDY_SECONDS: Final = 600.0
-"""How long unneeded pieces stay, because they may still be read."""
+"""How long superseded pieces are kept before deletion, because a reader may still be using them."""
 
 _log = get_logger("archive")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Held:
-    """A file of the log as it is now, after a transaction."""
+    """A snapshot of the description of a file in the log, up to its last complete transaction."""
 
     row: FileRow
     size: int
@@ -62,7 +65,9 @@ class _Held:
 
     @classmethod
     def now(cls, state: RelayState, row: FileRow, known: ArchivedFile | None) -> Self:
-        """The file as it is now; `known` is its archived part."""
+        """Describe the file's current state. `known` describes the part that is already
+        archived.
+        """
         held = FileRow()
         held.CopyFrom(state.whole_row(row))
         if held.cut_position and known is not None:
@@ -83,20 +88,24 @@ class _Held:
 
 
 def _bytes_ever(row: FileRow) -> int:
-    """How many bytes of a file were received, including those cut off."""
+    """Return the number of bytes ever received of a file, including any that were since cut off its
+    beginning.
+    """
     return row.end_position - sum(gap.end - gap.start for gap in row.gaps)
 
 
 def _first_held(row: FileRow) -> int:
-    """The first of these bytes that is still held: 0 unless the file was cut."""
+    """Return the offset of the file's first byte that the log still stores: 0 unless the file's
+    beginning was cut off.
+    """
     cut = _bytes_ever(row) - content_bytes(row)
     return cut + FIRST_POSITION if row.cut_position else 0
 
 
 class PieceWriter:
-    """Writes the pieces.
+    """Writes the open binlog file to the archive in pieces.
 
-    `has` returns whether a file is archived as a whole, `refresh` reads changes of the catalogue,
+    `has` returns whether a file is archived as a whole, `refresh` reads the catalogue's changes,
     and `leads` returns whether this node should upload now.
     """
 
@@ -112,7 +121,9 @@ class PieceWriter:
         compression: str,
         every: float | None,
     ) -> None:
-        """`every` is in seconds. Without it, no pieces are written, and old ones are removed."""
+        """Set up the writer. `every` is the interval between pieces in seconds; with None, no
+        pieces are written, but old pieces are still removed.
+        """
         self._log = log
         self._catalogue = catalogue
         self._store = catalogue.store
@@ -125,14 +136,14 @@ class PieceWriter:
         self._is_current = False
         """Whether the catalogue was read since this node became the leader."""
         self._compared: set[int] = set()
-        """Files whose pieces are known to come from this log."""
+        """The ordinals of the files whose existing pieces are known to match this node's log."""
         self._next_at = -math.inf
         self._next_tidying_at = -math.inf
         self._not_needed: set[str] = set()
         self._has_warned = False
 
     async def step(self) -> None:
-        """Write the pieces that are due. Raises ArchiveErrors."""
+        """Write the pieces that are due, and delete superseded pieces. Raises ArchiveError."""
         if not self._leads():
             self._is_current = False
             self._compared.clear()
@@ -152,7 +163,7 @@ class PieceWriter:
         for row in [row for row in self._log.state.files if not self._has(row)]:
             known = self._catalogue.in_pieces(row.ordinal)
             if _first_held(row) > (known.size if known is not None else 0):
-                continue  # it was cut before the rest was archived
+                continue  # the unarchived part has been cut off the log
             if row.closed and known is None and not follows:
                 return  # this file will be the next one to be archived as a whole
             follows = True
@@ -163,7 +174,9 @@ class PieceWriter:
                 return
 
     async def _write(self, row: FileRow, known: ArchivedFile | None, every: float) -> bool:
-        """Write the missing part of a file if that is due; returns whether the file is complete."""
+        """Write the unarchived part of a file if a piece is due. Return whether the pieces now
+        cover all that was received of the file.
+        """
         if known is not None and not await self._is_ours(known, row):
             return False
         pieces = Pieces(row.ordinal, row.served_name)
@@ -177,7 +190,8 @@ class PieceWriter:
             return False
         began = trio.current_time()
         held = _Held.now(self._log.state, row, known)
-        # Parts of a transaction whose end was never written are received again, and compared.
+        # Write from the last complete transaction on. Existing pieces of an unfinished transaction
+        # are compared with the log.
         written = await self._write_from(there, held, pieces)
         if written is None:
             return False
@@ -188,9 +202,10 @@ class PieceWriter:
         return True
 
     async def _is_ours(self, known: ArchivedFile, row: FileRow) -> bool:
-        """Whether this log has what is there; it may still have to receive some of it again.
+        """Return whether the file's existing pieces match this node's log.
 
-        Raises ConflictError if it has something else.
+        Returns False if the pieces reach further than the log, which must first receive those bytes
+        again. Raises ConflictError if the contents differ.
         """
         if row.ordinal in self._compared:
             return True
@@ -220,7 +235,9 @@ class PieceWriter:
         return missing >= AT_ONCE_BYTES or trio.current_time() >= self._next_at
 
     async def _write_from(self, start: int, held: _Held, pieces: Pieces) -> Pieces | None:
-        """Write the file from `start` on; None if that is no longer needed."""
+        """Write the file's bytes from `start` on as pieces, and return all its pieces. Return None
+        if writing stopped because it is no longer needed.
+        """
         is_new = False
         while start < held.size:
             if not self._is_needed(held, held.size - start):
@@ -230,7 +247,8 @@ class PieceWriter:
             is_new = await self._put(piece, held, pieces)
             pieces, start = pieces.with_piece(piece), end
         if held.row.closed and not is_new:
-            # Existing pieces may have been written before the file closed.
+            # Mark the file as closed with an empty piece, because the existing pieces may describe
+            # it as open.
             piece = Piece(held.size, held.size)
             await self._put(piece, held, pieces)
             return pieces.with_piece(piece)
@@ -241,19 +259,22 @@ class PieceWriter:
         return pieces
 
     def _is_needed(self, held: _Held, missing: int) -> bool:
-        """Whether this node still leads, and the file has not closed with much left to write."""
+        """Return whether to keep writing pieces: this node must still be the leader, and the file
+        must not have closed with much left to write.
+        """
         has_closed = self._log.state.files[-1].ordinal != held.row.ordinal
         return self._leads() and not (has_closed and missing > REST_BYTES_MAX)
 
     async def _put(self, piece: Piece, held: _Held, pieces: Pieces) -> bool:
-        """Write a piece; returns whether it did not exist yet."""
+        """Write a piece to the store. Return False if an identical piece already existed."""
         key, file = pieces.key(piece), held.in_pieces(pieces)
         data = await self._read(held.row, piece.start, piece.end)
         packed = await self._runner(file.encode_piece, piece, data, self._compression)
         try:
             await self._runner(self._store.put, key, packed)
         except ConflictError:
-            # An earlier leader was faster, or an answer was lost.
+            # An earlier leader wrote the piece first, or the store's reply to an earlier attempt
+            # was lost.
             found = await self._runner(self._store.get, key, 0, OBJECT_BYTES_MAX)
             if await self._runner(unwrap, found, key) != data:
                 raise
@@ -262,7 +283,9 @@ class PieceWriter:
         return True
 
     async def _read(self, row: FileRow, start: int, end: int) -> bytes:
-        """Bytes of a file, counted from its beginning, which may have been cut off meanwhile."""
+        """Read a byte range of a file from the log. Offsets count from the file's original
+        beginning, even if that has since been cut off.
+        """
         if start == end:
             return b""
         purged = PurgedWhileReadingError(f"{row.served_name} has been purged")
@@ -283,7 +306,7 @@ class PieceWriter:
     # -- tidying ----------------------------------------------------------------------------
 
     async def _tidy(self) -> None:
-        """Remove pieces that were already unneeded at the last call."""
+        """Delete the pieces that are superseded now and already were at the previous pass."""
         if trio.current_time() < self._next_tidying_at:
             return
         self._next_tidying_at = trio.current_time() + TIDY_SECONDS

@@ -1,11 +1,12 @@
-"""Pieces of a file that is not in the archive as a whole yet: small objects that are its beginning.
+"""Defines pieces: small objects that store the beginning of a binlog file until the whole file is
+archived.
 
-Owns their names and their format, and which part of the file they cover. Must not know which store
-has them, or when a piece is written.
+This module defines their names, their format, and the part of the file that they cover. It must not
+depend on the kind of store, or on when a piece is written.
 
-Two leaders may write pieces at once for a moment. Both take them from the same log, so pieces may
-overlap, but never differ: reading picks some that cover the file. A piece ends where a transaction
-ends, unless more of the same transaction follows in the next one; `level` is then `PART`.
+Two leaders may briefly write pieces at the same time. Both read from the same log, so pieces may
+overlap but never differ, and a reader picks a set that covers the file. A piece normally ends where
+a transaction ends. If the transaction continues in the next piece, the piece's `level` is `PART`.
 """
 
 import json
@@ -23,21 +24,26 @@ from kingbus.texts import unreadable
 
 PIECES: Final = "open/"
 LINE_BYTES: Final = 64 << 10
-"""Bytes read first to find the first line; only a large GTID set makes it longer."""
+"""The number of bytes read at first to get a piece's header line. Only a large GTID set makes the
+line longer.
+"""
 LINE_BYTES_MAX: Final = 64 << 20
 OBJECT_BYTES_MAX: Final = LINE_BYTES_MAX + 2 * CHUNK_BYTES
 PART: Final = -1
 JOINED: Final = 16
-"""This many small pieces in a row are joined. Each byte is sent again once for each level: with a
-piece every 30 s, three times in a day and a half."""
+"""The number of consecutive small pieces that are joined into one. Each level of joining uploads
+every byte again: with a piece every 30 s, that happens three times in a day and a half.
+"""
 
 _KEY: Final = re.compile(r"open/(\d{10,18})-(.+)-(\d{12,18})-(\d{12,18})-(\d{1,3}|part)")
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Piece:
-    """The bytes `start` to `end` of a file as it is held. Empty if it only marks the end of the
-    file. `level` is the number of joins that it comes from.
+    """The byte range `start` to `end` of a binlog file, as the relay stores the file.
+
+    An empty piece only marks that the file is closed. `level` is the number of rounds of joining
+    that produced the piece.
     """
 
     start: int
@@ -50,20 +56,22 @@ class Piece:
 
     @property
     def is_whole(self) -> bool:
-        """Whether no transaction is open at its end."""
+        """Whether the piece ends at the end of a transaction."""
         return self.level != PART
 
 
 class Pieces:
-    """All pieces of one file. Not changed once it is made."""
+    """The immutable set of all pieces of one binlog file."""
 
     def __init__(self, ordinal: int, name: str, pieces: Iterable[Piece] = ()) -> None:
-        """`name` is the file's served name."""
+        """Work out which pieces cover the file. `name` is the file's served name."""
         self.ordinal = ordinal
         self.name = name
         self.all = frozenset(pieces)
         self.last: Piece | None = None
-        """The piece with the last transaction that is archived completely."""
+        """The piece that ends with the last completely archived transaction; None if there is no
+        such transaction.
+        """
         reach = 0
         for piece in sorted(self.all):
             if piece.start > reach:
@@ -75,10 +83,11 @@ class Pieces:
         """The pieces to read in order, and the part of each that is needed."""
 
     def _cover(self, end: int) -> Sequence[tuple[Piece, slice]]:
-        """Few pieces that have everything up to `end`; there is no gap before it.
+        """Choose few pieces that cover the file up to the offset `end`. The pieces must have no gap
+        before that offset.
 
-        Pieces that end inside a transaction are only used if no other piece covers that part,
-        because their writer may have been interrupted.
+        A piece that ends inside a transaction is used only if no other piece covers its range,
+        because its writer may have been interrupted.
         """
         found: list[tuple[Piece, slice]] = []
         left = sorted(self.all, reverse=True)
@@ -112,7 +121,9 @@ class Pieces:
         return Pieces(self.ordinal, self.name, {*self.all, piece})
 
     def to_join(self, bytes_max: int) -> Piece | None:
-        """One piece to write instead of the last ones, if they are many and small."""
+        """Return the piece that should replace the last `JOINED` pieces; None if they are too few,
+        too large or of different levels.
+        """
         last = [piece for piece, _ in self.parts[-JOINED:]]
         if len(last) < JOINED or len({piece.level for piece in last}) > 1 or not last[0].is_whole:
             return None
@@ -120,7 +131,7 @@ class Pieces:
         return joined if joined.size <= bytes_max else None
 
     def superseded(self) -> list[Piece]:
-        """Pieces that are covered by a larger one, and therefore not needed."""
+        """Return the pieces that a larger piece covers, and that can therefore be deleted."""
         found: list[Piece] = []
         larger = Piece(0, 0)
         for piece in sorted(self.all, key=lambda each: (each.start, -each.end, -each.level)):
@@ -132,12 +143,16 @@ class Pieces:
 
 
 def _rank(piece: Piece) -> tuple[int, bool, int]:
-    """Orders pieces with the same end: an empty one is the newest; then the largest is kept."""
+    """Return a sort key for choosing a file's last piece. Among pieces with the same end, an empty
+    piece wins because it is the newest, and otherwise the largest.
+    """
     return piece.end, not piece.size, piece.size
 
 
 def find_pieces(keys: Iterable[str]) -> list[Pieces]:
-    """The pieces of each file, in the order of the files. Other keys are ignored."""
+    """Group object keys into the pieces of each file, in the order of the files. Keys that are not
+    pieces are ignored.
+    """
     found: dict[tuple[int, str], list[Piece]] = defaultdict(list)
     for key in keys:
         if (match := _KEY.fullmatch(key)) is None:
@@ -150,19 +165,23 @@ def find_pieces(keys: Iterable[str]) -> list[Pieces]:
 
 
 def after_file(ordinal: int) -> str:
-    """A key after those of all pieces of this file and earlier ones."""
+    """Return a key that sorts after the keys of all pieces of this file and of earlier files."""
     return f"{PIECES}{ordinal:010}~"
 
 
 def wrap(fields: Mapping[str, Any], data: bytes, compression: str) -> bytes:
-    """The object of a piece: one line of JSON about the file up to its end, and then its bytes."""
+    """Encode a piece as an object: one line of JSON that describes the file up to the piece's end,
+    followed by the piece's bytes.
+    """
     content = {"size": len(data), "crc32": crc32(data), "compression": compression}
     line = json.dumps({**fields, "content": content}).encode()
     return line + b"\n" + pack(data, compression)
 
 
 def read_fields(store: Store, key: str) -> dict[str, Any]:
-    """The description of the file in a piece. Blocks. Raises StoreError and DamagedError."""
+    """Read a piece's JSON header line, which describes the file. Blocks, and raises StoreError or
+    DamagedError.
+    """
 
     def read() -> bytes:
         line, is_all, _ = store.get(key, 0, LINE_BYTES).partition(b"\n")
@@ -181,7 +200,7 @@ def read_fields(store: Store, key: str) -> dict[str, Any]:
 
 
 def unwrap(found: bytes, key: str) -> bytes:
-    """The bytes of a piece, from its object. Raises DamagedError."""
+    """Extract and verify the binlog bytes in a piece's object. Raises DamagedError."""
     line, _, packed = found.partition(b"\n")
     try:
         content = json.loads(line)["content"]

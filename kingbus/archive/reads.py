@@ -1,7 +1,7 @@
 """Finds the archived files that any member is reading now, so that the leader does not delete them.
 
-A file counts as being read if a dump is in it, or if its bytes were requested recently, as by
-searches and checks. Must not know what is decided from it.
+A file counts as being read if a dump is positioned in it, or if its bytes were requested recently,
+as by a search or a verification. This module must not depend on how the result is used.
 """
 
 import json
@@ -21,7 +21,7 @@ from kingbus.transport.errors import PeerUnreachableError
 CALL_METHOD: Final = "archive-reads"
 CALL_SECONDS_MAX: Final = 5.0
 READ_SECONDS: Final = 30.0
-"""After its last bytes were requested, a file counts as being read for this time."""
+"""How long a file counts as being read after the last request for its bytes."""
 SILENT_SECONDS: Final = 3600.0
 """A member that has not answered for this long, or is not running, is assumed to read nothing."""
 
@@ -37,7 +37,7 @@ class NotedStore:
         self._read_at: dict[str, float] = {}
 
     def read(self) -> list[str]:
-        """The keys of the files that were read recently."""
+        """Return the keys of the files that were read in the last `READ_SECONDS`."""
         oldest = self._clock() - READ_SECONDS
         self._read_at = {key: at for key, at in list(self._read_at.items()) if at >= oldest}
         return sorted(self._read_at)
@@ -47,7 +47,7 @@ class NotedStore:
             self._read_at[key] = self._clock()
         return self._store.get(key, start, size_max)
 
-    # All other attributes are the store's own.
+    # The remaining methods pass calls on to the wrapped store unchanged.
 
     @property
     def shown(self) -> str:
@@ -73,10 +73,10 @@ class NotedStore:
 
 
 class ArchiveReads:
-    """The files in use.
+    """Collects the archived files that are being read, on this node and on the other members.
 
-    `dumped` returns the names of files that dumps on this node read, `others` the ids of the other
-    members.
+    `dumped` returns the names of the files that this node's dumps are reading. `others` returns the
+    ids of the other members.
     """
 
     def __init__(
@@ -94,15 +94,19 @@ class ArchiveReads:
         self._answered_at: dict[int, float] = {}
 
     def here(self) -> set[str]:
-        """The keys of files recently read on this node, and the names of files being dumped."""
+        """Return the keys of the files recently read on this node, and the names of the files that
+        its dumps are reading.
+        """
         return {*self._store.read(), *self._dumped()}
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
-        """Answer the leader's call."""
+        """Answer the leader's request for the files that this node is reading."""
         return json.dumps({"read": sorted(self.here())}).encode()
 
     async def everywhere(self) -> set[str] | None:
-        """The union of `here` over all members; None if one of them does not report it."""
+        """Return the files that are being read on any member; None if some member has not reported
+        its files.
+        """
         found: list[set[str] | None] = [self.here()]
 
         async def ask(member: int) -> None:

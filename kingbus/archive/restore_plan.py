@@ -1,8 +1,8 @@
-"""Decides with which files of an archive a new cluster begins.
+"""Decides which files of an archive are restored into the log of a new cluster.
 
-Owns what counts as a gap, how much fits, and what the log must know about files that it does not
-get: their names, which must not be reused, and their sources. Must not know where the log is
-written.
+This module defines what counts as a gap and how many files fit. It also works out what the log must
+know about the files that are not restored: their names, which must not be reused, and their
+sources. It must not depend on where the log is written.
 """
 
 import time
@@ -25,8 +25,9 @@ from kingbus.state.by_position import has_only_gtids, passed_on
 from kingbus.texts import counted, shell_word
 
 LOG_SHARE: Final = 1.2
-"""The maximum size of a file in the log, relative to its own: each event has a packet header and an
-offset, which add 15 % to the smallest events."""
+"""The maximum ratio of a file's size in the log to its original size. The log adds a packet header
+and an offset to each event, which is 15 % for the smallest events.
+"""
 
 Names = list[tuple[str, int]]
 """Served names with their epochs, in order."""
@@ -38,7 +39,9 @@ class RestoreError(ArchiveError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """`files` go into the log, oldest first; `left` are older ones, served by the archive alone."""
+    """The plan of a restore. `files` are written to the log, oldest first. `left` are the older
+    files, which will be served only from the archive.
+    """
 
     files: Sequence[ArchivedFile]
     left: Sequence[ArchivedFile]
@@ -47,14 +50,17 @@ class Plan:
     sources: Mapping[int, ReceiverSession]
     """The sources by epoch."""
     index: int
-    """The index of the entry before the log's first. Higher than all indexes in the archive, so
-    that files in the log come after those in the archive."""
+    """The Raft index that precedes the log's first entry. It is higher than all indexes in the
+    archive, so that the log's files come after the archived files.
+    """
     identity: int
-    """See `Origin.identity`."""
+    """The number from which the relay's server id and UUID are derived; see `Origin.identity`."""
     backups: Mapping[str, Backup]
-    """The registered backups; with `UNKNOWN` among them if there may have been others."""
+    """The registered backups by name. They include the placeholder `UNKNOWN` if the archive's list
+    is missing or may be incomplete.
+    """
     filtered: Sequence[FilteredReplica] | None = None
-    """The servers that have only some tables; None if the archive does not say."""
+    """The replicas that receive only some tables; None if the archive does not record them."""
 
     @property
     def bytes(self) -> int:
@@ -62,7 +68,7 @@ class Plan:
 
     @property
     def given_up(self) -> GtidSet:
-        """The restored transactions that had been given up."""
+        """The GTIDs in the restored range that an operator had given up."""
         last = self.files[-1]
         return GtidSet.parse(last.origin.given_up).intersect(last.after)
 
@@ -74,11 +80,11 @@ class Plan:
 def plan_restore(
     catalogue: Catalogue, *, room: int, mode: str = GTID, first: str = "", last: str = ""
 ) -> Plan:
-    """Plan what to restore into a log with `room` bytes.
+    """Choose the archived files to restore into a log that has `room` bytes of space.
 
-    `first` and `last` name the files to begin and to end with, instead of the oldest and newest.
-    `mode` is how to pull from the source, if the archive does not have it. Blocks. Raises
-    RestoreError and StoreError.
+    `first` and `last` name the files to begin and end with, instead of the oldest and the newest.
+    `mode` says how to replicate from the source if the archive does not record that. Blocks, and
+    raises RestoreError or StoreError.
     """
     shown, files = catalogue.store.shown, catalogue.files()
     chosen = _chosen(files, shown, first=first, last=last)
@@ -106,9 +112,10 @@ def plan_restore(
 
 
 def _unlisted(catalogue: Catalogue, newest: ArchivedFile) -> Sequence[FilteredReplica] | None:
-    """The filtered replicas without a usable list: none, unless a list may have been lost.
+    """Return the filtered replicas of an archive without a usable list: () if no list is expected,
+    or None if a list may have been lost.
 
-    Neither an import nor a version from before table filters writes one.
+    No list is expected from an import, or from a version that predates table filters.
     """
     source = newest.origin.source
     is_imported = source is not None and not source.source_address
@@ -117,7 +124,9 @@ def _unlisted(catalogue: Catalogue, newest: ArchivedFile) -> Sequence[FilteredRe
 
 
 def _own_list(catalogue: Catalogue) -> BackupList | None:
-    """The list of backups, if it is readable and of the cluster that archived the files."""
+    """Return the archive's backup list if it is readable and was written by the cluster that
+    archived the files; otherwise None.
+    """
     listed, entries = newest_list(catalogue.store), catalogue.entries()
     if not isinstance(listed, BackupList):
         return None
@@ -125,10 +134,11 @@ def _own_list(catalogue: Catalogue) -> BackupList | None:
 
 
 def renewed(catalogue: Catalogue, file: ArchivedFile) -> ArchivedFile:
-    """The file as it is archived now, if it was only there in pieces when the restore was planned.
+    """Return the current description of a file that existed only as pieces when the restore was
+    planned.
 
-    A living cluster replaces them by larger ones and then by the whole file, and deletes them soon.
-    Blocks. Raises StoreError.
+    A running cluster replaces pieces by larger pieces and then by the whole file, and soon deletes
+    the old objects. Blocks, and raises StoreError.
     """
     if file.pieces is None:
         return file
@@ -180,7 +190,9 @@ def _check_damaged(
 
 
 def _check_whole(files: Sequence[ArchivedFile], shown: str) -> None:
-    """Raise RestoreError for the newest place where a file does not continue the previous one."""
+    """Raise RestoreError if any file does not continue the previous file. The error names the
+    newest gap.
+    """
     for at in range(len(files) - 1, 0, -1):
         before, after = files[at - 1], files[at]
         names = f"{before.row.served_name} and {after.row.served_name}"
@@ -196,7 +208,7 @@ def _check_whole(files: Sequence[ArchivedFile], shown: str) -> None:
 
 
 def _gap_hint(before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]) -> str:
-    """How to restore the files on one side of a gap."""
+    """Return a hint with the options that restore the files on either side of a gap."""
     ways = []
     if after:
         ways.append(
@@ -210,7 +222,9 @@ def _gap_hint(before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]) -> 
 
 
 def damage_hint(plan: Plan, file: ArchivedFile) -> str:
-    """What to do if a file turned out to be damaged when it was read."""
+    """Return a hint on how to restore the files before or after a file that turned out to be
+    damaged.
+    """
     at = file.row.ordinal
     every = [*plan.left, *plan.files]
     return _gap_hint(
@@ -220,7 +234,9 @@ def damage_hint(plan: Plan, file: ArchivedFile) -> str:
 
 
 def _fitting(files: Sequence[ArchivedFile], room: int) -> Sequence[ArchivedFile]:
-    """The newest files that fit, at least one."""
+    """Return the newest files that fit into `room` bytes. Raises RestoreError if not even one file
+    fits.
+    """
     taken, count = 0.0, 0
     for file in reversed(files):
         taken += file.size * LOG_SHARE
@@ -241,9 +257,10 @@ def _fitting(files: Sequence[ArchivedFile], room: int) -> Sequence[ArchivedFile]
 
 
 def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSession]:
-    """The source of each epoch, from the newest entry that has it; otherwise only its flavor.
+    """Return the source of each epoch, taken from the newest entry that records it.
 
-    The next session then begins a new epoch, as with another server.
+    If no entry records an epoch's source, only its version and flavor are known. The next receiver
+    session then begins a new epoch, as it would for another server.
     """
     found: dict[int, ReceiverSession] = {}
     for file in reversed(files):
@@ -266,7 +283,7 @@ def _sources(files: Sequence[ArchivedFile], mode: str) -> dict[int, ReceiverSess
 
 
 def _names_before(files: Sequence[ArchivedFile], first: ArchivedFile) -> Names:
-    """The names of all files before this one, even of those that are not in the archive."""
+    """Return the names of all files before `first`, including files that are not in the archive."""
     count = first.row.ordinal - 1
     for file in reversed(files):
         names = unpacked(file.origin.names)
@@ -276,10 +293,11 @@ def _names_before(files: Sequence[ArchivedFile], first: ArchivedFile) -> Names:
 
 
 def _guessed_names(files: Sequence[ArchivedFile], count: int) -> Names:
-    """For archives of earlier versions, whose entries do not name the files before them.
+    """Guess the names of the first `count` files, for archives of earlier versions whose entries do
+    not list them.
 
-    A prefix in a name tells that the name without it was in use. Other files were probably numbered
-    consecutively.
+    An epoch prefix in a name shows that the name without the prefix was in use. The other files are
+    assumed to be numbered consecutively.
     """
     held = {file.row.ordinal: (file.row.served_name, file.row.epoch) for file in files}
     taken = {name for name, _ in held.values()}
@@ -299,14 +317,16 @@ def _guessed_names(files: Sequence[ArchivedFile], count: int) -> Names:
             names.append(held[ordinal])
         elif ordinal <= len(free):
             names.append((free[ordinal - 1], 0))
-        else:  # it is missing in the archive
+        else:  # this file is missing from the archive
             name = numbered(names[-1][0], 1)
             names.append((name if name and name not in taken else f"missing-{ordinal}", 0))
     return names
 
 
 def _names_in_use(file: ArchivedFile) -> Iterator[str]:
-    """The names that were taken when this file got its own; see `RelayState.free_name`."""
+    """Yield the names that must have been in use already when this file got its served name; see
+    `RelayState.free_name`.
+    """
     name, number = file.row.name, 1
     while name != file.row.served_name and number < len(file.row.served_name):
         yield name

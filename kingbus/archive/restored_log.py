@@ -1,11 +1,12 @@
-"""Writes the log and the database of a new cluster from archived files.
+"""Writes the Raft log and the database of a new cluster from archived files.
 
-The log begins with a snapshot, as after a purge: the relay state before the first file. The files
-follow as the batches that the relay once stored, each epoch in a session of its own. All of it is
-committed and applied here by the code of a running node, which checks every batch.
+The log begins with a snapshot of the relay state before the first file, as after a purge. The files
+follow as batches, with one receiver session for each epoch. The entries are committed and applied
+by the same code as in a running node, which checks every batch.
 
-Synchronous: for a stopped node only. A few chunks are read ahead in threads, so memory is bounded.
-Must not know what else the data directory holds, or what was requested.
+The code is synchronous, and only for a stopped node. Threads read only a few chunks ahead, so
+memory is bounded. This module must not depend on the rest of the data directory, or on what the
+user requested.
 """
 
 from collections import deque
@@ -46,14 +47,15 @@ from kingbus.storage.snapshot_files import keep_start, pack_snapshot
 from kingbus.storage.state_store import StateStore
 
 TERM: Final = 1
-"""The term of all restored entries. The node starts the next one when it elects itself."""
+"""The Raft term of all restored entries. The node starts the next term when it elects itself."""
 AHEAD: Final = 4
-"""Chunks that are read ahead while one is written."""
+"""The number of chunks that are read ahead while one chunk is being written."""
 RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0, *([60.0] * 9))
-"""Pauses before a chunk is requested again. Ten minutes in total, because a long restore would have
-to start again."""
+"""The pauses in seconds before a chunk is requested again. They add up to ten minutes, because
+giving up means starting a long restore again.
+"""
 REPORTED_DELAY_MIN: Final = 15.0
-"""Longer pauses are reported."""
+"""A retry is reported to the user if its pause is at least this many seconds."""
 
 _Chunk = tuple[ArchivedFile, bytes]
 _Pause = Callable[[float, StoreError], object]
@@ -62,7 +64,7 @@ _T = TypeVar("_T")
 
 
 class RestoredLog:
-    """Writes one plan into an empty log and an empty database."""
+    """Writes the files of a restore plan into an empty log and an empty database."""
 
     def __init__(
         self,
@@ -73,7 +75,9 @@ class RestoredLog:
         database: StateStore,
         log: LogStore,
     ) -> None:
-        """`cluster` is the new one, with this node as its only member. Blocks."""
+        """Write the log's initial snapshot. `cluster` is the new cluster, with this node as its
+        only member. Blocks.
+        """
         self._plan = plan
         (self._member,) = cluster
         self._log = log
@@ -82,7 +86,9 @@ class RestoredLog:
         self.relays = Relays.load(database=database, log=log, runner=_no_threads)
         self._next_sequence = 0
         self.newest = plan.files[-1]
-        """The last restored file, which may have more than was planned."""
+        """The last restored file. If the file was still open, it may have grown since the restore
+        was planned.
+        """
 
     def _begin(self, cluster: Cluster, directory: DataDirectory) -> None:
         """Write the start of the log, as if the member had installed a snapshot."""
@@ -92,11 +98,12 @@ class RestoredLog:
         state.drawn_identity = self._plan.identity
         state.backups = self._plan.backups
         state.names_used = UsedNames(self._plan.names)
-        state.packs_names = state.should_pack_names  # this member is the only one
+        state.packs_names = state.should_pack_names  # no other member's version matters
         state.executed = self._plan.files[0].before.copy()
         flavor = self._plan.sources[self._plan.files[0].row.epoch].flavor
         if state.names_used and flavor == MARIADB:
-            # A log that has had files but no session counts as MySQL's.
+            # Record the flavor, because a log that has had files but no session is assumed to come
+            # from MySQL.
             state.source = ReceiverSession(flavor=flavor)
         state.fallen = self._plan.files[0].row.fallen
         state.purged = state.executed.copy()
@@ -125,12 +132,12 @@ class RestoredLog:
         renewed: Callable[[ArchivedFile], ArchivedFile] = lambda file: file,
         report: Callable[[str], object] = lambda _: None,
     ) -> Iterator[int]:
-        """Write all files. Yields the bytes of each chunk once it is written. Blocks.
+        """Write all planned files, and yield the size of each chunk once it is written. Blocks.
 
-        `pause` waits before a chunk is requested again, unless the restore has ended meanwhile.
-        `renewed` returns the present form of each file when its turn comes. `report` is called in
-        threads while the store is unavailable. Raises RestoreError, StoreError and the errors of
-        storage.
+        `pause` waits before a chunk is requested again, and returns early if the restore has ended.
+        `renewed` returns a file's current description just before the file is read. `report` is
+        called, from other threads, while the store is unavailable. Raises RestoreError, StoreError
+        and storage errors.
         """
         has_ended = Event()
 
@@ -147,7 +154,7 @@ class RestoredLog:
             finally:
                 has_ended.set()
                 threads.shutdown(wait=False, cancel_futures=True)
-        if self._plan.filtered:  # last, because a choice admits only the sessions of its server
+        if self._plan.filtered:  # last: a choice admits only sessions of the chosen server
             choice = SourceChoice(number=1, filtered=self._plan.filtered)
             self._append([encode(Command(source_choice=choice))])
         self._log.note_idle()
@@ -181,7 +188,7 @@ class RestoredLog:
     def _begin_session(self, epoch: int) -> None:
         session = ReceiverSession()
         session.CopyFrom(self._plan.sources[epoch])
-        session.epoch = epoch  # and not a member's, because none has received anything in it
+        session.epoch = epoch  # no member id, because no member received these files
         if self.relays.state.is_empty:
             session.start_set = self._plan.files[0].before.encode()
         self._append([encode(Command(receiver_session=session))])
@@ -200,7 +207,9 @@ class RestoredLog:
             self._append(data)
 
     def _store_last_gap(self, file: ArchivedFile) -> None:
-        """Readers may stand at the end of a gap that no batch follows."""
+        """Record a gap at the end of the file, which no batch follows, because a replica may be
+        positioned at the end of that gap.
+        """
         state = self.relays.state
         if state.visible.position < file.row.end_position:
             skip = SourceSkip(
@@ -215,7 +224,9 @@ class RestoredLog:
             self._append([encode(Command(source_skip=skip))])
 
     def _append(self, data: Sequence[bytes]) -> None:
-        """Append entries, commit and apply them. Only the last write is synced."""
+        """Append entries to the log, commit them and apply them. They are not synced until the
+        restore ends.
+        """
         first = self._log.last_index() + 1
         entries = [Entry(TERM, first + at, EntryType.NORMAL, each) for at, each in enumerate(data)]
         last = entries[-1].index
@@ -252,7 +263,9 @@ def _read_ahead(
     files: Iterable[ArchivedFile],
     pause: _Pause,
 ) -> Iterator[_Chunk]:
-    """All chunks of the files, in order. `pause` returns whether to give up."""
+    """Yield all chunks of the files in order, reading ahead in threads. `pause` waits before a
+    retry, and returns whether to give up.
+    """
     reading: deque[tuple[ArchivedFile, Future[bytes]]] = deque()
 
     def next_read() -> _Chunk:
@@ -291,7 +304,9 @@ def _chunk_of(store: Store, file: ArchivedFile, number: int) -> bytes:
 
 
 def _is_missing(store: Store, file: ArchivedFile) -> bool:
-    """Whether the store answers but lacks the object. An open file has several objects."""
+    """Return whether the store is reachable but lacks a closed file's object. Always False for an
+    open file, which has several objects.
+    """
     try:
         return file.row.closed and store.size(file.key) is None
     except StoreError:

@@ -1,16 +1,16 @@
-"""An archive in an S3-compatible store.
+"""Stores an archive in an S3-compatible object store.
 
-Interprets its errors, retries what callers do not retry, and continues interrupted uploads. Every
-call blocks.
+This module interprets the store's errors, retries the requests that callers do not retry, and
+resumes interrupted uploads. Every call blocks.
 
-What Amazon documents and other stores may do differently:
+Amazon documents the following behaviour, from which other stores may differ:
 
-* Object Lock requires Content-MD5 for every object and part; every store supports it.
-* An entity tag is an MD5 only without SSE-KMS. Otherwise a part counts as changed and is sent
+* Object Lock requires Content-MD5 for every object and part; every store supports that header.
+* An ETag is the part's MD5 only without SSE-KMS. Otherwise a part counts as changed and is sent
   again.
-* Without s3:ListBucket for it, a missing object is 403 and not 404.
-* 412 means that the object exists, 409 that another client is writing it: then the upload is
-  repeated.
+* Without the s3:ListBucket permission, a missing object gives status 403 instead of 404.
+* Status 412 means that the object exists. Status 409 means that another client is writing the
+  object, and the upload is then repeated.
 """
 
 import hashlib
@@ -32,12 +32,14 @@ from kingbus.log import get_logger
 from kingbus.security.secrets import Secret
 
 READS_MAX: Final = 3
-"""Requests for one range: an interrupted answer is continued."""
+"""The maximum number of requests for one byte range. Each further request resumes an interrupted
+response.
+"""
 PUTS_MAX: Final = 4
-"""Attempts to write a small object while another client writes it."""
+"""The maximum number of attempts to write a small object while another client is writing it."""
 PUT_PAUSE_SECONDS: Final = 0.25
 PARTS_MAX: Final = 10_000
-"""S3's own limit."""
+"""S3's limit for the number of parts in a multipart upload."""
 
 _MISSING: Final = frozenset({"404", "NoSuchKey", "NotFound", "NoSuchUpload"})
 _DENIED: Final = frozenset({"403", "AccessDenied", "Forbidden"})
@@ -50,7 +52,9 @@ _log = get_logger("archive")
 
 
 class S3Store:
-    """Implements `store.Store`. See `Connection` for what an empty endpoint or key means."""
+    """A `store.Store` in an S3 bucket. See `Connection` for the meaning of an empty endpoint or
+    access key.
+    """
 
     def __init__(
         self,
@@ -111,7 +115,9 @@ class S3Store:
         return bytes(data)
 
     def _read(self, key: str, start: int, size_max: int, data: bytearray) -> None:
-        """Read the missing part of the range. Raises an error if the answer is incomplete."""
+        """Append the missing bytes of the range to `data`. Raises an error if the response is
+        incomplete.
+        """
         at, size_left = start + len(data), size_max - len(data)
         try:
             reply = self._client.get_object(
@@ -152,7 +158,7 @@ class S3Store:
         pages = self._client.get_paginator("list_objects_v2")
         for page in pages.paginate(Bucket=self._bucket, Prefix=self._prefix + prefix, **start):
             found += [each["Key"] for each in page.get("Contents", ())]
-        # Not every store knows where to start.
+        # Filter again, because not every store supports StartAfter.
         return sorted(key for each in found if (key := each.removeprefix(self._prefix)) > after)
 
     def delete(self, key: str) -> None:
@@ -171,7 +177,9 @@ class S3Store:
             return S3Upload(self, key, known)
 
     def _found(self, key: str) -> "_Unfinished | None":
-        """The newest upload that an earlier process or another member left unfinished."""
+        """Find the newest unfinished upload of this key, left by an earlier process or another
+        member.
+        """
         found = [each for each in self._uploads(key) if each["Key"] == self._prefix + key]
         found.sort(key=lambda each: str(each.get("Initiated", "")), reverse=True)
         for each in found:
@@ -181,7 +189,9 @@ class S3Store:
         return None
 
     def _uploads(self, prefix: str) -> list[dict[str, Any]]:
-        """Unfinished uploads; none if they cannot be listed, which is logged once."""
+        """List the unfinished multipart uploads. If the store forbids listing them, log that once
+        and return an empty list.
+        """
         found: list[dict[str, Any]] = []
         try:
             pages = self._client.get_paginator("list_multipart_uploads")
@@ -202,7 +212,9 @@ class S3Store:
         return found
 
     def _parts(self, key: str, upload: str) -> "dict[int, _Part] | None":
-        """The parts by number; None if the upload no longer exists or may not be listed."""
+        """List an upload's parts by number; return None if the upload no longer exists or may not
+        be listed.
+        """
         parts: dict[int, _Part] = {}
         try:
             pages = self._client.get_paginator("list_parts")
@@ -217,7 +229,9 @@ class S3Store:
         return parts
 
     def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
-        """Abort uploads that began so long ago. Returns how many."""
+        """Abort the uploads that began more than `older_than_seconds` ago, and return their
+        number.
+        """
         dropped = 0
         with self._asking("abort uploads in", prefix):
             oldest = time.time() - older_than_seconds
@@ -239,7 +253,7 @@ class S3Store:
                 raise
 
     def send_part(self, key: str, known: "_Unfinished", number: int, data: bytes) -> str:
-        """Send a part, for `S3Upload`. Returns its entity tag."""
+        """Upload one part for `S3Upload`, and return the part's ETag."""
         with self._asking("upload", key):
             try:
                 reply = self._uploader.upload_part(
@@ -251,13 +265,13 @@ class S3Store:
                 )
             except ClientError as error:
                 if _code(error) in _MISSING or number in known.parts:
-                    # It was removed, or the store does not accept a part twice.
+                    # The upload was removed, or the store does not accept the same part twice.
                     self._begin_again(key, known, error)
                 raise
             return str(reply["ETag"])
 
     def complete(self, key: str, known: "_Unfinished", tags: list[str]) -> None:
-        """Complete an object from the parts with these tags, for `S3Upload`."""
+        """Complete a multipart upload for `S3Upload`, from the parts with these ETags."""
         parts = [{"PartNumber": at, "ETag": tag} for at, tag in enumerate(tags, start=1)]
         with self._asking("upload", key):
             try:
@@ -288,7 +302,9 @@ class S3Store:
         return {"Bucket": self._bucket, "Key": self._prefix + key}
 
     def _once(self, call: Callable[..., Any], key: str, **options: Any) -> None:
-        """Write an object that must not exist yet; not every store can check that by itself."""
+        """Write an object, or raise ConflictError if it exists. Existence is checked first, because
+        not every store supports If-None-Match.
+        """
         if self.size(key) is not None:
             raise ConflictError(f"{self.shown}{key} exists already")
         try:
@@ -318,7 +334,8 @@ class S3Store:
         except (BotoCoreError, OSError, ValueError) as error:
             raise StoreError(f"{place}: {type(error).__name__}: {error}") from None
         except RuntimeError as error:
-            # botocore has no class of its own for credentials that are expired when it gets them.
+            # botocore raises a plain RuntimeError if credentials are already expired when it
+            # fetches them.
             hint = "renew the credentials where they come from, and check this machine's clock"
             raise StoreError(
                 f"{place}: {error}", hint=hint if "expired" in str(error) else ""
@@ -326,7 +343,9 @@ class S3Store:
 
 
 class S3Upload:
-    """Implements `store.Upload`."""
+    """A `store.Upload` that uses an S3 multipart upload, and skips parts that the store already
+    has.
+    """
 
     def __init__(self, store: S3Store, key: str, known: "_Unfinished") -> None:
         self._store = store
@@ -353,7 +372,9 @@ class S3Upload:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Part:
-    """A part in the store. Without its MD5, the entity tag identifies it."""
+    """An uploaded part with its ETag. If this process did not compute the part's MD5, `md5` is
+    taken from the ETag.
+    """
 
     md5: str
     tag: str
@@ -361,7 +382,7 @@ class _Part:
 
 @dataclass(slots=True)
 class _Unfinished:
-    """An upload and its parts by number."""
+    """An unfinished multipart upload: its upload id, and its parts by number."""
 
     upload: str
     parts: dict[int, _Part] = field(default_factory=dict)

@@ -1,7 +1,7 @@
-"""The SDK's clients for an S3-compatible store. Only this module imports boto3.
+"""Creates the AWS SDK's clients for an S3-compatible store. Only this module imports boto3.
 
-Owns their settings (timeouts, and few retries, because callers retry) and where their credentials
-come from. Must not know what is requested from the store.
+This module sets the clients' timeouts and their few retries (callers retry too), and decides where
+the credentials come from. It must not depend on what is requested from the store.
 """
 
 import math
@@ -21,12 +21,14 @@ from kingbus.security.secrets import Secret
 
 CONNECT_SECONDS_MAX: Final = 5.0
 READ_SECONDS_MAX: Final = 60.0
-"""The longest pause between two packets; a part of 8 MiB may take longer."""
+"""The timeout for the pause between two received packets. A whole part of 8 MiB may take longer."""
 SEND_SECONDS_MAX: Final = 60.0
-"""The longest pause in an upload."""
+"""The timeout for a stall while data is being sent."""
 ATTEMPTS: Final = 2
 REREAD_SECONDS: Final = 30.0
-"""How soon the SDK's files are read again if they were unusable and have not changed."""
+"""How soon the SDK's credentials and config files are read again if they were unusable and have not
+changed.
+"""
 
 _SDK_FILES: Final = {
     "AWS_SHARED_CREDENTIALS_FILE": "~/.aws/credentials",
@@ -37,15 +39,15 @@ _log = get_logger("archive")
 
 
 class Connection:
-    """The SDK's clients. An empty `endpoint` means Amazon's.
+    """Provides the AWS SDK's clients for one store. An empty `endpoint` means Amazon S3.
 
-    Without keys the SDK looks for credentials: in the environment and in its own files, and for the
-    role of a web identity, a container or an instance. It looks again until it finds some. It
-    renews those of a role, but reads its files only once in a session. So a change of the files
-    starts a new session, and callers must not keep a client.
+    Without an access key, the SDK searches for credentials in the environment, in its own files,
+    and in the role of a web identity, container or instance. The search is repeated until it
+    succeeds. The SDK renews a role's credentials, but reads its files only once per session. A
+    change of those files therefore starts a new session, and callers must not keep a client.
 
-    Proxies and the addressing style are left to the SDK's settings, too. With an endpoint it puts
-    the bucket into the path, unless they say `virtual`.
+    Proxies and the addressing style also follow the SDK's settings. With an endpoint, the SDK puts
+    the bucket name into the path, unless its settings say `virtual`.
     """
 
     def __init__(self, endpoint: str, region: str, access_key: Secret, secret_key: Secret) -> None:
@@ -57,19 +59,21 @@ class Connection:
         self._session: Any = None
         self._loader: Any = None
         self._clients: dict[float, Any] = {}
-        """Those of the session, by their timeout for connecting."""
+        """The clients of the current session, by their connect timeout."""
         self._files_read: list[tuple[int, ...]] = []
         self._reread_at = math.inf
 
     def client(self) -> Any:
-        """The client for requests without data. Raises BotoCoreErrors and ValueErrors."""
+        """Return the client for requests that upload no data. Raises BotoCoreError or
+        ValueError.
+        """
         return self._client(CONNECT_SECONDS_MAX)
 
     def uploader(self) -> Any:
-        """The client for requests with data. Raises BotoCoreErrors and ValueErrors.
+        """Return the client for requests that upload data. Raises BotoCoreError or ValueError.
 
-        urllib3 applies the timeout for connecting to sending as well. Uploads need a long one,
-        while everything else should soon notice a store that cannot be reached.
+        urllib3 applies the connect timeout to sending as well. Uploads need a long timeout, while
+        all other requests should quickly notice an unreachable store.
         """
         return self._client(SEND_SECONDS_MAX)
 
@@ -82,7 +86,8 @@ class Connection:
 
     def _update_session(self) -> None:
         """Start a session if there is none, or if the SDK's files have changed."""
-        # Before the SDK reads them, so that a change meanwhile is noticed at the next request.
+        # Check the files before the SDK reads them, so that a change in between is noticed at the
+        # next request.
         files = [] if self._access_key else _sdk_file_versions()
         is_current = files == self._files_read and time.monotonic() < self._reread_at
         if self._session is not None and is_current:
@@ -136,12 +141,14 @@ class Connection:
 
 
 def _sdk_file_versions() -> list[tuple[int, ...]]:
-    """A value that changes when one of the SDK's files is written, replaced or removed."""
+    """Return a value that changes whenever one of the SDK's files is written, replaced or
+    removed.
+    """
     versions: list[tuple[int, ...]] = []
     for variable, default in _SDK_FILES.items():
         try:
             found = Path(os.path.expandvars(os.environ.get(variable, default))).expanduser().stat()
-        except (OSError, RuntimeError):  # the latter for a user without a home directory
+        except (OSError, RuntimeError):  # RuntimeError: the user has no home directory
             versions.append(())
         else:
             versions.append((found.st_ino, found.st_size, found.st_ctime_ns))

@@ -1,44 +1,48 @@
-"""What an archive needs from an object store: names and bytes, and objects that are never replaced.
+"""Defines the interface that an archive needs from an object store.
 
-All calls block, so they are made in threads. An object appears only when complete and is
-never replaced. The parts of a key are separated by `/`. All calls raise StoreError; `put` and
-`finish` also raise ConflictError if the object exists already.
+All calls block, so they are made in threads. An object becomes visible only when it is complete,
+and is never replaced. The parts of a key are separated by `/`. All calls may raise StoreError;
+`put` and `finish` also raise ConflictError if the object already exists.
 """
 
 from typing import Protocol
 
 
 class Upload(Protocol):
-    """A large object, uploaded in parts in order. Parts of an interrupted upload are reused."""
+    """The upload of a large object, part by part in order. Parts of an interrupted upload are
+    reused.
+    """
 
     def put(self, data: bytes) -> bool:
-        """Add the next part; returns whether it had to be sent. All parts but the last have the
-        same size.
+        """Add the next part, and return whether it had to be sent. All parts but the last must have
+        the same size.
 
-        If the interrupted upload had another part here, StoreError may mean that the upload starts
-        again.
+        If an interrupted upload had different data for this part, StoreError may be raised, and the
+        upload then starts again.
         """
         ...
 
     def finish(self) -> None:
-        """Complete the object."""
+        """Complete the upload, which makes the object visible."""
         ...
 
 
 class Store(Protocol):
-    """A directory, a bucket."""
+    """The storage behind an archive, such as a directory or an S3 bucket."""
 
     @property
     def shown(self) -> str:
-        """The name for messages, without secrets."""
+        """The store's location as shown in messages, without secrets."""
         ...
 
     def size(self, key: str) -> int | None:
-        """An object's bytes; None if it does not exist."""
+        """Return an object's size in bytes; None if the object does not exist."""
         ...
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
-        """A range of an object's bytes; fewer only at its end."""
+        """Read `size_max` bytes of an object from the offset `start`. Fewer bytes are returned only
+        at the object's end.
+        """
         ...
 
     def put(self, key: str, data: bytes) -> None:
@@ -46,11 +50,13 @@ class Store(Protocol):
         ...
 
     def upload(self, key: str) -> Upload:
-        """Start the upload of a large object, or continue it."""
+        """Start the upload of a large object, or resume an interrupted upload."""
         ...
 
     def names(self, prefix: str, after: str = "") -> list[str]:
-        """All keys with this prefix, sorted; only those after `after`, which costs less."""
+        """Return the sorted keys that have this prefix. With `after`, return only the later keys,
+        which is cheaper.
+        """
         ...
 
     def delete(self, key: str) -> None:
@@ -58,5 +64,7 @@ class Store(Protocol):
         ...
 
     def drop_unfinished(self, prefix: str, older_than_seconds: float) -> int:
-        """Remove the rest of uploads that began so long ago; returns how many."""
+        """Remove the unfinished uploads that began more than `older_than_seconds` ago, and return
+        their number.
+        """
         ...

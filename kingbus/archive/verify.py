@@ -1,7 +1,7 @@
-"""Checks an archive: that no file is missing, and that all are unchanged.
+"""Verifies that no file is missing from an archive and that no file has changed.
 
-Defines the faults and their descriptions. Every call blocks, and reads at most one chunk. Must not
-know who starts a check, or how long it may take.
+This module defines the faults and their descriptions. Every call blocks, and reads at most one
+chunk. It must not depend on who starts a verification, or on how long that may take.
 """
 
 import hashlib
@@ -24,19 +24,23 @@ from kingbus.state.gaps import missing_before
 PAUSES_SECONDS: Final = (1.0, 3.0)
 """The pauses between attempts to read a chunk: a busy store refuses some requests."""
 SHOWN_SETS_MAX: Final = 500
-"""The characters of a GTID set that are shown in a sentence."""
+"""The maximum number of characters of a GTID set that a message shows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fault:
-    """A fault of a file (or of an object, if its entry is unreadable)."""
+    """A problem found in the archive. `file` is the binlog file's name, or an object's key if the
+    file's entry is unreadable.
+    """
 
     file: str
     problem: str
 
 
 def faults_of(catalogue: Catalogue) -> Iterator[Fault]:
-    """The faults that catalogue and list of objects show. Raises StoreError."""
+    """Yield the faults that the catalogue and the store's listing reveal, without reading any
+    binlog file. Raises StoreError.
+    """
     objects = set(catalogue.store.names(FILES))
     for key, why in sorted(catalogue.damaged.items()):
         yield Fault(file=key, problem=why.removeprefix(key).lstrip(": "))
@@ -48,7 +52,7 @@ def faults_of(catalogue: Catalogue) -> Iterator[Fault]:
 
 
 def chain_faults(files: Sequence[ArchivedFile], objects: Collection[str]) -> Iterator[Fault]:
-    """Files whose object is missing, and gaps between files."""
+    """Yield a fault for each file whose object is missing, and for each gap between two files."""
     for file in files:
         if file.pieces is None and file.key not in objects:
             yield Fault(file=file.row.served_name, problem=f"{file.key} is missing")
@@ -61,7 +65,9 @@ def chain_faults(files: Sequence[ArchivedFile], objects: Collection[str]) -> Ite
 
 
 def accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
-    """Each file that follows an accepted gap, and the gap. No fault: nobody can repair it."""
+    """Return the name of each file that follows an accepted gap, with the missing GTIDs. Such a gap
+    is not a fault, because it cannot be repaired.
+    """
     return [
         (file.row.served_name, str(missing_before(file.row)))
         for file in files[1:]
@@ -70,7 +76,9 @@ def accepted_gaps(files: Sequence[ArchivedFile]) -> list[tuple[str, str]]:
 
 
 def gap_to_log(files: Sequence[ArchivedFile], held: Sequence[FileRow]) -> Iterator[Fault]:
-    """Files that neither the archive nor the log has, because they were purged too early."""
+    """Yield a fault if files are missing between the archive and the log, because they were purged
+    before they were archived.
+    """
     if files and held and held[0].ordinal > files[-1].row.ordinal + 1:
         yield _gap(files[-1], held[0], GtidSet.decode(held[0].previous_gtids))
 
@@ -86,7 +94,9 @@ def _gap(file: ArchivedFile, following: FileRow, before: GtidSet) -> Fault:
 
 
 class FileCheck:
-    """The check of one file by chunks. Omits the checksum of the whole if it starts later."""
+    """Verifies one archived file, chunk by chunk. The whole file's SHA-256 is checked only if
+    verification starts at the first chunk.
+    """
 
     def __init__(self, file: ArchivedFile, next_chunk: int = 0) -> None:
         self.file = file
@@ -98,7 +108,7 @@ class FileCheck:
         return self.next_chunk >= len(self.file.chunks)
 
     def read(self, catalogue: Catalogue) -> int:
-        """Check the next chunk; returns its bytes. Raises DamagedError and StoreError."""
+        """Verify the next chunk and return its size. Raises DamagedError or StoreError."""
         data = self._chunk(catalogue.store)
         if self._sum is not None:
             self._sum.update(data)
@@ -115,8 +125,8 @@ class FileCheck:
             except ArchiveKeyError:
                 raise
             except StoreError as error:
-                # If the store is unavailable, this raises StoreError; otherwise only this object is
-                # affected.
+                # `size` raises StoreError if the whole store is unavailable. Otherwise only this
+                # object is affected.
                 if store.size(key) is None:
                     raise DamagedError(f"{key} is missing") from error
                 if pause is None:
@@ -130,7 +140,7 @@ class FileCheck:
         size, expected = catalogue.store.size(self.file.key), sum(self.file.chunks)
         if size != expected:
             raise DamagedError(f"{self.file.key} has {size} bytes, not {expected}")
-        entry = catalogue.read_entry(self.file.entry_key)  # a node may have read it long ago
+        entry = catalogue.read_entry(self.file.entry_key)  # the cached entry may be old
         if (entry.sha256, entry.crcs) != (self.file.sha256, self.file.crcs):
             raise DamagedError(f"{self.file.entry_key} no longer has the checksums of its file")
         if entry.notes and contents_in(entry.notes) is None:
@@ -140,8 +150,10 @@ class FileCheck:
 
 
 def is_changed(catalogue: Catalogue, file: ArchivedFile) -> bool:
-    """Whether the file was deleted or archived in another form meanwhile. Call it after reading the
-    catalogue again. More pieces of an open file do not count as a change.
+    """Return whether the file has been deleted or archived in another form since `file` was loaded.
+
+    Call this after reading the catalogue again. Additional pieces of an open file do not count as a
+    change.
     """
     now = by_name(catalogue.files()).get(file.row.served_name)
     if now is None or now.pieces is None or file.pieces is None:

@@ -1,7 +1,7 @@
-"""The binlog files in a directory that is to be imported, known by their content.
+"""Finds the binlog files in a directory that is to be imported, recognizing them by their content.
 
-Owns finding them, decompressing them and reading their first events. Never writes there, and must
-not know the archive. Every call blocks.
+This module also decompresses the files and reads their first events. It never writes to the
+directory, and must not depend on the archive. Every call blocks.
 """
 
 import gzip
@@ -29,9 +29,13 @@ from kingbus.binlog.mariadb_gtid import Position
 from kingbus.texts import and_more, counted
 
 HEAD_BYTES_MAX: Final = 17 << 20
-"""The relay takes no list of GTIDs that needs more than one packet."""
+"""The limit for the size of a file's first events. The relay accepts no GTID list that needs more
+than one packet.
+"""
 WINDOW_BYTES_MAX: Final = 128 << 20
-"""The memory that a zstd file may ask for, as with the zstd program."""
+"""The maximum memory that decompressing a zstd file may use. The zstd program has the same
+limit.
+"""
 TEXT_BYTES_MAX: Final = 16 << 20
 FLAG_RELAY_LOG: Final = 0x0040
 ENCRYPTED_MAGIC: Final = b"\xfdbin"
@@ -51,35 +55,45 @@ class ImportRefusedError(ArchiveError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Head:
-    """What the first events of a file say."""
+    """The information in the first events of a binlog file."""
 
     header: EventHeader
     description: FormatDescription
     listed: GtidSet
-    """What the server had logged before the file."""
+    """The GTIDs that the server had logged before this file, from its PREVIOUS_GTIDS or GTID_LIST
+    event.
+    """
     position: Position | None
-    """`listed` as a MariaDB position, since a set does not show which transaction came last."""
+    """The GTIDs of `listed` as a MariaDB position, because a set does not show which transaction
+    came last.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
 class FoundFile:
-    """A binlog file, with either a head or a fault. `shown` is its path below the directory."""
+    """A binlog file found for the import. It has either a `head` or a `fault`. `shown` is its path
+    relative to the import directory.
+    """
 
     path: Path
     shown: str
     head: Head | None = None
     fault: ImportRefusedError | None = None
     is_truncated: bool = False
-    """Its gzip stream was found to end early."""
+    """Whether reading has shown that the file's gzip stream ends early."""
 
     @property
     def name(self) -> str:
-        """The server's name for it, going by the stored one; "" if that has no number."""
+        """The name that the server gave the file, derived from its name on disk; "" if that name
+        has no file number.
+        """
         found = min(_NUMBER.finditer(self.path.name), key=_unlike_a_servers, default=None)
         return self.path.name[: found.end()] if found else ""
 
     def chunks(self, size: int = CHUNK_BYTES) -> Iterator[bytes]:
-        """Its bytes as a server sends them: not marked as in use. Raises ImportRefusedError."""
+        """Yield the file's decompressed bytes with the "in use" flag cleared, as a server would
+        send them. Raises ImportRefusedError.
+        """
         try:
             for at, chunk in enumerate(_evenly(_decompressed(self, size), size)):
                 if not at and len(chunk) > _FLAGS_AT:
@@ -99,20 +113,21 @@ class FoundFile:
 
 @dataclass(slots=True, kw_only=True)
 class Found:
-    """What a directory holds."""
+    """The result of searching the import directory: its binlog files, and notes for the user."""
 
     files: list[FoundFile] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     indexed: set[str] = field(default_factory=set)
-    """The names in the servers' index files."""
+    """The binlog file names listed in any `.index` files in the directory."""
     uuids: dict[Path, str] = field(default_factory=dict)
-    """The uuid in `auto.cnf`, by folder."""
+    """The server UUID from each `auto.cnf` file, by folder."""
 
 
 def _unlike_a_servers(number: re.Match[str]) -> tuple[bool, bool, bool]:
-    """A sort key that is lowest for the number most likely to be the server's file number.
+    """Return a sort key that is lowest for the number in a file name that is most likely the binlog
+    sequence number.
 
-    Scripts put dates and times before and after the server's name for a file.
+    Backup scripts add dates and times before and after the name that the server gave the file.
     """
     before, digits = number.groups()
     return len(digits) >= len("YYYYMMDD"), not before.isalpha(), not digits.startswith("0")
@@ -127,7 +142,9 @@ def number_of(name: str) -> int:
 
 
 def find_files(directory: Path, *, without: Path | None = None) -> Found:
-    """Look at every file below a directory, except in the folder `without`."""
+    """Examine every file below a directory, except those in the folder `without`, and return the
+    binlog files found.
+    """
     found, others, relay_logs = Found(), [], 0
     for path in _paths(directory, without, found.notes):
         file = FoundFile(path=path, shown=str(path.relative_to(directory)))
@@ -163,7 +180,8 @@ def _paths(directory: Path, without: Path | None, notes: list[str]) -> Iterator[
         folders.sort()
         for name in sorted(names):
             path = Path(folder, name)
-            # Opening a pipe would block. A link that leads nowhere has to be named.
+            # Skip pipes, because opening one would block. Yield broken links, so that they are
+            # reported.
             if os.path.isfile(path) or not os.path.exists(path):  # noqa: PTH110, PTH113 - never raise
                 yield path
 
@@ -171,7 +189,7 @@ def _paths(directory: Path, without: Path | None, notes: list[str]) -> Iterator[
 def _sort_out(others: Iterable[FoundFile], found: Found) -> None:
     """Classify the files that were not recognized as binlog files.
 
-    One that has the name of a missing binlog file counts as that file, with a fault.
+    A file that has the name of a missing binlog file is recorded as that binlog file, with a fault.
     """
     names = {file.name for file in found.files}
     bases = set(map(base_of, names))
@@ -212,7 +230,8 @@ def _text(file: FoundFile) -> str:
 def _decompressed(file: FoundFile, size: int) -> Iterator[bytes]:
     """Yield the content of a plain, gzip or zstd file, in chunks of up to `size` bytes.
 
-    A truncated stream yields what it has, as a plain file does.
+    A truncated compressed stream yields the bytes up to the truncation, just as a truncated plain
+    file does.
     """
     with file.path.open("rb") as opened:
         magic = opened.read(4)
@@ -272,7 +291,9 @@ def _head(file: FoundFile) -> Head:
         raise ImportRefusedError(f"{file.shown} is cut off in its first events", hint=ANOTHER_COPY)
 
     def type_at(at: int) -> int | None:
-        """The type of the event at this offset; None if no unencrypted header is there."""
+        """Return the type of the event at this offset; None if there is no valid unencrypted
+        header.
+        """
         if len(begin := part(at, HEADER_BYTES)) < HEADER_BYTES:
             return None
         header = EventHeader.decode(begin)
@@ -293,7 +314,7 @@ def _head(file: FoundFile) -> Head:
         at = FIRST_POSITION + header.size
         if (kind := type_at(at)) in {EventType.START_ENCRYPTION, PERCONA_START_ENCRYPTION}:
             at += event_at(at)[0].size
-            if type_at(at) is None:  # a copy that the server has sent has the event too
+            if type_at(at) is None:  # a decrypted copy from the server has the event too
                 is_mariadb = kind == EventType.START_ENCRYPTION
                 raise _encrypted(file, "mariadb-binlog" if is_mariadb else "mysqlbinlog")
         listed, position = GtidSet(), None

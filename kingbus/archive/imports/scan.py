@@ -1,6 +1,7 @@
-"""Reads one file that is to be imported, with all the checks of the receiver.
+"""Reads one binlog file that is to be imported, and applies all the checks of the receiver.
 
-Owns what is learned about the file by itself. Must not know the files around it.
+This module collects what a single file shows by itself. It must not depend on the files before or
+after that file.
 """
 
 from collections import Counter
@@ -28,7 +29,9 @@ from kingbus.relay.served_batch import ServedBatch
 
 @dataclass(slots=True, kw_only=True)
 class Scan:
-    """A file as it was read. `row` ends with its last whole transaction."""
+    """The result of reading one binlog file. `row` describes the file up to its last complete
+    transaction.
+    """
 
     file: FoundFile
     head: Head
@@ -40,11 +43,15 @@ class Scan:
     contents: Contents = field(default_factory=Contents)
     has_anonymous: bool = False
     has_end: bool = False
-    """Its last event is ROTATE or STOP."""
+    """Whether the file's last event is a ROTATE or STOP event."""
     following: str = ""
-    """The file that its ROTATE names."""
+    """The name of the next file according to this file's ROTATE event; empty if there is no such
+    event.
+    """
     own_uuids: Counter[bytes] = field(default_factory=Counter)
-    """A sample of the uuids of transactions that have the file's server id."""
+    """Transaction counts by GTID UUID, sampled from the transactions that have the file's own
+    server id.
+    """
 
     @property
     def size(self) -> int:
@@ -52,11 +59,15 @@ class Scan:
 
     @property
     def rest(self) -> int:
-        """The bytes after the last whole transaction."""
+        """The number of bytes after the last complete transaction."""
         return self.bytes_read - self.size
 
     def chunks(self) -> Iterator[bytes]:
-        """The bytes that were checked, although the file may have grown. Blocks."""
+        """Read the file again and yield only the bytes that were checked, even if the file has
+        grown.
+
+        Blocks. Raises ImportRefusedError if those bytes have changed.
+        """
         chunks = self.file.chunks()
         for at, crc in zip(range(0, self.size, CHUNK_BYTES), self.crcs, strict=False):
             chunk = next(chunks, b"")[: self.bytes_read - at]
@@ -68,14 +79,15 @@ class Scan:
 
 
 def scan_file(file: FoundFile) -> Scan:
-    """Check a file. Blocks. Raises ImportRefusedError."""
+    """Read and check a whole binlog file. Blocks, and raises ImportRefusedError."""
     if file.fault is not None:
         raise file.fault
     try:
         try:
             return _scan(file, gtid_mode=True)
         except SourceError:
-            # No file says whether it has GTIDs, and reading is much faster if it must.
+            # A file does not state whether all its transactions have GTIDs. Assuming that they do
+            # is much faster, so the slower mode is only the fallback.
             return _scan(file, gtid_mode=False)
     except (SourceError, DamagedError, MalformedEventError) as error:
         raise ImportRefusedError(f"{file.shown} is damaged: {error}", hint=ANOTHER_COPY) from error
@@ -84,7 +96,7 @@ def scan_file(file: FoundFile) -> Scan:
 def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
     head = file.head
     assert head is not None
-    row = FileRow(name="the file")  # its real name is only known from its end
+    row = FileRow(name="the file")  # the real name is derived later from ROTATE events
     row.start.checksum_algorithm = head.description.checksum
     if head.position is not None:
         row.fallen = fallen_of(head.listed, head.position)
@@ -92,7 +104,8 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
     packets, stream = FilePackets(row, "it"), stream_of_file(row, executed, gtid_mode=gtid_mode)
 
     def take(*, idle: bool) -> None:
-        while batches := stream.take(idle=idle):  # an error comes after the batches before it
+        # the stream raises an error only after returning all valid batches
+        while batches := stream.take(idle=idle):
             for batch in batches:
                 _count(scan, batch)
 
@@ -102,7 +115,8 @@ def _scan(file: FoundFile, *, gtid_mode: bool) -> Scan:
         for part in packets.feed(chunk):
             stream.receive(part)
         take(idle=False)
-    if version_of(head.description.server_version).series == (5, 6):  # others write two events
+    # only 5.6 can have a one-event file
+    if version_of(head.description.server_version).series == (5, 6):
         stream.receive(packets.ending())
     take(idle=True)
     if not scan.size:

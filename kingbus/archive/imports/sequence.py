@@ -1,7 +1,7 @@
-"""Puts the files of an import in order, and proves that they are one unbroken sequence.
+"""Sorts the binlog files of an import, and verifies that they form one unbroken sequence.
 
-Owns the choice among the files found, their names at the server, and what counts as a gap. Must not
-know the archive.
+This module selects among the files found, works out the names that they had on the server, and
+defines what counts as a gap. It must not depend on the archive.
 """
 
 import re
@@ -43,7 +43,7 @@ _APART: Final = "put each server's files into a directory of their own"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """What the operator has asked for."""
+    """The command-line options that select the files to import and relax the checks."""
 
     first: str = ""
     last: str = ""
@@ -53,7 +53,9 @@ class Selection:
 
 
 def chosen_files(found: Found, selection: Selection) -> list[FoundFile]:
-    """The files to read, oldest first, each only once. Blocks. Raises ImportRefusedError."""
+    """Return the files to import, oldest first and without duplicates. Blocks, and raises
+    ImportRefusedError.
+    """
     ids = selection.server_ids
     files = [it for it in found.files if not (ids and it.head) or it.head.header.server_id in ids]
     if not files:
@@ -83,9 +85,10 @@ def chosen_files(found: Found, selection: Selection) -> list[FoundFile]:
 
 
 def _has_just_begun(file: FoundFile, before: FoundFile) -> bool:
-    """Whether `file` follows `before` and contains only its first event.
+    """Return whether `file` follows `before` and contains only its first event.
 
-    Without GTIDs, a new file of MySQL 5.6 has one event, and a relay waits for the second.
+    Without GTIDs, a new binlog file of MySQL 5.6 has one event, and a relay waits for the second
+    event before it stores the file.
     """
     if file.head is None or file.name != numbered(before.name, 1):
         return False
@@ -126,9 +129,14 @@ def _without_copies(files: Sequence[FoundFile], notes: list[str]) -> list[FoundF
 def checked_sequence(
     files: Sequence[FoundFile], selection: Selection, begin: Callable[[str], None]
 ) -> list[Scan]:
-    """Read the files and name them; `begin` is told of each. Blocks. Raises ImportRefusedError."""
+    """Read all files, determine their names on the server, and verify that they have no gaps.
+
+    `begin` is called with each file's path before the file is read. Blocks, and raises
+    ImportRefusedError.
+    """
     scans = []
-    # What is known to be unreadable is reported before hours of reading.
+    # Files that are known to be unreadable come first, so that the error does not follow hours of
+    # reading.
     for at, file in sorted(enumerate(files), key=lambda each: each[1].fault is None):
         begin(file.shown)
         try:
@@ -138,7 +146,8 @@ def checked_sequence(
             error.hint = _ways(error.hint, files[:at], after)
             raise
     if not all(file.name for file in files):
-        # Files without transactions may have begun in the same second.
+        # Sort again with the scan results, because files without transactions may have begun in the
+        # same second.
         scans.sort(key=lambda it: (_age(it.head), bool(it.gtids), not it.following, it.following))
     _name(scans)
     files = [scan.file for scan in scans]
@@ -176,7 +185,7 @@ def _ways(mend: str, before: Sequence[FoundFile], after: Sequence[FoundFile]) ->
 def _name(scans: Sequence[Scan]) -> None:
     """Work out the name that each file had on the server.
 
-    Tools rename files, so the ROTATE events count for more than the stored names.
+    Backup tools rename files, so the names in ROTATE events take precedence over the names on disk.
     """
     names = [numbered(scan.following, -1) for scan in scans]
     bases = sorted({base_of(name) for name in names if name}, key=len, reverse=True)
@@ -203,9 +212,11 @@ def _name(scans: Sequence[Scan]) -> None:
 
 
 def differences(executed: GtidSet, head: Head) -> tuple[GtidSet, GtidSet]:
-    """Return the GTIDs that only the file's head lists, and those that only `executed` has."""
+    """Return two GTID sets: the GTIDs that only the file's first events list, and those that only
+    `executed` has.
+    """
     if head.position is not None:
-        # MariaDB lists only the last number of each server, and forgets deleted domains.
+        # MariaDB lists only the last sequence number of each server, and omits deleted domains.
         ends, executed = server_ends(executed), GtidSet()
         for key, end in ends.items():
             if split_key(key)[0] in head.position.last:
@@ -251,9 +262,10 @@ def _break_between(before: Scan, after: Scan, selection: Selection) -> ImportRef
 
 
 def _time_jump(before: Scan, after: Scan) -> ImportRefusedError | None:
-    """An error if the timestamps of two consecutive files do not fit together; else None.
+    """Return an error if the timestamps of two consecutive files do not fit together, and otherwise
+    None.
 
-    Without GTIDs, only the clock tells two histories with the same names apart.
+    Without GTIDs, only the timestamps can distinguish two histories that have the same file names.
     """
     began = after.head.header.timestamp
     if (early := before.head.header.timestamp - began) > 0:
@@ -285,7 +297,9 @@ def _shown(gtids: GtidSet) -> str:
 
 
 def remarks(scans: Sequence[Scan], indexed: Collection[str]) -> Iterator[str]:
-    """What an operator should know about a sequence that was accepted."""
+    """Yield notes for the operator about an accepted sequence, such as files that were not closed
+    or have no checksums.
+    """
     for scan, following in pairwise(scans):
         if not scan.has_end:
             proof = f"the GTIDs of {following.file.shown} show that nothing is missing"

@@ -1,8 +1,9 @@
-"""Writes a checked sequence of files into an archive, as a relay would have.
+"""Writes a verified sequence of binlog files into an archive, in the same form that a relay would
+write.
 
-Files go in oldest first, so an interrupted import leaves a shorter archive that is valid. A last
-file that the server has not closed goes in as pieces, which a relay or a later import continues.
-Every call blocks.
+Files are written oldest first, so an interrupted import leaves a shorter but valid archive. If the
+server has not closed the last file, that file is written as pieces, which a relay or a later import
+can continue. Every call blocks.
 """
 
 import hashlib
@@ -44,7 +45,9 @@ ELSEWHERE: Final = "name an empty place with --to"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Imported:
-    """The result: what the files end with, and the ones that the archive did not have."""
+    """The result of an import: the executed GTID set after the last file, the source server, and
+    the number of files added.
+    """
 
     executed: GtidSet
     source: ReceiverSession
@@ -52,7 +55,9 @@ class Imported:
 
 
 class ImportWriter:
-    """One import. Raises ImportRefusedError, and the errors of the store."""
+    """Writes one import into an archive. Its methods raise ImportRefusedError and the store's
+    errors.
+    """
 
     def __init__(self, store: Store, compression: str) -> None:
         self._store = store
@@ -70,9 +75,10 @@ class ImportWriter:
     def write(
         self, scans: Sequence[Scan], *, uuid: str, purged: GtidSet, begin: Callable[[str], None]
     ) -> Imported:
-        """Add what the archive lacks; `begin` is told of each file.
+        """Add the files that the archive lacks, calling `begin` with each file's path.
 
-        `uuid` is the server's if known, and `purged` what it executed without listing it in a file.
+        `uuid` is the server's UUID if it is known. `purged` has the GTIDs that the server executed
+        but that no binlog file lists.
         """
         ordinal, executed, origin = self._start(scans, purged)
         source = _source(
@@ -82,7 +88,8 @@ class ImportWriter:
         for at, scan in enumerate(scans, ordinal):
             begin(scan.file.shown)
             row, after = scan.row, executed.union(scan.gtids)
-            # A restored log begins after the highest index; any rising numbers will do.
+            # Imported files have no log indexes. A restored log begins after the highest index, so
+            # any rising numbers will do.
             row.ordinal = row.first_index = row.last_index = at
             row.epoch, row.previous_gtids = EPOCH, executed.encode()
             held = self._named.get(row.name)
@@ -98,7 +105,11 @@ class ImportWriter:
         return Imported(executed=executed, source=source, added=added)
 
     def _start(self, scans: Sequence[Scan], purged: GtidSet) -> tuple[int, GtidSet, Origin]:
-        """The first file's ordinal, and what is known before it."""
+        """Return the first file's ordinal, and the executed GTID set and the origin that precede
+        that file.
+
+        Raises ImportRefusedError if the files do not continue the existing archive.
+        """
         first, purged = scans[0], _never_logged(scans[-1], purged)
         if not self._held:
             return 1, first.head.listed.union(purged), Origin(identity=1 + secrets.randbits(63))
@@ -120,7 +131,7 @@ class ImportWriter:
             missing
             or unknown.subtract(self._held[0].before)
             or not last.row.closed
-            or not first.head.listed  # then only a file that both have shows the same history
+            or not first.head.listed  # without GTIDs, only a shared file proves continuity
             or numbered(last.row.name, 1) != first.row.name
             or (source is not None and source.source_id != first.head.header.server_id)
         ):
@@ -132,7 +143,10 @@ class ImportWriter:
         return last.row.ordinal + 1, last.after, replace(last.origin, names=names)
 
     def _has_all(self, held: ArchivedFile, scan: Scan) -> bool:
-        """False if the archive has only the beginning of the file."""
+        """Return whether the archive has the whole scanned file, rather than only its beginning.
+
+        Raises ImportRefusedError if the archive has a different file under the same name.
+        """
         if held.sha256 and held.size == scan.size:
             digest = hashlib.sha256()
             for chunk in scan.chunks():
@@ -146,9 +160,10 @@ class ImportWriter:
         return more <= 0 and (held.row.closed or not scan.row.closed)
 
     def _check_open_to(self, scan: Scan, held: ArchivedFile | None) -> None:
-        """Refuse a file that cannot be added to this archive.
+        """Raise ImportRefusedError if the file cannot be added to this archive.
 
-        Only imports may have written here: a cluster numbers its files by its own log.
+        Files can be added only to an archive written solely by imports, because a cluster numbers
+        its files by its own log.
         """
         sources = (file.origin.source for file in self._held)
         if list_keys(self._store) or any(it is None or it.source_address for it in sources):
@@ -192,13 +207,17 @@ class ImportWriter:
         try:
             self._store.put(key, data)
         except ConflictError:
-            # An earlier import was interrupted, or an answer was lost.
+            # An interrupted import already wrote the object, or the store's reply was lost.
             if not is_same(self._store.get(key, 0, OBJECT_BYTES_MAX)):
                 raise
 
 
 def _never_logged(last: Scan, purged: GtidSet) -> GtidSet:
-    """A server's present `gtid_purged` may reach beyond the files, and would then hide a gap."""
+    """Return the GTIDs of `purged` that no binlog file lists or contains.
+
+    Raises ImportRefusedError if `purged` reaches beyond the files, as a server's current
+    `gtid_purged` may, because that would hide a gap.
+    """
     logged = last.head.listed.union(last.gtids)
     ends = {(uuid, tag): end for uuid, tag, _, end in logged.runs()}
     rest = purged.subtract(logged)
@@ -214,9 +233,11 @@ def _never_logged(last: Scan, purged: GtidSet) -> GtidSet:
 def _source(
     scans: Sequence[Scan], before: GtidSet, uuid: str, known: ReceiverSession | None
 ) -> ReceiverSession:
-    """The server as far as its files show it; `known` is from an earlier import.
+    """Describe the source server from its binlog files. `known` is the description from an earlier
+    import.
 
-    With a wrong uuid or none, the relay takes the server for a new source and goes on by GTID.
+    If the UUID is wrong or missing, the relay treats the server as a new source and continues by
+    GTID.
     """
     head = scans[-1].head
     version, server_id = head.description.server_version, head.header.server_id
