@@ -1,4 +1,4 @@
-"""Decides whether an undo may go on, and what it warns of."""
+"""Decides whether an undo may continue, and which warnings it reports."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
@@ -18,7 +18,9 @@ from kingbus.texts import plain
 
 
 class Checks:
-    """The methods raise KingbusError to refuse, and add warnings to the report."""
+    """The safety checks of an undo. The methods raise KingbusError to refuse the undo, and add
+    warnings to the report.
+    """
 
     def __init__(
         self, session: Session, options: UndoOptions, report: UndoReport, plan: Plan
@@ -98,7 +100,9 @@ class Checks:
             yield "the log shows no undo, so other changes have made rows look as before"
 
     def _unseen(self) -> Iterator[str]:
-        """Warn of what the options or the user's privileges have hidden from the undo."""
+        """Yield a warning for each check that the options or the user's privileges have
+        prevented.
+        """
         if hazards.VALUES_ONLY in self._options.accepted:
             yield (
                 "later changes were not followed, so a row may be a new one with the same key and "
@@ -152,9 +156,9 @@ class Checks:
         )
 
     def permit(self) -> None:
-        """Refuse hazards that were not accepted, and warn of the others.
+        """Refuse the hazards that the operator has not accepted, and warn of the accepted hazards.
 
-        Call it before any trigger can run.
+        Call this method before any trigger can run.
         """
         options, warnings = self._options, self._report.warnings
         found = list(self.found_hazards())
@@ -174,9 +178,10 @@ class Checks:
         return next(filter(None, doubts), "")
 
     def _check_as_left(self) -> None:
-        """Refuse unless all rows are as the server's last transactions left them.
+        """Refuse the undo unless all rows are exactly as the server's last transactions left them.
 
-        Nothing came after those, so a row that looks undone is lost, or equals another one.
+        No later transaction exists, so a row that seems to be undone already has either been lost
+        or is a duplicate of another row.
         """
         for work, found in zip(self._plan.tables, self._report.tables, strict=True):
             if found.undone or found.changed:

@@ -1,7 +1,8 @@
-"""Refuses values that depend on a column's former definition, if the log does not show it.
+"""Refuses to undo values whose meaning depends on an old column definition that the log lacks.
 
-The server may still prove that an ALTER TABLE has not copied its table, and only a copy can change
-stored values. Appending to an ENUM needs no copy, but reordering it does.
+The undo is still allowed if the server proves that the ALTER TABLE did not copy the table, because
+only a copy can change stored values. For example, appending members to an ENUM needs no copy, but
+reordering the members does.
 """
 
 from itertools import chain
@@ -24,7 +25,10 @@ from kingbus.statements.statement import Table
 def check_former_definitions(
     session: Session, shape: Shape, mistake: Mistake, later: LaterLog, decoders: Decoders
 ) -> None:
-    """Raise RefusedError if the undo would write an ambiguous value, or find a row by one."""
+    """Raise RefusedError if the undo would write an ambiguous value, or use one to find a row.
+
+    A value is ambiguous if its meaning depends on an unknown former column definition.
+    """
     table, in_place = shape.table, dict[int, bool]()
     for runs in together(mistake.runs(table)) if mistake.course(table).changes_columns else ():
         decoder = decoders.of(table, runs[0].table_map, runs[0].point)
@@ -57,7 +61,7 @@ def _was_in_place(
     table, course = shape.table, mistake.course(shape.table)
     if _has_older_id(session, table, mistake.timeline, point):
         return True
-    # MariaDB writes a hidden row when it adds, drops or moves a column.
+    # MariaDB writes a hidden metadata row when it adds, drops or moves a column.
     columns = lineages(step for step in course.steps if step.point >= point)
     is_untouched = (
         later.is_whole
@@ -71,9 +75,12 @@ def _was_in_place(
 
 
 def _has_older_id(session: Session, table: Table, timeline: Timeline, point: int) -> bool:
-    """Whether InnoDB numbered the table before one that is older than the statement at `point`.
+    """Tell whether InnoDB's table IDs prove that the DDL statement at `point` did not copy the
+    table.
 
-    A copy gets the next number. The numbers outlast writes and restarts, but take PROCESS to see.
+    A copied table gets a new, higher ID. The proof is therefore another table that has a higher ID
+    and is older than the statement. IDs survive writes and restarts, but reading them requires the
+    PROCESS privilege.
     """
     view = "innodb_tables" if session.is_mysql_8 else "innodb_sys_tables"
     try:
@@ -94,7 +101,8 @@ def _has_older_id(session: Session, table: Table, timeline: Timeline, point: int
         " WHERE table_schema = %s AND UNIX_TIMESTAMP(create_time) <= %s",
         (table.schema, start),
     )
-    # The times have whole seconds, and TRUNCATE gives a new number without a new time.
+    # Creation times have whole seconds, and TRUNCATE assigns a new table ID without changing the
+    # creation time.
     since = [it.statement for at, it in enumerate(timeline.ddl) if at >= point or it.ended > start]
     return any(
         not any(each.may_name(Table(table.schema, name)) for each in since)
@@ -106,10 +114,11 @@ def _has_older_id(session: Session, table: Table, timeline: Timeline, point: int
 def _has_older_write(
     session: Session, table: Table, timeline: Timeline, point: int, *, is_untouched: bool
 ) -> bool:
-    """Whether InnoDB remembers a write from before the statement at `point`, as no copy does.
+    """Tell whether the table's UPDATE_TIME is older than the DDL statement at `point`.
 
-    A write in the statement's own second counts if the table `is_untouched` since, except in
-    MySQL 5.7, which takes the copying for a write.
+    A copied table would have lost that time. If `is_untouched` says that nothing has written to the
+    table since, a write in the same second as the statement also counts. MySQL 5.7 is the
+    exception, because it treats the copying as a write.
     """
     header = timeline.ddl[point].header
     if session.is_mysql_8:

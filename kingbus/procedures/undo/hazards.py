@@ -1,4 +1,4 @@
-"""What would keep an undo from being exact: triggers, cascading keys, and the later log."""
+"""Finds the hazards that can make an undo inexact: triggers, cascades and later transactions."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -18,7 +18,10 @@ VALUES_ONLY: Final = "--values-only"
 
 @dataclass(frozen=True, slots=True)
 class Hazard:
-    """A reason to refuse, unless the operator accepts it with `option`, which then `does` this."""
+    """A reason to refuse an undo, unless the operator accepts the risk by passing `option`.
+
+    `text` describes the risk, and `does` describes the effect of the option.
+    """
 
     text: str
     option: str
@@ -31,14 +34,14 @@ REWRITTEN: Final = Hazard(
 
 
 def of_unread(unread: Mapping[Table, str]) -> Iterator[Hazard]:
-    """Yield a hazard for each table whose later changes are unknown, with the reason."""
+    """Yield a hazard for each table whose later changes could not be read from the log."""
     for table, why in unread.items():
         text = f"later changes of {table} cannot be followed: {why}"
         yield Hazard(text, VALUES_ONLY, "judges rows by their present values alone")
 
 
 def of_migrations(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
-    """Yield the data migrations that depend on the mistake."""
+    """Yield a hazard for each later data migration that depends on the mistake."""
     does = "goes on, and saves the keys of the rows that need the backfill again"
     yield from (Hazard(it.text, ACCEPT_DEPENDENT, does) for it in migrations if it.is_dependent)
 
@@ -46,9 +49,11 @@ def of_migrations(migrations: Iterable[DataMigration]) -> Iterator[Hazard]:
 def of_triggers(
     shape: Shape, kinds: Collection[str], shadows: Collection[Table] = ()
 ) -> Iterator[Hazard]:
-    """Yield the triggers that an undo with these kinds of changes may fire.
+    """Yield a hazard for each trigger that may write other rows when the undo makes `kinds` of
+    changes.
 
-    A trigger that only writes to the `shadows` of online schema changes repeats the undo there.
+    A trigger that writes only to `shadows`, the shadow tables of online schema changes, is harmless
+    because it repeats the undo there.
     """
     does = "lets triggers run, and keeps what they write to other rows"
     if kinds and not shape.shows_triggers:
@@ -64,7 +69,9 @@ def of_triggers(
 
 
 def moved_keys(shape: Shape, kinds: Collection[str], updated: Collection[str]) -> list[ForeignKey]:
-    """The keys that have passed an update of these columns on to their children."""
+    """Return the foreign keys whose ON UPDATE action was triggered by updating the columns
+    `updated`.
+    """
     return [
         key
         for key in shape.children
@@ -75,10 +82,11 @@ def moved_keys(shape: Shape, kinds: Collection[str], updated: Collection[str]) -
 def of_cascades(
     shape: Shape, kinds: Collection[str], updated: Mapping[str, bool], tables: Collection[Table]
 ) -> Iterator[Hazard]:
-    """Yield the foreign keys that may have changed rows without a trace in the log.
+    """Yield a hazard for each foreign key whose cascade may have changed rows without logging them.
 
-    `kinds` and `updated` are those of the `LoggedTable`; `tables` are all that the mistake changed.
-    An update cascades back if each child still has exactly one parent, and is not itself put back.
+    `kinds` and `updated` come from the `LoggedTable`, and `tables` lists all tables that the
+    mistake changed. A cascaded update is harmless if each child row still has exactly one parent
+    and is not itself restored, because the undo then cascades too.
     """
     lossy = [key for key in shape.children if DELETE in kinds and key.on_delete]
     for key in moved_keys(shape, kinds, updated):
@@ -92,7 +100,10 @@ def of_cascades(
 
 
 def of_later_ddl(gtid: str, statement: Statement, schemas: Collection[str]) -> Iterator[Hazard]:
-    """Yield a hazard if DDL dropped a key in the `schemas` in which rows were deleted."""
+    """Yield a hazard if a statement may have dropped a foreign key in one of the `schemas`.
+
+    These are the schemas in which the mistake deleted rows, so the dropped key may have cascaded.
+    """
     is_near = any(statement.may_name(Table(schema, ALL_TABLES)) for schema in schemas)
     if is_near and statement.may_drop_constraint:
         tables = ", ".join(map(str, statement.tables)) or "a table"
@@ -114,7 +125,7 @@ def _unlogged(text: str) -> Hazard:
 
 
 def _reached(first: ForeignKey, keys: Collection[ForeignKey]) -> list[ForeignKey]:
-    """The keys that pass an update on, from this one down."""
+    """Return `first` and all foreign keys below it through which an update cascades."""
     reached: list[ForeignKey] = []
     ahead = [first]
     while ahead:

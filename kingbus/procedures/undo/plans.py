@@ -1,4 +1,4 @@
-"""What an undo is asked to do, and what its preparation has found."""
+"""Defines the options of an undo, and the plan that is prepared from the log."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -13,7 +13,11 @@ from kingbus.statements.statement import Table
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UndoOptions:
-    """`accepted` has the options of `hazards`; `limit` is for the named rows of each table."""
+    """The options of `kingbus recover undo`.
+
+    `accepted` contains the options with which the operator accepts hazards (see `hazards`). `limit`
+    is the maximum number of rows that the report lists for each table.
+    """
 
     selection: Selection
     applies: bool
@@ -21,26 +25,30 @@ class UndoOptions:
     accepted: frozenset[str]
     limit: int
     along: Sequence[str] = ()
-    """Statements that are committed together with the undo."""
+    """Additional SQL statements that are committed in the same transaction as the undo."""
 
 
 @dataclass(slots=True, kw_only=True)
 class Plan:
-    """`Preparation` fills it. The sizes are bytes of row events: the mistake's own, and all."""
+    """Everything that `Preparation` finds out before the undo compares rows.
+
+    `own_size` is the size in bytes of the mistake's row events. `size` also includes the row events
+    of later transactions.
+    """
 
     tables: list[TableWork] = field(default_factory=list)
     own_size: int = 0
     size: int = 0
     is_first: bool = False
-    """The log shows no earlier undo of these transactions."""
+    """Whether the log shows that these transactions have not been undone before."""
     is_last: bool = False
-    """The transactions to undo are the last ones that the server has executed."""
+    """Whether the transactions to undo are the last that the server has executed."""
     of_ddl: list[hazards.Hazard] = field(default_factory=list)
     migrations: list[DataMigration] = field(default_factory=list)
     shadows: set[Table] = field(default_factory=set)
     """The tables into which running online schema changes copy the mistake's tables."""
     originals: dict[Table, list[Shape]] = field(default_factory=dict)
-    """The tables of which one of the mistake's may be a copy; see `unknown_copies`."""
+    """For each changed table that may be a copy, its possible originals; see `unknown_copies`."""
     catalogue: Catalogue | None = None
     is_written_since: Callable[[Table], bool] = lambda _: False
 

@@ -1,4 +1,4 @@
-"""Reads what an undo needs from the log and the catalogue, before any row is compared."""
+"""Reads the log and the table definitions that an undo needs, before any row is compared."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import IO
@@ -43,7 +43,9 @@ from kingbus.texts import plain
 
 
 class Preparation:
-    """Fills the plan and the report."""
+    """The first phase of an undo, which fills in the plan and the report without changing any
+    row.
+    """
 
     def __init__(
         self, session: Session, options: UndoOptions, report: UndoReport, plan: Plan
@@ -55,7 +57,7 @@ class Preparation:
         self._checks = Checks(session, options, report, plan)
 
     def prepare(self, history: History, file: IO[bytes], bar: Update) -> None:
-        """Read the transactions into `file`, and the definitions of their tables."""
+        """Read the selected transactions into `file`, and load the definitions of their tables."""
         session, report = self._session, self._report
         executed = session.executed()
         lacking = history.lacking(executed, is_mariadb=session.is_mariadb)
@@ -77,7 +79,8 @@ class Preparation:
         report.notes += shadow_tables.leave_out()
         self._plan.shadows = shadow_tables.shadows
         self._check_courses(mistake)
-        # Read before the last search for DDL, and again under lock, so that none slips between.
+        # The table definitions are read before the last search for DDL, and again under lock, so
+        # that no DDL statement goes unnoticed.
         shapes = self._shapes(catalogue, list(mistake.uses))
         journals = triggers.journals(shapes, mistake.uses)
         report.warnings += [
@@ -154,12 +157,14 @@ class Preparation:
             is_mariadb=session.is_mariadb,
         )
         for logged in (work.logged for work in self._plan.tables):
-            if logged.use.kinds != {INSERT}:  # rows that the undo removes need no backfill
+            if logged.use.kinds != {INSERT}:  # Rows that the undo removes need no backfill.
                 self._plan.migrations += finder.find(logged.course, found[logged.use.gtids[0]])
                 self._plan.migrations += check_swaps(history, session, logged, decoders, others)
 
     def prepare_last(self, mistake: Mistake) -> None:
-        """Take the server's last transactions, which only its own binary log has."""
+        """Prepare to undo the server's last transactions, which exist only in its own binary
+        log.
+        """
         session = self._session
         catalogue = Catalogue(session.ask, session.grants(), is_mariadb=session.is_mariadb)
         shapes = self._shapes(catalogue, list(mistake.uses))
@@ -194,7 +199,9 @@ class Preparation:
         return decoders
 
     def _check_courses(self, mistake: Mistake) -> None:
-        """Refuse tables whose later DDL leaves a doubt by its text alone."""
+        """Refuse the undo if the text of later DDL shows that it may have changed a table's
+        rows.
+        """
         for use in mistake.uses.values():
             for point, name in use.names.items():
                 if doubts := mistake.timeline.course(name, point).doubts:
@@ -203,9 +210,10 @@ class Preparation:
     def _check_former_keys(
         self, mistake: Mistake, shapes: Sequence[Shape], catalogue: Catalogue
     ) -> None:
-        """Find cascades that the mistake may have caused through foreign keys that have changed.
+        """Record hazards for cascades through foreign keys that have changed since the mistake.
 
-        A DELETE cascaded through the foreign keys of its time, which may not be today's.
+        A DELETE cascaded through the foreign keys that existed at the time, which may differ from
+        the current foreign keys.
         """
         timeline = mistake.timeline
         uses = {table: use for table, use in mistake.uses.items() if DELETE in use.cascading}
@@ -238,11 +246,14 @@ class Preparation:
                 use.cascading.remove(DELETE)
 
     def _shapes(self, catalogue: Catalogue, tables: Sequence[Table]) -> list[Shape]:
-        """Read the definitions, and check the privileges on all tables but sequences."""
+        """Read the table definitions, and check the user's privileges on all tables except
+        sequences.
+        """
         try:
             shapes = list(filter(None, map(catalogue.shape, tables)))
         except KingbusError:
-            self._session.require(rights.ALWAYS, tables)  # a table may only be hidden
+            # A table that seems to be missing may only be hidden from this user.
+            self._session.require(rights.ALWAYS, tables)
             raise
         self._session.require(rights.ALWAYS, [shape.table for shape in shapes])
         return shapes
@@ -257,9 +268,9 @@ class Preparation:
             self._report.warnings.append(f"{text} ({hint})")
 
     def _is_newer(self, table: Table, moment: float) -> bool:
-        """Whether the server says that the table was created or rebuilt after `moment`.
+        """Tell whether the server reports that the table was created or rebuilt after `moment`.
 
-        The log lacks DDL that ran with sql_log_bin off, so the server is asked too.
+        The server is asked because the log lacks DDL that ran with sql_log_bin off.
         """
         return bool(
             self._session.ask(
@@ -272,9 +283,11 @@ class Preparation:
     def _doubt_age(
         self, table: Table, first: Found, stamp: int, history: History, *, is_log_whole: bool
     ) -> None:
-        """Record a hazard for a table that is newer than the mistake without any logged DDL.
+        """Record a hazard for a table that is newer than the mistake although the log has no DDL
+        for it.
 
-        It is only a warning if SET timestamp or a later copy of the server can explain the age.
+        Record only a warning if SET timestamp, or a later copy of the server, can explain the
+        table's creation time.
         """
         uptime = int(self._session.ask("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
         now, server_id = self._session.ask("SELECT UNIX_TIMESTAMP(), @@server_id")[0]
@@ -293,7 +306,10 @@ class Preparation:
 
 
 def _check_quiet(history: History, newest: GtidSet, shapes: Sequence[Shape]) -> None:
-    """Refuse DDL that the shapes may show although the timeline lacks it."""
+    """Raise KingbusError if the `newest` transactions have altered one of the tables.
+
+    Such DDL ran after the timeline was read, so the table definitions may not match the timeline.
+    """
     tables = {shape.table for shape in shapes}
     tables.update(key.parent for shape in shapes for key in shape.parents)
     for ddl in history.logged_ddl(history.ddl_among(newest), {each.schema for each in tables}):
@@ -306,7 +322,9 @@ def _check_quiet(history: History, newest: GtidSet, shapes: Sequence[Shape]) -> 
 
 
 def _altered_parents(shapes: Iterable[Shape], mistake: Mistake) -> Iterator[tuple[Table, str]]:
-    """The parents whose row events may not show all that became of their rows, and why."""
+    """Yield the parent tables whose rows may have changed without row events, each with the
+    reason.
+    """
     timeline = mistake.timeline
     for key in (key for shape in shapes for key in shape.parents):
         point = mistake.uses[key.child].point
@@ -320,7 +338,9 @@ def _altered_parents(shapes: Iterable[Shape], mistake: Mistake) -> Iterator[tupl
 def _columns(
     catalogue: Catalogue, shapes: Iterable[Shape], later: LaterLog
 ) -> dict[Table, Sequence[Definition]]:
-    """The columns of the mistake's tables, and of parent tables whose rows have changed since."""
+    """Return the columns of the mistake's tables, and of parent tables whose rows have changed
+    since.
+    """
     columns = {shape.table: shape.columns for shape in shapes}
     for table in filter(later.has_rows_of, later.tables.keys() - columns.keys()):
         try:

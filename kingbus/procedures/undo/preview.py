@@ -1,7 +1,8 @@
-"""Finds by reading what the real run finds by changing rows: broken keys and constraints.
+"""Predicts, for a dry run, which keys and constraints an undo would violate.
 
-After an undo a table has its present rows, less those that the plan holds, plus the wanted ones.
-A temporary table, the balance, has that difference for the columns of a foreign key.
+After an undo, a table has its current rows, minus the rows that the plan replaces, plus the
+restored rows. A temporary table, called the balance, stores that difference for the columns of a
+foreign key.
 """
 
 # ruff: noqa: S608 - names are quoted
@@ -26,14 +27,14 @@ _CHECK: Final = re.compile(r"(?m)^  CONSTRAINT `(.*?)` CHECK (.*?),?$")
 
 
 class Preview:
-    """The checks of a dry run. It writes only to temporary tables.
+    """The constraint checks of a dry run, which write only to temporary tables.
 
-    The tables must have been compared, and it is valid until their plans change.
+    The tables must have been compared first. An instance is valid until their plans change.
     """
 
     def __init__(self, session: Session, tables: Sequence[TableWork], generation: int) -> None:
         self.unchecked: list[str] = []
-        """What only the real run can tell; known after `check`."""
+        """Descriptions of the checks that only the real run can make. `check` fills this list."""
         self._session = session
         self._generation = generation
         self._works = {work.shape.table: work for work in tables if work.planned}
@@ -42,8 +43,11 @@ class Preview:
         self._broken = ""
 
     def keep_tied(self) -> bool:
-        """Count rows as changed that have got children or lost their parent; False if none."""
-        # A parent that is kept leaves no orphan.
+        """Skip the rows that have gained child rows or lost their parent row since the mistake.
+
+        These rows count as changed. Return whether any were found.
+        """
+        # Parent rows are handled first, because keeping a parent prevents orphans.
         for mark, find in (Mark.NEEDED, self._needed), (Mark.ORPHANED, self._orphaned):
             tied = {work: set(find(work)) for work in self._works.values()}
             if any(tied.values()):
@@ -53,9 +57,9 @@ class Preview:
         return False
 
     def check(self) -> None:
-        """Raise RefusedError if the undo would break a constraint.
+        """Raise RefusedError if the undo would violate a constraint.
 
-        Call it once `keep_tied` has found nothing.
+        Call this method once `keep_tied` has returned False.
         """
         if self._broken:
             raise RefusedError(self._broken)
@@ -75,18 +79,21 @@ class Preview:
                     self.unchecked.append(f"whether unique values of {table} are taken")
 
     def _try_rows(self, work: TableWork) -> None:
-        """Let the server judge the wanted rows, in an empty copy of their table."""
+        """Insert the restored rows into an empty copy of their table, so that the server validates
+        them.
+        """
         session, table = self._session, work.shape.table
         work.verify_copies()
         name = f"#kingbus_e{list(self._works).index(table)}"
         copy = quoted(table.schema, name)
         try:
             session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {in_sql(table)}")
-        except ServerRefusedError:  # it has partitions or a FULLTEXT index, for example
+        # A table with partitions or a FULLTEXT index, for example, cannot be temporary.
+        except ServerRefusedError:
             self.unchecked.append(f"whether the rows fit the constraints and partitions of {table}")
             return
         error = self._fill(work, copy)
-        # Each statement has its own snapshot, so these rows may never have existed side by side.
+        # Each statement has its own snapshot, so conflicting rows may never have existed together.
         if error and (count := work.drop_overtaken()):
             self.unchecked.append(
                 f"the constraints of {table} for {rows_text(count)} written during the dry run"
@@ -95,7 +102,8 @@ class Preview:
         if error is None:
             return
         reason = str(error)
-        if error.code == _CHECK_VIOLATED:  # MySQL renames constraints in a copy
+        # MySQL renames the constraints in a copied table, so restore their names.
+        if error.code == _CHECK_VIOLATED:
             names = self._checks_of(in_sql(table))
             for condition, given in self._checks_of(copy).items():
                 reason = reason.replace(f"'{given}'", f"'{names.get(condition, given)}'")
@@ -112,7 +120,7 @@ class Preview:
         return None
 
     def _checks_of(self, table: str) -> dict[str, str]:
-        """The names of its CHECK constraints, by their conditions."""
+        """Map the condition of each CHECK constraint of the table to the constraint's name."""
         definition = str(self._session.ask(f"SHOW CREATE TABLE {table}")[0][1])
         return {condition: name for name, condition in _CHECK.findall(definition)}
 
@@ -121,7 +129,7 @@ class Preview:
         for key in work.shape.children:
             if not (DELETE in work.planned or work.stage.moves(key.referenced)):
                 continue
-            # A trigger may delete the children, or give them another parent.
+            # A trigger may delete the child rows, or assign them to another parent.
             is_mended = any(
                 t.removes_from(key.child)
                 or (t.may_write_to(key.child) and not t.adds_to(key.child))
@@ -158,9 +166,10 @@ class Preview:
                     self._note(key.child, row, f"would refer to a row that is gone: {key}")
 
     def _read(self, work: TableWork, key: ForeignKey, query: str) -> Iterator[tuple[Any, ...]]:
-        """Run a query that counts child rows, and note the key as unchecked if it takes too long.
+        """Run a query that counts child rows, and record the foreign key as unchecked if it times
+        out.
 
-        A few parents may have millions of children.
+        A few parent rows may have millions of children.
         """
         for part in work.stage.in_parts(query):
             if (rows := self._session.ask_briefly(part)) is None:
@@ -172,9 +181,11 @@ class Preview:
         self._broken = self._broken or f"a row of {table} ({row}) {what}"
 
     def _can_follow(self, key: ForeignKey, *, is_mended: bool) -> bool:
-        """Whether a dry run can check this foreign key; if not, it is noted as unchecked.
+        """Tell whether a dry run can check the foreign key, and otherwise record the key as
+        unchecked.
 
-        It cannot if triggers or cascades may satisfy the key, or the server computes its values.
+        The check is impossible if triggers or cascades may satisfy the key, or if the server
+        computes the key's values.
         """
         child = self._works.get(key.child)
         if not is_mended and (child is None or child.logged.places.keys() >= set(key.columns)):
@@ -192,13 +203,16 @@ class Preview:
     def _count(
         self, table: Table, names: Sequence[str], values: Sequence[str], *, is_parent: bool
     ) -> str:
-        """An expression for the number of rows that would have these values after the undo."""
+        """Build an SQL expression that counts the rows that would have these values after the
+        undo.
+        """
         now = f"(SELECT COUNT(*) FROM {in_sql(table)} r WHERE {pairs('r', names, values)})"
         if (work := self._works.get(table)) is None:
             return now
         places = [work.logged.places[name] for name in names]
         columns = [f"c{at}" for at in places]
-        side = table, names, is_parent  # a query can open a temporary table only once
+        # Each side of a key gets its own table, since a query can open a temporary table only once.
+        side = table, names, is_parent
         if side not in self._balances:
             name = quoted(table.schema, f"#kingbus_b{self._generation}_{len(self._balances)}")
             own = f"n BIGINT AUTO_INCREMENT PRIMARY KEY, sign INT, KEY k ({', '.join(columns)})"

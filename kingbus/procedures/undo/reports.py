@@ -1,4 +1,4 @@
-"""What an undo has found and done; the fields are those of `--json`."""
+"""Defines the report of an undo. The fields are the keys that `--json` prints."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -9,7 +9,10 @@ from kingbus.texts import counted
 
 @dataclass(slots=True, kw_only=True)
 class TableReport:
-    """Rows by what the undo does with them. `rows` names the first ones that it leaves alone."""
+    """The number of rows that an undo inserts, deletes, updates or skips in one table.
+
+    `rows` lists the first few of the skipped rows.
+    """
 
     table: str
     insert: int = 0
@@ -19,33 +22,35 @@ class TableReport:
     undone: int = 0
     rows: list[dict[str, str]] = field(default_factory=list)
     written_since: int = 0
-    """Rows that are undone although others have updated their other columns since."""
+    """The number of rows that are undone although later transactions updated their other
+    columns.
+    """
     written_keys: list[str] = field(default_factory=list)
     inserted_since: int = 0
-    """Rows that others have inserted since, and that stay."""
+    """The number of rows that later transactions have inserted. The undo keeps these rows."""
     inserted_keys: list[str] = field(default_factory=list)
 
 
 @dataclass(slots=True, kw_only=True)
 class UndoReport:
-    """`gtids` are newest first."""
+    """The result of an undo or of its dry run. `gtids` lists the transactions, newest first."""
 
     target: str
     gtids: list[str] = field(default_factory=list)
     selection: Summary = field(default_factory=Summary)
     applied: bool | None = False
-    """None if the answer to COMMIT has not arrived."""
+    """Whether the undo was committed, or None if the server's answer to COMMIT has not arrived."""
     tables: list[TableReport] = field(default_factory=list)
     triggers: list[str] = field(default_factory=list)
     cascades: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     exact: bool = False
-    """Whether the rows are, or would be, exactly as without the mistake, for all the log shows."""
+    """Whether, as far as the log shows, the undo leaves the rows exactly as without the mistake."""
     notes: list[str] = field(default_factory=list)
     unchecked: list[str] = field(default_factory=list)
-    """What a dry run could not check."""
+    """Descriptions of the checks that a dry run could not make."""
     rows_to_lock: int | None = None
-    """After a dry run: how many rows of the mistake's tables the real run locks."""
+    """The number of rows in the mistake's tables that the real run will lock. A dry run sets it."""
     refused: str | None = None
     instead: str | None = None
     skipped_file: str | None = None
@@ -59,14 +64,17 @@ class UndoReport:
 
     @property
     def differing(self) -> int:
-        """Rows that are not as the mistake left them; none if all of it is undone already.
+        """The number of rows that are no longer as the mistake left them.
 
-        A single row may well have its former value by chance.
+        Rows that already have their former values count too, since that may be chance, unless the
+        whole mistake is already undone.
         """
         return sum(each.changed + (each.undone if self.planned else 0) for each in self.tables)
 
     def later_work(self) -> Iterator[str]:
-        """Lines about the rows that are no obstacle, but may have relied on the mistake."""
+        """Yield report lines about later writes that do not block the undo but may rely on the
+        mistake.
+        """
         written = [(each.table, each.written_since, each.written_keys) for each in self.tables]
         inserted = [(each.table, each.inserted_since, each.inserted_keys) for each in self.tables]
         for tables, text in (

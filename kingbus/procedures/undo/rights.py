@@ -11,7 +11,9 @@ ALWAYS: Final[Needs] = (
     Need(purpose="change rows", both=("INSERT", "UPDATE", "DELETE"), on=None),
 )
 SEE_TRIGGERS: Final[Needs] = (Need(purpose="see their triggers", both=("TRIGGER",), on=None),)
-"""Not checked: without it, hidden triggers count as a hazard."""
+"""The privilege to see triggers. It is optional: without it, possible triggers count as a
+hazard.
+"""
 SEE_SOURCES: Final[Needs] = tuple(
     replace(need, purpose="see whether it is a replica, if another server logged the mistake")
     for need in SEE_REPLICATION

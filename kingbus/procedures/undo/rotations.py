@@ -1,6 +1,7 @@
-"""Tells a rotated table from one that was renamed, created again and copied back.
+"""Distinguishes a rotated table from a table that was renamed, recreated and copied back.
 
-Their DDL is the same. After a copy, an undo in the renamed table would miss the one in use.
+Both operations log the same DDL. If the rows were copied back, an undo in the renamed table would
+miss the table that the application uses.
 """
 # ruff: noqa: S608 - the names are quoted
 
@@ -19,9 +20,10 @@ _SAMPLE_ROWS: Final = 1000
 def check_rotation(
     session: Session, catalogue: Catalogue, shape: Shape, course: Course
 ) -> Iterator[str]:
-    """Raise RefusedError if a table that took a former name has the table's rows.
+    """Raise RefusedError if a new table with this table's former name seems to contain its rows.
 
-    Yields a warning for each other such table that has rows, since a copy may have changed them.
+    Yield a warning for every other non-empty table with such a name, because the rows may have been
+    changed while they were copied.
     """
     for step, table in course.namesakes:
         if _may_share_rows(session, catalogue, shape, table):
@@ -36,9 +38,9 @@ def check_rotation(
 
 
 def _may_share_rows(session: Session, catalogue: Catalogue, old: Shape, new: Table) -> bool:
-    """Whether sampled rows of the new table resemble rows of the old one.
+    """Tell whether a sample of the new table's rows resembles rows of the old table.
 
-    Equal keys are not enough, since a new table numbers its rows from 1 again.
+    Equal keys are not enough, because a new table numbers its rows from 1 again.
     """
     common = {it.name.lower() for it in catalogue.columns(new) if not it.is_hidden}
     common &= {it.name.lower() for it in old.columns}
@@ -49,7 +51,8 @@ def _may_share_rows(session: Session, catalogue: Catalogue, old: Shape, new: Tab
     alike = [
         f"(CAST(o.{it} AS BINARY) <=> CAST(n.{it} AS BINARY))" for it in names if it not in key
     ]
-    if key and alike:  # the copy or the application may have changed some values
+    # Most columns must match, not all: the copy or the application may have changed some values.
+    if key and alike:
         alike = [f"{' + '.join(alike)} > {len(alike) // 2}"]
     condition = " AND ".join([*(f"o.{it} = n.{it}" for it in key), *alike])
     for order in [f"ORDER BY {it} {way}" for it in key[:1] for way in ("", "DESC")] or [""]:

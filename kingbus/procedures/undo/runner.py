@@ -1,6 +1,6 @@
-"""The course of an undo: read, check, compare, change, verify, and commit once.
+"""Runs the steps of an undo: read, check, compare, change, verify, and commit once.
 
-A dry run compares without locks, and foresees the rest by reading.
+A dry run compares rows without locking them, and predicts the later steps with read-only queries.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -37,7 +37,10 @@ _GENERATIONS_MAX: Final = 20
 
 
 class Undo:
-    """Fills the report as it goes. After an error the session must be closed, which rolls back."""
+    """One run of an undo, which fills in the report as it proceeds.
+
+    After an error the caller must close the session, which rolls the transaction back.
+    """
 
     def __init__(
         self,
@@ -46,7 +49,9 @@ class Undo:
         report: UndoReport,
         before_commit: Callable[[], None] = lambda: None,
     ) -> None:
-        """`before_commit` is called when the report has all of its warnings."""
+        """Set up the undo. `before_commit` is called before COMMIT, once the report has all
+        warnings.
+        """
         self._before_commit = before_commit
         self._session = session
         self._options = options
@@ -60,7 +65,8 @@ class Undo:
         try:
             self._preparation.prepare(history, file, bar)
         except NoRowsError as error:
-            # MariaDB logs statements for tables that are versioned by transaction, in any format.
+            # MariaDB logs statements instead of rows for transaction-versioned tables, whatever the
+            # binlog format.
             catalogue = self._read_catalogue()
             for table in error.tables:
                 catalogue.check_unversioned(table)
@@ -70,9 +76,9 @@ class Undo:
         self._preparation.prepare_last(mistake)
 
     def run(self, bar: Update) -> None:
-        """Undo, or without `applies` report what that would do."""
+        """Perform the undo, or only report its effects if the option `applies` is false."""
         report, migrations = self._report, self._plan.migrations
-        if migrations:  # before any row is locked
+        if migrations:  # Write the backfill file before any row is locked.
             rows = (
                 backfill_rows(work.shape, migrations, work.logged.former_rows())
                 for work in self._plan.tables
@@ -90,7 +96,7 @@ class Undo:
 
     def _run(self, bar: Update) -> None:
         session, report, options = self._session, self._report, self._options
-        # At READ COMMITTED, INSERT ... SELECT reads a snapshot and locks nothing of it.
+        # At READ COMMITTED, INSERT ... SELECT reads a snapshot and does not lock the rows it reads.
         level = "REPEATABLE READ" if options.applies else "READ COMMITTED"
         session.run(f"SET SESSION TRANSACTION ISOLATION LEVEL {level}")
         if options.applies and self._insert_directly(bar):
@@ -102,13 +108,15 @@ class Undo:
             keys = work.shape.children if work.has_replaced_rows else ()
             work.written_children = [key for key in keys if self._plan.is_written_since(key.child)]
         check_copies(self._plan)
-        if session.has_lax_values:  # they are copied on, and the result is verified
+        # Values that strict mode rejects must be copied too. The result is verified later.
+        if session.has_lax_values:
             session.run(LAX_MODE)
         if not options.applies:
             try:
                 self._preview(bar)
             except (RefusedError, ServerRefusedError):
-                self._check_shapes()  # which would be the true reason
+                # A concurrent ALTER TABLE would be the real cause of the error.
+                self._check_shapes()
                 raise
             self._check_shapes()
             return
@@ -120,7 +128,8 @@ class Undo:
             except ServerError as error:
                 if error.code != DEADLOCK or not attempts_left:
                     raise
-                session.run("ROLLBACK")  # the temporary tables are as loaded again, too
+                # The rollback also returns the temporary tables to their loaded state.
+                session.run("ROLLBACK")
             else:
                 return
 
@@ -132,9 +141,10 @@ class Undo:
         return [parent for work in self._plan.tables for parent in work.logged.parents]
 
     def _preview(self, bar: Update) -> None:
-        """Do a dry run.
+        """Perform a dry run.
 
-        It begins no transaction, which would hold the tables' metadata locks until its end.
+        The dry run begins no transaction, because a transaction would hold the tables' metadata
+        locks until it ends.
         """
         report, tables = self._report, self._plan.tables
         warnings = list(report.warnings)
@@ -169,7 +179,7 @@ class Undo:
             except RefusedError:
                 if not (generations_left and self._keep_tied()):
                     raise
-        # Before the commit, so that no undo is left without its file.
+        # Write the file of skipped rows before the commit, so that no committed undo lacks it.
         if any(found.changed for found in report.tables):
             rows = chain.from_iterable(work.skipped_rows() for work in self._plan.tables)
             report.skipped_file = write_rows("skipped", rows)
@@ -177,14 +187,16 @@ class Undo:
             self._end()
 
     def _keep_tied(self) -> bool:
-        """Roll back, and count rows as changed that have got children or lost their parent.
+        """Roll back, and skip the rows that have gained child rows or lost their parent row.
 
-        False if there are none. Only the changes show which rows stay. One that is kept may need
-        its own parent, and one that stays away leaves its children without one.
+        Return False, without a rollback, if there are no such rows. They can be found only after
+        the changes have been made. The caller must try again, because a row that is kept may need
+        its own parent, and a row that is not restored leaves its children without a parent.
         """
         if self._plan.is_last or not self._is_changed or self._checks.doubt_of_rollback():
             return False
-        for mark in (Mark.NEEDED, Mark.ORPHANED):  # a parent that is kept leaves no orphan
+        # Parent rows are handled first, because keeping a parent prevents orphans.
+        for mark in (Mark.NEEDED, Mark.ORPHANED):
             tied = {work: work.find_tied(mark) for work in self._plan.tables}
             if any(tied.values()):
                 self._session.run("ROLLBACK")
@@ -206,7 +218,8 @@ class Undo:
         self._checks.judge()
 
     def _change(self, bar: Update) -> None:
-        # No order of tables satisfies keys that form a circle, and none may cascade by accident.
+        # Foreign key checks are disabled because no order of tables satisfies circular keys, and
+        # because no key may cascade by accident.
         self._session.run("SET foreign_key_checks = 0")
         self._is_changed = False
         works = {work.shape.table: work for work in reversed(self._plan.tables)}
@@ -232,7 +245,7 @@ class Undo:
                 raise RefusedError(f"triggers would leave rows without their parent: {key}")
 
     def _apply(self, ordered: Sequence[TableWork], bar: Update) -> None:
-        # A trigger may choose the row that it writes by a local date.
+        # Use the server's time zone, because a trigger may choose the row to write by a local date.
         if self._plan.is_disturbed or any(work.computes_local_times for work in ordered):
             self._session.run(SERVERS_ZONE)
         try:
@@ -240,14 +253,17 @@ class Undo:
                 work.apply(is_disturbed=self._plan.is_disturbed)
                 if work.shape.triggers or self._plan.is_disturbed:
                     work.correct()
-            if self._plan.is_disturbed:  # a trigger may write to a table whose turn is over
+            # A trigger may have written to a table that was already undone.
+            if self._plan.is_disturbed:
                 for work in ordered:
                     work.correct()
         finally:
             self._session.run(UTC_ZONE)
 
     def _may_get_more(self, work: TableWork, fired: Sequence[Trigger]) -> bool:
-        """Whether triggers may add to the rows that the undo inserts or removes here."""
+        """Tell whether triggers may insert extra rows into a table in which the undo inserts or
+        deletes.
+        """
         if not (self._plan.is_disturbed and work.planned.keys() & {INSERT, DELETE}):
             return False
         table = work.shape.table
@@ -258,7 +274,7 @@ class Undo:
         )
 
     def _begin(self) -> None:
-        """Begin the transaction, which keeps DDL away from the tables."""
+        """Begin the transaction, and take metadata locks that block DDL on the tables."""
         session = self._session
         session.run("BEGIN")
         for work in self._plan.tables:
@@ -278,9 +294,9 @@ class Undo:
                 )
 
     def _insert_directly(self, bar: Update) -> bool:
-        """Try to undo a plain DELETE by INSERT alone; False if anything is in the way.
+        """Try to undo a plain DELETE with INSERT statements alone, and return whether that worked.
 
-        The full comparison then runs instead, and names the obstacle.
+        If it did not, the caller runs the full comparison, which reports the obstacle.
         """
         if not all(work.is_plain_delete for work in self._plan.tables):
             return False

@@ -1,4 +1,7 @@
-"""The one connection of an undo. It is never reopened, because its transaction would be gone."""
+"""Provides the database connection of an undo.
+
+The connection is never reopened, because its transaction would be lost.
+"""
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -33,24 +36,27 @@ _LOGIN_SECONDS_MAX: Final = 30.0
 _ANSWER_SECONDS_MAX: Final = 6 * 3600
 _BRIEF_SECONDS_MAX: Final = 1
 _TIMED_OUT: Final = frozenset((1028, 1969, 3024))
-"""The errors of a query that ran out of time. MySQL 5.7 reports an aborted sort, 1028."""
+"""The error codes of a query that timed out. MySQL 5.7 reports an aborted sort (1028)."""
 _STATEMENT_BYTES: Final = 1 << 20
 _PAGE_ROWS: Final = 5000
 _LONG_VALUE: Final = re.compile(r"(?:_(\w+) ?)?([Xx]?)'([^']*)'")
 
 
 class Session:
-    """All methods block and raise ServerError."""
+    """The connection of an undo to the target server. All methods block and may raise
+    ServerError.
+    """
 
     def __init__(
         self, address: Address, *, user: str, password: Secret, policy: LoginPolicy = ANY_SERVER
     ) -> None:
         self.address = address
-        self._lock = Lock()  # the rows of `load` may ask the server while its thread inserts
+        # The iterator given to `load` may query the server while the thread of `load` inserts.
+        self._lock = Lock()
         self._variables = 0
         self.has_lax_values = False
         self.warnings = 0
-        """How many `load` has caused."""
+        """The number of server warnings that the inserts of `load` have caused."""
         self._client = Client(
             str(address),
             user=user,
@@ -71,13 +77,14 @@ class Session:
         self.run(
             *SESSION,
             f"SET lock_wait_timeout = 60, wait_timeout = {_ANSWER_SECONDS_MAX}",
-            # An undo writes like an application, so a fence must stop it too.
+            # An undo writes like an application, so making the server read-only must stop it too.
             f"SET SESSION {read_only} = @@GLOBAL.{read_only}",
         )
 
     def close(self) -> None:
-        """End the session. The server rolls back what was not committed."""
-        if self._dialect.version < (8,):  # it may log the end of temporary tables, even as rows
+        """Close the connection. The server rolls back any uncommitted changes."""
+        # Servers before MySQL 8 may log the removal of temporary tables, even in row format.
+        if self._dialect.version < (8,):
             with suppress(ServerError):
                 self.run("ROLLBACK", "SET sql_log_bin = 0")
         self._client.close()
@@ -87,9 +94,10 @@ class Session:
             return client.rows(query, arguments)
 
     def ask_briefly(self, query: str) -> list[tuple[Any, ...]] | None:
-        """Run a SELECT with a time limit; None if it takes too long.
+        """Run a SELECT with a time limit, and return its rows, or None if it times out.
 
-        An ALTER TABLE would wait for a long one, and all writers would wait behind it.
+        An ALTER TABLE would wait for a long query, and all writers would queue behind the ALTER
+        TABLE.
         """
         if self.is_mariadb:
             query = f"SET STATEMENT max_statement_time = {_BRIEF_SECONDS_MAX} FOR {query}"
@@ -109,15 +117,21 @@ class Session:
             return sum(client.change(statement)[0] for statement in statements)
 
     def pages(self, query: str, number: str = "p.n") -> Iterator[list[tuple[Any, ...]]]:
-        """The rows of a query that ends with a condition, and whose first column is `number`."""
+        """Yield the rows of a query page by page, ordered by the column `number`.
+
+        The query must end with a WHERE condition, and `number` must be its first column.
+        """
         last = -1
         while page := self.ask(f"{query} AND {number} > {last} ORDER BY 1 LIMIT {_PAGE_ROWS}"):
             yield page
             last = page[-1][0]
 
     def run_at(self, moment: Decimal, *statements: str) -> None:
-        """Run statements for which NOW() is this Unix time; at 0 it is the present."""
-        # The variable is a double, which MySQL rounds to microseconds and MariaDB cuts off.
+        """Run statements with NOW() set to the Unix time `moment`, or to the real time if `moment`
+        is 0.
+        """
+        # `timestamp` is a double, which MySQL rounds to microseconds and MariaDB truncates. The
+        # extra digit makes both give the same result.
         self.run(f"SET timestamp = {moment:.6f}3" if moment else "SET timestamp = DEFAULT")
         try:
             self.run(*statements)
@@ -142,15 +156,16 @@ class Session:
         return found
 
     def sources(self) -> list[str]:
-        """List the servers that it replicates from."""
+        """List the addresses of the servers from which the target server replicates."""
         self.require(rights.SEE_SOURCES)
         with self._used() as client:
             return [channel.address for channel in client.replica_status()]
 
     def load(self, inserts: Mapping[str, str], rows: Iterable[tuple[str, str]]) -> int:
-        """Insert rows, each given as a key of `inserts` and its values; returns how many.
+        """Insert rows in batches, and return the number of inserted rows.
 
-        The next statement is put together while the server works on one.
+        Each row is a pair of a key of `inserts` and the row's SQL values. The next statement is
+        built while the server executes the previous statement.
         """
         count = 0
         running: Future[int] | None = None
@@ -162,7 +177,7 @@ class Session:
                     running = thread.submit(self._insert, *statement)
                 return count + (running.result() if running else 0)
             except KeyboardInterrupt:
-                self._client.interrupt()  # the thread may be waiting for a lock
+                self._client.interrupt()  # The inserting thread may be waiting for a row lock.
                 raise
 
     def _insert(self, head: str, values: str) -> int:
@@ -183,9 +198,14 @@ class Session:
                 self.run(STRICT_MODE)
 
     def _sent_ahead(self, literal: re.Match[str]) -> str:
-        """Put a value into a variable piece by piece: as hex it has twice its size."""
+        """Send a long literal to a user variable in pieces, and return the SQL that replaces the
+        literal.
+
+        In hexadecimal a value has twice its size, so it may exceed max_allowed_packet.
+        """
         charset, is_hex, digits = literal.groups()
-        if len(digits) < 1024 or charset == "binary":  # within JSON, a variable has another type
+        # Binary values inside JSON stay literals, because a variable would get another JSON type.
+        if len(digits) < 1024 or charset == "binary":
             return literal[0]
         if not is_hex:
             charset, digits = charset or "utf8mb4", digits.encode().hex()
@@ -202,7 +222,7 @@ class Session:
 
     @contextmanager
     def _used(self) -> Iterator[Client]:
-        """Lend the connection to one thread, and add advice to its errors."""
+        """Give one thread exclusive use of the connection, and add a hint to any ServerError."""
         try:
             with self._lock:
                 yield self._client
@@ -212,7 +232,10 @@ class Session:
 
 
 def batches(rows: Iterable[tuple[str, str]], size_max: int) -> Iterator[tuple[str, list[str]]]:
-    """Collects values by name. A batch is only larger than `size_max` if it has a single row."""
+    """Group the rows' values by name into batches of at most `size_max` characters.
+
+    Only a batch with a single row can be larger.
+    """
     waiting: dict[str, list[str]] = {}
     size = 0
     for name, values in rows:

@@ -1,7 +1,8 @@
-"""Keeps an undo out of the shadow table that an online schema change fills and then swaps in.
+"""Excludes from an undo the shadow tables that online schema changes fill and then swap in.
 
-Triggers or a reader of the binary log repeat every change there, so they repeat the undo too.
-Undoing the shadow's own row events would remove rows that the copy has passed for good.
+Triggers or a binlog reader repeat every change in the shadow table, so they repeat the undo too.
+Undoing the shadow table's own row events would permanently remove rows that the tool has already
+copied.
 """
 
 from collections.abc import Iterator
@@ -17,17 +18,21 @@ from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import DELETE, INSERT, UPDATE, Table
 
 _PROGRESS: Final = "_ghc"
-"""The ending of the table in which gh-ost notes its progress."""
+"""The name suffix of the table in which gh-ost records its progress."""
 _KEPT_CHARS_MIN: Final = 50
-"""A shadow's name contains at least this many characters of a long table name."""
+"""A shadow table's name contains at least this many characters of a long table name."""
 
 
 class ShadowTables:
-    """The shadows of a mistake's tables, and those among its tables. Raises RefusedError."""
+    """Finds the shadow tables of online schema changes that concern a mistake.
+
+    These are the shadows of the mistake's tables, and the mistake's tables that are shadows
+    themselves. The methods raise RefusedError if an undo would be unsafe.
+    """
 
     def __init__(self, mistake: Mistake, catalogue: Catalogue, ask: Ask) -> None:
         self.shadows: set[Table] = set()
-        """All shadow tables; known after `leave_out`."""
+        """All shadow tables that were found. `leave_out` fills this set."""
         self._mistake = mistake
         self._uses = mistake.uses
         self._timeline = mistake.timeline
@@ -70,7 +75,9 @@ class ShadowTables:
         ]
 
     def _by_history(self) -> Iterator[tuple[Table, Table]]:
-        """The shadows that were swapped in or dropped since, each with its table."""
+        """Yield the shadow tables that were swapped in or dropped since, each with its original
+        table.
+        """
         history = self._timeline.tables
         for shadow, use in self._uses.items():
             if any(self._timeline.present(name, point) for point, name in use.names.items()):
@@ -93,7 +100,10 @@ class ShadowTables:
                         yield shadow, table
 
     def _is_namesake(self, shadow: Table, table: Table) -> bool:
-        """Whether the application writes to both: a transaction did, and there is no trigger."""
+        """Tell whether `shadow` is an ordinary table that is merely named like a shadow of `table`.
+
+        That is the case if one transaction changed both tables although `table` has no trigger.
+        """
         return (
             {shadow, table} <= self._present
             and table not in self._with_triggers
@@ -102,10 +112,10 @@ class ShadowTables:
         )
 
     def _by_triggers(self) -> Iterator[tuple[Table, Table]]:
-        """The shadows that triggers fill, each with its table.
+        """Yield the shadow tables that triggers fill, each with its original table.
 
-        A copy may be a permanent one with columns of its own, so it only counts as a shadow if it
-        cannot be undone like any other table.
+        A table that triggers fill may be a permanent copy with columns of its own. It therefore
+        counts as a shadow only if it cannot be undone like any other table.
         """
         for table in self._with_triggers:
             own = self._catalogue.triggers(table)
@@ -131,7 +141,9 @@ class ShadowTables:
         return not self._gtids(one).isdisjoint(self._gtids(other))
 
     def _kinds_apart(self, copy: Table, table: Table) -> set[str]:
-        """How transactions have changed the copy without changing its table."""
+        """Return the kinds of changes made to `copy` by transactions that did not change
+        `table`.
+        """
         if self._gtids(copy) <= self._gtids(table):
             return set()
         turns = {run.turn for run in self._mistake.runs(table)} if table in self._uses else set()
@@ -139,9 +151,9 @@ class ShadowTables:
         return {ROW_EVENTS[event[EVENT_TYPE_AT]] for run in apart for event in run.events}
 
     def _check_swaps_ended(self) -> None:
-        """Refuse while an online schema change is in the middle of its swap.
+        """Refuse the undo while an online schema change is in the middle of swapping its tables.
 
-        A swap may take two renames, and foreign keys follow the old table at first.
+        A swap may take two renames, and foreign keys point to the old table at first.
         """
         timeline = self._timeline
         for name in {name for use in self._uses.values() for name in use.names.values()}:
@@ -163,7 +175,9 @@ class ShadowTables:
                 )
 
     def _check_successors(self) -> None:
-        """Refuse if a table has taken another one's name, and may have been its shadow."""
+        """Refuse the undo if a table has taken another table's name and may have been its
+        shadow.
+        """
         for table, use in self._uses.items():
             for name in set(use.names.values()) - {table}:
                 if self._may_echo(name, table):
@@ -172,7 +186,7 @@ class ShadowTables:
                     )
 
     def _may_echo(self, copy: Table, table: Table) -> bool:
-        """Whether triggers may have turned updates of the table into new rows of the copy."""
+        """Tell whether triggers may have turned updates of `table` into inserts into `copy`."""
         return (
             copy != table
             and UPDATE in self._kinds(table)
@@ -181,9 +195,10 @@ class ShadowTables:
         )
 
     def _check_unique_keys(self, shadow: Table, table: Table) -> None:
-        """Refuse if the shadow has a unique key that its table lacks.
+        """Refuse the undo if the shadow table has a unique key that the original table lacks.
 
-        The tools write with REPLACE and INSERT IGNORE, which drop duplicates silently.
+        Online schema change tools write with REPLACE and INSERT IGNORE, which drop duplicates
+        silently.
         """
         if not self._kinds(table) & {DELETE, UPDATE} or shadow.name.endswith(_PROGRESS):
             return
@@ -200,8 +215,8 @@ class ShadowTables:
                 )
 
     def _check_hidden_triggers(self) -> None:
-        """Refuse if the user cannot see triggers, and a similar table with new rows may be a
-        shadow.
+        """Refuse the undo if triggers that the user cannot see may copy rows into a similar
+        table.
         """
         tables = [table for table in self._uses if table in self._present]
         for table in tables:
@@ -220,7 +235,8 @@ class ShadowTables:
 
 
 def _is_named_after(shadow: Table, table: Table) -> bool:
-    if table.name[:_KEPT_CHARS_MIN] not in shadow.name:  # spares the time in a large schema
+    # This cheap test saves time in a schema with many tables.
+    if table.name[:_KEPT_CHARS_MIN] not in shadow.name:
         return False
     return is_shadow_name(shadow, table) or shadow == Table(
         table.schema, f"_{table.name}{_PROGRESS}"

@@ -1,6 +1,6 @@
-"""Defines temporary tables whose columns have the types of a real table's, and nothing else.
+"""Defines temporary tables that copy only the column types of a real table.
 
-CREATE TABLE ... SELECT would copy defaults too, which may name other columns.
+CREATE TABLE ... SELECT would also copy the defaults, which may refer to other columns.
 """
 
 # ruff: noqa: S608 - names are quoted, and types are the server's own text
@@ -15,23 +15,32 @@ from kingbus.rows.definitions import Definition
 _OFF_PAGE: Final = {"varchar": "text", "varbinary": "blob"}
 _INDEXED_BYTES_MAX: Final = 3072
 _TOO_WIDE: Final = frozenset((1005, 1117, 1118))
-"""Too many columns, or too long a row. MariaDB only says that it cannot create the table."""
+"""The error codes for too many columns or too long a row. MariaDB reports only "Can't create
+table".
+"""
 _UNKNOWN_COLUMN: Final = 1054
 
 
 class StageTables:
-    """Begins with the plain definitions, and changes them if the server refuses."""
+    """Builds the CREATE statements for the temporary tables of one table's undo.
+
+    It starts with plain definitions, and falls back to workarounds if the server rejects them.
+    """
 
     def __init__(self, logged: LoggedTable, number: int) -> None:
         self.is_wide = False
-        """The real rows leave no room for `n`: rows are split, and long strings kept outside."""
+        """Whether the real rows are too wide to add the row number `n`. If so, each row is split
+        across two tables, and long strings are stored as TEXT or BLOB.
+        """
         self._logged = logged
         self._defined = {each.name: each for each in logged.shape.columns if not each.is_hidden}
         self._real = self._model = in_sql(logged.shape.table)
         self._bare = quoted(logged.shape.table.schema, f"#kingbus_o{number}")
 
     def avoid(self, code: int) -> bool:
-        """Choose definitions that avoid this error of the server; False if there are none."""
+        """Switch to table definitions that avoid the server error `code`; return False if none
+        do.
+        """
         if code in _TOO_WIDE and not self.is_wide:
             self.is_wide = True
         elif code == _UNKNOWN_COLUMN and self._model == self._real:
@@ -41,11 +50,13 @@ class StageTables:
         return True
 
     def create_model(self) -> Iterator[str]:
-        """If needed, an empty copy in which the columns to be copied have no defaults."""
+        """Yield SQL that creates an empty copy of the table without defaults, if such a copy is
+        needed.
+        """
         if self._model == self._bare:
             columns = ", ".join(map(quoted, self._defined))
             yield f"DROP TEMPORARY TABLE IF EXISTS {self._bare}"
-            yield (  # the server may require a key
+            yield (  # The server may require a primary key.
                 f"CREATE TEMPORARY TABLE {self._bare} (`#n` INT DEFAULT 0 PRIMARY KEY)"
                 f" SELECT {columns} FROM {self._real} LIMIT 0"
             )
@@ -53,7 +64,11 @@ class StageTables:
                 yield f"ALTER TABLE {self._bare} ALTER {quoted(each.name)} DROP DEFAULT"
 
     def create(self, name: str, own: str, places: Iterable[int]) -> str:
-        """A table with its `own` definitions, `n` among them, and a column `cN` for each place."""
+        """Build a CREATE TEMPORARY TABLE statement with a column `cN` for each column index N in
+        `places`.
+
+        `own` contains the table's other definitions, which must include the row number `n`.
+        """
         logged, columns, copied = self._logged, [own], []
         for at in places:
             column = self._defined[logged.columns[at].name]
@@ -71,10 +86,13 @@ class StageTables:
         )
         if not copied:
             return create
-        rows = f"(SELECT 1) one LEFT JOIN {self._model} t"  # which allows NULL
+        # The LEFT JOIN makes the copied columns nullable.
+        rows = f"(SELECT 1) one LEFT JOIN {self._model} t"
         return f"{create} SELECT 0 AS n, {', '.join(copied)} FROM {rows} ON FALSE LIMIT 0"
 
 
 def _may_be_garbled(column: Definition) -> bool:
-    """Whether the catalogue may misreport an ENUM or SET: it shows `?` for emoji and bytes."""
+    """Tell whether information_schema may misreport an ENUM or SET, by showing `?` for emoji or
+    bytes.
+    """
     return column.type in {"enum", "set"} and ("?" in column.declared or column.charset == "binary")

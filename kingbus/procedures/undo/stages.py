@@ -26,17 +26,20 @@ from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 _KEPT, _PUT_BACK, _CLOCK = "012"
-"""What a mask says of each column.
+"""The codes in a row's mask, which say for each column whether the undo keeps or restores it.
 
-A clock, such as ON UPDATE CURRENT_TIMESTAMP, is put back unless it has moved on.
+A clock column, such as one with ON UPDATE CURRENT_TIMESTAMP, is restored only if it has not changed
+since the mistake.
 """
 _ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
 _ONE: Final = "LIMIT 1 LOCK IN SHARE MODE"
-"""Locks the parents that a query finds, as the server's own check would."""
+"""A query suffix that takes the first row and locks the parent rows, as a foreign key check
+would.
+"""
 TIMES: Final = frozenset({"datetime", "timestamp", "date"})
-"""The types that NOW() is assigned to."""
+"""The column types to which a trigger may assign NOW()."""
 SERVERS_ZONE: Final = "SET time_zone = @@GLOBAL.time_zone"
-"""Sets the time zone of applications, for values that the server computes.
+"""The statement that selects the applications' time zone, for values that the server computes.
 
 Literals and comparisons need UTC instead.
 """
@@ -48,7 +51,7 @@ _BINARY: Final = ("binary", "blob", "bit", "geom", "point", "line", "polygon", "
 
 
 class Mark(IntEnum):
-    """Why a row is left as it is."""
+    """The reason why an undo skips a row."""
 
     UNDONE = 1
     CHANGED = 2
@@ -65,7 +68,10 @@ class Mark(IntEnum):
 
 
 class Staging:
-    """The statements for one table. Those after `values` depend on the rows that it has seen."""
+    """Builds the SQL statements that compare and undo the rows of one table.
+
+    The methods below `values` depend on the rows that `values` has seen, so load the rows first.
+    """
 
     def __init__(self, logged: LoggedTable, number: int) -> None:
         self._logged = logged
@@ -103,13 +109,13 @@ class Staging:
         return f"DROP TEMPORARY TABLE IF EXISTS {', '.join(self._names[it] for it in _ALIASES)}"
 
     def inserts(self) -> dict[str, str]:
-        """The INSERT for each temporary table, to which `Session.load` adds the rows of
-        `values`.
+        """Return the start of an INSERT for each temporary table, to which `Session.load` appends
+        rows.
         """
         return {alias: self.insert(alias) for alias in self._pieces("plfwm")}
 
     def insert(self, alias: str) -> str:
-        """The beginning of an INSERT of all columns."""
+        """Build the start of an INSERT into all columns of the table with this alias."""
         if alias == "t":
             columns = ", ".join(self._columns[at].quoted for at in self._written)
             return f"INSERT INTO {self._names['t']} ({columns})"
@@ -119,7 +125,9 @@ class Staging:
         return f"INSERT INTO {self._names[alias]} (n{columns})"
 
     def values(self, number: int, change: Change) -> Iterator[tuple[str, str]]:
-        """The temporary tables that get a row for this change, and its values."""
+        """Yield the alias of each temporary table that gets a row for this change, with the row's
+        values.
+        """
         former, left = change.former, change.left
         kind, mask = INSERT if former else DELETE, ""
         if former and left:
@@ -158,19 +166,25 @@ class Staging:
     # -- comparing --------------------------------------------------------------------------
 
     def compare(self, lock: str) -> Iterator[str]:
-        """Mark the rows that are not as the mistake left them; without a key, prepare `scans`."""
+        """Yield SQL that marks the rows that are no longer as the mistake left them.
+
+        For a table without a key, the SQL only stores the digests that `scans` needs.
+        """
         yield self.drop_marked()
         if self._key:
             yield from self._compare_by_key(lock)
             return
         for alias in "lw":
-            yield (  # one stands for all equal rows, or the join would square their number
+            # One row represents all equal rows; otherwise the join would square their number.
+            yield (
                 f"{self.insert('d')} SELECT p.n, {self._digest(alias)}"
                 f" FROM {self._from('p' + alias)} WHERE p.model = p.n"
             )
 
     def scans(self, lock: str) -> Iterator[str]:
-        """The queries for the marks of a table without a key. Each reads all of it."""
+        """Yield the queries that find the rows to skip in a table without a key. Each scans the
+        table.
+        """
         for alias, expected, undone in (("l", "p.copies", "0"), ("w", "0", "p.copies")):
             yield (
                 f"SELECT p.n, IF(IFNULL(x.copies, 0) = {undone}, {Mark.UNDONE}, {Mark.AMBIGUOUS})"
@@ -178,9 +192,10 @@ class Staging:
             )
 
     def plan(self, written: Iterable[ForeignKey]) -> Iterator[str]:
-        """Mark the rows whose changes only the log shows, and work out the wanted ones.
+        """Yield SQL that marks rows whose later changes only the log shows, and computes the
+        restored rows.
 
-        `written` lead from children that may have been attached since.
+        `written` lists the foreign keys of child tables that were written since the mistake.
         """
         yield self.drop_marked()
         for fate, mark in ((Fate.REWRITTEN, Mark.REWRITTEN), (Fate.ADOPTED, Mark.ADOPTED)):
@@ -220,7 +235,8 @@ class Staging:
             f"{mark} {Mark.UNDONE} FROM {self._from('pw')} {self._join('w')}"
             f" WHERE {_PART} AND {self._same('t', 'w', self._known)}{lock}"
         )
-        # Unless the log shows its deletion, a cascade or trigger may have given a row another key.
+        # A missing row may not be deleted: unless the log shows a DELETE, a cascade or trigger may
+        # have changed its key.
         unexplained = Mark.GONE if self._logged.is_followed else Mark.UNDONE
         yield (
             f"{mark} IF({absent}, IF(p.fate, {Mark.UNDONE}, {unexplained}), {Mark.CHANGED})"
@@ -238,14 +254,18 @@ class Staging:
             )
 
     def index_held(self) -> tuple[str, ...]:
-        """Store the digests of the keys that the planned rows hold, for `mark_taken`."""
+        """Return SQL that stores a digest of each planned row's current key, which `mark_taken`
+        needs.
+        """
         return (
             f"DELETE FROM {self._names['d']}",
             f"{self.insert('d')} SELECT p.n, {self._digest('h')} FROM {self._from('ph')}",
         )
 
     def mark_taken(self, lock: str, *, inserts: bool) -> Iterator[str]:
-        """Mark rows whose unique values now belong to a row outside the plan, or a newer one."""
+        """Yield SQL that marks rows whose unique values belong to a row outside the plan or a newer
+        row.
+        """
         for names in self._logged.shape.unique if self._key else ():
             places = [self._logged.places.get(name, -1) for name in names]
             if -1 not in places and (inserts or self._masked.intersection(places)):
@@ -257,7 +277,7 @@ class Staging:
                     f" AND {self._same('t', 'h', self._key)}"
                     f" WHERE {_PART} AND {_writes(places)} GROUP BY p.n HAVING COUNT(h.n) = 0{lock}"
                 )
-                # A job may have deleted a row, and then the one that was made in its place.
+                # A job may have deleted a row, and later also the row that replaced it.
                 if len(self._logged.use.gtids) > 1 and not set(places) >= set(self._key):
                     given = " AND ".join(f"NOT {self._column('w', at)} <=> NULL" for at in places)
                     yield (
@@ -275,7 +295,9 @@ class Staging:
         return f"SELECT kind, COUNT(*) FROM {self._from('p')} GROUP BY kind"
 
     def parts_tied(self) -> str:
-        """Whether some of the tied rows have left the plan, and not all."""
+        """Build a query that tells whether some, but not all, rows that exchanged keys are
+        skipped.
+        """
         return f"SELECT COUNT(*) NOT IN (0, {self._tied}) FROM {self._from('p')} WHERE tied"
 
     def count_marked(self) -> str:
@@ -290,7 +312,7 @@ class Staging:
         )
 
     def skipped(self) -> str:
-        """Select the numbers and marks of the skipped rows, for `Session.pages`."""
+        """Build a query for the numbers and marks of the skipped rows, for `Session.pages`."""
         return f"SELECT m.n, m.mark FROM {self._from('m')} WHERE m.mark <> {Mark.UNDONE}"
 
     def count_written(self) -> str:
@@ -301,7 +323,11 @@ class Staging:
         return f"SELECT {self._shown('l')} FROM {rows} WHERE p.written ORDER BY p.n LIMIT {limit}"
 
     def name_values(self, literals: Sequence[str]) -> str:
-        """Names a row that no temporary table has, by the literals of its named columns."""
+        """Build a query that formats a row for the report, from the literals of its identifying
+        columns.
+
+        Use it for rows that are not in any temporary table.
+        """
 
         def value(literal: str, at: int) -> str:
             charset = quoted(self._columns[at].charset)
@@ -312,7 +338,9 @@ class Staging:
         return f"SELECT {self._shown('x')} FROM (SELECT {row}) x"
 
     def count_removed_in(self, table: str, condition: str) -> str:
-        """How many rows the undo removes, and how many of them match a row `r` of another table."""
+        """Build a query that counts the rows to delete, and how many of them match a row `r` of
+        `table`.
+        """
         matches = f"EXISTS (SELECT 1 FROM {table} r WHERE {condition})"
         rows = f"{self._from('pl')} WHERE {_PART} AND p.kind = '{DELETE}'"
         return f"SELECT COUNT(*), IFNULL(SUM({matches}), 0) FROM {rows}"
@@ -320,9 +348,10 @@ class Staging:
     # -- for a dry run ----------------------------------------------------------------------
 
     def in_parts(self, statement: str) -> Iterator[str]:
-        """Split a statement into short ones, by ranges of rows.
+        """Split a statement into short statements, each for a range of rows.
 
-        An ALTER TABLE would wait for a long statement, and all writers would wait behind it.
+        An ALTER TABLE would wait for a long statement, and all writers would queue behind the ALTER
+        TABLE.
         """
         if _PART not in statement:
             yield statement
@@ -334,7 +363,9 @@ class Staging:
         return [self._column(alias, self._logged.places[name]) for name in names]
 
     def balance(self, table: str, places: Sequence[int]) -> Iterator[str]:
-        """Fill a table with the values that the plan adds and removes."""
+        """Yield SQL that fills `table` with the values that the undo adds (sign 1) and removes
+        (sign -1).
+        """
         for alias, sign in ("w", 1), ("h", -1):
             yield (
                 f"INSERT INTO {table} (sign{''.join(f', c{at}' for at in places)})"
@@ -345,7 +376,9 @@ class Staging:
         return self._insert_wanted().replace(self._names["t"], table, 1)
 
     def mark_overtaken(self) -> Iterator[str]:
-        """Mark the updated rows that others have written since they were compared."""
+        """Yield SQL that marks the updated rows that other sessions have written since the
+        comparison.
+        """
         if self._masked:
             kept = " AND ".join(
                 f"({_writes([at])} OR {self._same('t', 'w', [at])})" for at in self._written
@@ -361,7 +394,9 @@ class Staging:
         return f"SELECT p.n, p.kind, {self._shown('l')} FROM {rows}"
 
     def referring_rows(self, key: ForeignKey, condition: str) -> str:
-        """Wanted rows that get a parent by this key."""
+        """Build a query for the restored rows that match `condition` and in which the undo sets
+        this key.
+        """
         places = [self._logged.places[name] for name in key.columns]
         given = " AND ".join(f"{self._column('w', at)} IS NOT NULL" for at in places)
         return (
@@ -372,9 +407,9 @@ class Staging:
     # -- changing ---------------------------------------------------------------------------
 
     def delete_rows(self, kind: str) -> str:
-        """Delete the planned rows of this kind.
+        """Build a DELETE for the planned rows of this kind.
 
-        Needs a current schema, as every DELETE with an alias does.
+        Like every DELETE with a table alias, it requires a default schema.
         """
         if not self._key:
             return f"DELETE t FROM {self._by_values('l')}"
@@ -389,7 +424,9 @@ class Staging:
         return f"{self._insert_wanted()} WHERE p.kind = '{kind}' AND {_among(among)}"
 
     def inserted_times(self, at: int) -> str:
-        """For `Session.pages`: the rows that come back, each with its time in this column."""
+        """Build a query for the rows to insert, each with the Unix time in column `at`, for
+        `Session.pages`.
+        """
         time = f"IFNULL(UNIX_TIMESTAMP({self._column('w', at)}), 0)"
         return f"SELECT p.n, {time} FROM {self._from('pw')} WHERE p.kind = '{INSERT}'"
 
@@ -412,19 +449,21 @@ class Staging:
         return f"DELETE t FROM {self._from('pw')} {self._join('w')} WHERE {self._is_wrong(among)}"
 
     def delete_wanted(self) -> str:
-        """Delete the rows of a table without a key that equal wanted ones.
+        """Build a DELETE for the rows of a table without a key that equal rows to be restored.
 
-        The comparison has found no such row, so a trigger has made these.
+        The comparison found no such rows, so a trigger must have inserted them.
         """
         return f"DELETE t FROM {self._by_values('w')}"
 
     def lacking(self) -> str:
-        """The numbers of wanted rows whose keys no row has; `Session.pages` continues it."""
+        """Build a query for the numbers of restored rows that the table lacks, for
+        `Session.pages`.
+        """
         rows = f"{self._from('pw')} {self._join('w', 'LEFT JOIN')}"
         return f"SELECT p.n FROM {rows} WHERE {self._absent('t')}"
 
     def wrong_times(self) -> str:
-        """Select the numbers of wrong rows, each with the time that one of its columns should
+        """Build a query for the numbers of incorrect rows, each with the time that a column should
         have.
         """
         times = "".join(
@@ -436,7 +475,9 @@ class Staging:
         return f"SELECT p.n, COALESCE({times}0) FROM {rows} WHERE {self._is_wrong(())}"
 
     def count_rows(self) -> str:
-        """Count the table's rows in the transaction's snapshot, which only the undo changes."""
+        """Build a query that counts the table's rows in the snapshot, which only the undo
+        changes.
+        """
         return f"SELECT COUNT(*) FROM {self._names['t']}"
 
     # -- verifying: each query names a row that is wrong --------------------------------------
@@ -458,7 +499,7 @@ class Staging:
         )
 
     def wrong_copies(self) -> Iterator[str]:
-        """Find a wanted row that differs from the former values that were copied into it.
+        """Yield a query that finds a row whose former values changed when they were copied.
 
         An assignment can alter a value even within one type, as MariaDB does with -0.
         """
@@ -472,7 +513,9 @@ class Staging:
         return f"SELECT {self._shown('w')} {self._from_parentless(key)} {_ONE}"
 
     def all_without_parent(self, key: ForeignKey) -> str:
-        """Select the numbers of all rows that lack their parent. The table must have a key."""
+        """Build a query for the numbers of all rows that lack their parent. The table must have a
+        key.
+        """
         return f"SELECT p.n {self._from_parentless(key)} LOCK IN SHARE MODE"
 
     def _from_parentless(self, key: ForeignKey) -> str:
@@ -489,7 +532,7 @@ class Staging:
         return f"SELECT {self._shown('l')} {self._from_orphans(key)} {_ONE}"
 
     def all_with_orphans(self, key: ForeignKey) -> str:
-        """Select the numbers of all removed rows that still have children."""
+        """Build a query for the numbers of all deleted rows that still have child rows."""
         rows = self._from_orphans(key)
         return f"SELECT DISTINCT p.n {rows} AND p.kind = '{DELETE}' LOCK IN SHARE MODE"
 
@@ -502,7 +545,7 @@ class Staging:
         )
 
     def moves(self, names: Iterable[str]) -> bool:
-        """Whether one of these columns is put back in some updated row."""
+        """Tell whether the undo restores any of these columns in an updated row."""
         return any(self._logged.places[name] in self._masked for name in names)
 
     # -- parts ------------------------------------------------------------------------------
@@ -517,7 +560,9 @@ class Staging:
         return {at for at in self._all if self._columns[at].updates_itself}
 
     def _from(self, aliases: str) -> str:
-        """Join these tables in a fixed order, since temporary tables have no statistics."""
+        """Build a FROM list that joins these tables in a fixed order, as temporary tables lack
+        statistics.
+        """
         first, rest = aliases[0], aliases[1:]
         joins = (f" {self._by_number(a, first)}" for a in rest)
         return f"{self._names[first]} {first}{''.join(joins)}"
@@ -529,7 +574,9 @@ class Staging:
         )
 
     def _pieces(self, aliases: str) -> list[str]:
-        """These temporary tables, and the second halves that they have."""
+        """List these table aliases, followed by the aliases of the second halves of split
+        tables.
+        """
         return [*aliases, *(f"{each}2" for each in aliases if self._is_split(each))]
 
     def _is_split(self, alias: str) -> bool:
@@ -544,9 +591,10 @@ class Staging:
         return f"{self._names['d']} d FORCE INDEX (digest) ON d.digest = {self._digest('t')}"
 
     def _join(self, alias: str, how: str = "STRAIGHT_JOIN", real: str = "t") -> str:
-        """Join the real table by its key, and force that index.
+        """Build a join to the real table that forces the index of its key.
 
-        With stale statistics, as after a mistake, the server would scan once for each row.
+        With stale statistics, which are common after a mistake, the server would otherwise scan the
+        table once for each row.
         """
         index = f"FORCE INDEX ({quoted(self._logged.shape.key_index)})"
         return f"{how} {self._names['t']} {real} {index} ON {self._equal(real, alias, self._key)}"
@@ -559,9 +607,9 @@ class Staging:
         )
 
     def _counted(self, alias: str, lock: str) -> str:
-        """A FROM and WHERE that end with the number of rows equal to a planned one.
+        """Build FROM and WHERE clauses that end in the number of real rows equal to a planned row.
 
-        The caller appends the comparison.
+        The caller appends the comparison operator and its operand.
         """
         return (
             f"FROM {self._from('p')} LEFT JOIN (SELECT d.n, COUNT(*) AS copies"
@@ -582,11 +630,13 @@ class Staging:
         return f"({self._column(alias, self._key[0])} <=> NULL)"
 
     def _equal(self, one: str, two: str, places: Iterable[int]) -> str:
-        """The condition that these columns are equal by their collation, as an index compares."""
+        """Build the condition that these columns are equal under their collation, as in an
+        index.
+        """
         return " AND ".join(f"{self._column(one, at)} = {self._column(two, at)}" for at in places)
 
     def _same(self, one: str, two: str, places: Iterable[int]) -> str:
-        """The condition that these columns are equal byte for byte."""
+        """Build the condition that these columns are equal byte for byte."""
         each = (
             is_same(self._columns[at], self._column(one, at), self._column(two, at))
             for at in places
@@ -601,12 +651,13 @@ class Staging:
         return f"({' AND '.join(each)})"
 
     def _digest(self, alias: str) -> str:
-        """An expression for a checksum of a row's key, or of its values if it has no key.
+        """Build an expression for a checksum of a row's key, or of all its values if it has no key.
 
-        It only narrows a search. An index of the values themselves may be too long.
+        The checksum only narrows a search. It is indexed because the values may be too long for an
+        index.
         """
 
-        def value(at: int) -> str:  # it must be the same in every time zone
+        def value(at: int) -> str:  # The checksum must be the same in every time zone.
             column = self._column(alias, at)
             return f"UNIX_TIMESTAMP({column})" if self._columns[at].type == "timestamp" else column
 
@@ -626,7 +677,7 @@ class Staging:
 
 
 def count_orphans(key: ForeignKey) -> str:
-    """Count children without a parent in the transaction's snapshot, which only the undo
+    """Build a query that counts orphaned child rows in the snapshot, which only the undo
     changes.
     """
     own = [f"c.{quoted(name)}" for name in key.columns]
@@ -638,7 +689,10 @@ def _mask(at: int) -> str:
 
 
 def _writes(places: Iterable[int]) -> str:
-    """Whether the undo writes one of these columns. An inserted row has no mask, so it does."""
+    """Build the condition that the undo writes any of these columns.
+
+    The condition is always true for an inserted row, whose mask is empty.
+    """
     each = (f"{_mask(at)} <> '{_KEPT}'" for at in places)
     return f"({' OR '.join(each)})"
 

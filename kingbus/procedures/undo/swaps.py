@@ -1,6 +1,7 @@
-"""Checks the copies that took the place of a mistake's table in online schema changes.
+"""Checks the table copies that replaced a mistake's table in later online schema changes.
 
-A copy is a data migration too: the log has its rows, but not the statement that selected them.
+Such a copy counts as a data migration, because the log has its rows but not the statement that
+selected them.
 """
 
 from collections import defaultdict
@@ -31,12 +32,16 @@ _SAMPLE_BYTES_MAX: Final = 64 << 20
 def check_swaps(
     history: History, session: Session, logged: LoggedTable, decoders: Decoders, others: GtidSet
 ) -> Iterator[DataMigration]:
-    """Yield the copies that may have skipped a column, and those that were made by hand."""
+    """Yield a data migration for each table copy that was made by hand or may have skipped a
+    column.
+    """
     table, timeline = logged.shape.table, decoders.timeline
     for copy in logged.course.copies:
         created, swap = (timeline.ddl[point].found for point in (copy.created, copy.swap.point))
         shadow = patterns_for([copy.shadow])
-        min_rows = 2 if copy.is_by_tool else None  # a tool also repeats the application's inserts
+        # A tool also repeats the application's single-row inserts, which are not part of the
+        # copying.
+        min_rows = 2 if copy.is_by_tool else None
         hits = history.after(created, others, table=shadow, kind=INSERT, min_rows=min_rows)
         chunks: list[Found] = [
             {key: hit[key] for key in ("gtid", "file", "position", "size", "time")}
@@ -49,7 +54,9 @@ def check_swaps(
         history.read(list(values.chunks.values()), values)
         steps = (it for it in logged.course.steps if copy.created < it.point < copy.swap.point)
         changed = [each for each in lineages(steps) if each.new]
-        if copy.is_by_tool:  # it gives an added column its constant default in all rows
+        # A tool fills an added column with its constant default, so only varying values are
+        # suspicious.
+        if copy.is_by_tool:
             changed = [
                 each
                 for each in changed
@@ -73,7 +80,9 @@ def check_swaps(
 
 
 class _CopiedValues(TransactionReader):
-    """Collects up to two different values of each column from the chunks of a copy."""
+    """Samples the rows that were copied into a shadow table, until each column shows two distinct
+    values.
+    """
 
     def __init__(self, table: Table, copy: Copy, decoders: Decoders, chunks: list[Found]) -> None:
         super().__init__()
@@ -94,7 +103,9 @@ class _CopiedValues(TransactionReader):
 
 
 def _skipped_columns(session: Session, logged: LoggedTable, copied: _CopiedValues) -> Iterator[str]:
-    """Yield the columns that only got their default, although the undo would write other values."""
+    """Yield the columns that the copy filled with their default, but in which the undo restores
+    values.
+    """
     defaults = {
         at: value
         for at, column in enumerate(logged.columns)
@@ -114,7 +125,7 @@ def _is_default(session: Session, logged: LoggedTable, column: str, value: str) 
     query = f"SELECT DEFAULT({column}) <=> {value} FROM {in_sql(logged.shape.table)} LIMIT 1"  # noqa: S608
     try:
         return any(is_default for (is_default,) in session.ask(query))
-    except ServerRefusedError:  # the column has no default, or has an expression as its default
+    except ServerRefusedError:  # The column has no default, or its default is an expression.
         return False
 
 

@@ -40,22 +40,32 @@ _TIES: Final = {
 
 
 class TableWork:
-    """Loads, compares and undoes one table's rows. Raises RefusedError and ServerError."""
+    """Loads, compares and undoes the rows of one table. The methods raise RefusedError and
+    ServerError.
+    """
 
     def __init__(
         self, session: Session, logged: LoggedTable, number: int, permit: Callable[[], None]
     ) -> None:
-        """`permit` is called when `fired` has grown, and raises to forbid that."""
+        """Set up the undo of one table.
+
+        `permit` is called whenever `fired` gains a kind of statement, and raises if its triggers
+        must not run.
+        """
         self.logged = logged
         self.shape = logged.shape
         self.planned: dict[str, int] = {}
-        """Rows by the kind of statement that undoes them."""
+        """The number of planned rows for each kind of statement (INSERT, UPDATE or DELETE)."""
         self.fired: set[str] = set()
-        """The kinds of statements whose triggers run: the planned ones, and corrections."""
+        """The kinds of statements that the undo runs, and whose triggers fire, including
+        corrections.
+        """
         self.has_replaced_rows = False
-        """Whether a key has passed from one row to another; known after `load`."""
+        """Whether a key value has passed from one row to another. `load` sets this flag."""
         self.written_children: list[ForeignKey] = []
-        """If `has_replaced_rows`: the foreign keys of child tables that others wrote to since."""
+        """The foreign keys of child tables that were written since the mistake, if
+        `has_replaced_rows`.
+        """
         self.is_unscanned = False
         """Whether a dry run has given up comparing a table without a key."""
         self._permit = permit
@@ -67,9 +77,9 @@ class TableWork:
 
     @property
     def is_plain_delete(self) -> bool:
-        """Whether INSERT alone can undo the mistake.
+        """Whether INSERT statements alone can undo the mistake.
 
-        The table's key then does the locking, and refuses a row that exists.
+        The table's key then provides the locking, and rejects any row that already exists.
         """
         return (
             self.logged.use.kinds == {DELETE}
@@ -89,28 +99,33 @@ class TableWork:
 
     @property
     def may_write_others(self) -> bool:
-        """Whether its triggers may change other rows during the undo."""
+        """Whether the table's triggers may change other rows during the undo."""
         return any(self._may_write(kind) for kind in self.fired)
 
     @property
     def has_hidden_changes(self) -> bool:
-        """Whether rows count as changed although their values do not show it."""
+        """Whether some rows are skipped because of later changes that their current values do not
+        show.
+        """
         return bool(self._marked.keys() & {Mark.REWRITTEN, Mark.ADOPTED, Mark.INHERITED})
 
     @property
     def ties(self) -> list[str]:
-        """How foreign keys have kept rows out of the plan."""
+        """One description for each way in which foreign keys have caused rows to be skipped."""
         return [text for mark, text in _TIES.items() if mark in self._marked]
 
     def was_deleted_again(self, advance: Callable[[int], None]) -> bool:
-        """For a plain DELETE: whether a row may have come back and gone, which no key shows."""
+        """Tell whether a deleted row may have been inserted and deleted again since the mistake.
+
+        The direct undo of a plain DELETE would miss that case, because no duplicate key reveals it.
+        """
         logged = self.logged
         return logged.frees_keys_later(advance) and any(c.fate for c in logged.changes(advance))
 
     def name_new_rows(self) -> None:
-        """Format the keys of new rows for the report.
+        """Format the keys of the rows inserted since the mistake, for the report.
 
-        Call it after the later log was followed, and before any row is locked.
+        Call this method after the later log has been read, and before any row is locked.
         """
         queries = map(self.stage.name_values, self.logged.new_rows.first)
         self._new_keys = [self._session.ask(query)[0][0] for query in queries]
@@ -129,7 +144,7 @@ class TableWork:
         return self._new_report(insert=count)
 
     def load(self, advance: Callable[[int], None]) -> None:
-        """Fill the temporary tables, which locks nothing."""
+        """Load the mistake's rows into the temporary tables, without locking any real row."""
 
         def rows() -> Iterator[tuple[str, str]]:
             for number, change in enumerate(self.logged.changes(advance)):
@@ -137,7 +152,8 @@ class TableWork:
                 yield from self.stage.values(number, change)
 
         self._session.run(f"USE {quoted(self.shape.table.schema)}")
-        self._session.run(LAX_MODE)  # strict mode refuses an ENUM with a value twice, for example
+        # Strict mode rejects some existing types, such as an ENUM with a duplicate member.
+        self._session.run(LAX_MODE)
         self._create_stages()
         self._session.run(STRICT_MODE)
         self._session.load(self.stage.inserts(), rows())
@@ -153,9 +169,10 @@ class TableWork:
             self._create_stages()
 
     def compare(self, *, locks: bool, limit: int) -> TableReport:
-        """Compare the table's rows with those that the mistake left, and plan the undo.
+        """Compare the table's rows with the rows that the mistake left, and plan the undo.
 
-        Without `locks` nothing is rolled back, so a later call goes on from the earlier one.
+        Without `locks` nothing is rolled back between calls, so a later call continues from the
+        earlier result.
         """
         session, stage, lock = self._session, self.stage, " FOR UPDATE" if locks else ""
 
@@ -172,7 +189,8 @@ class TableWork:
         else:
             session.run(stage.drop_marked())
         self._is_compared = True
-        # A row that stays keeps its unique values, which the next one may have needed.
+        # A skipped row keeps its unique key, which can block another row's undo. Repeat until no
+        # more rows are skipped.
         for _ in range(_ROUNDS_MAX):
             self.planned = {kind.decode(): n for kind, n in session.ask(stage.count_planned())}
             marking = list(stage.mark_taken(lock, inserts=INSERT in self.planned))
@@ -204,9 +222,10 @@ class TableWork:
         )
 
     def _scan(self, lock: str) -> None:
-        """Compare a table without a key by reading all of it.
+        """Compare a table without a key by scanning it.
 
-        MySQL limits the time of a plain SELECT only, so a dry run tries that first.
+        MySQL can limit the time of a plain SELECT only, so a dry run first tries the scan as a
+        plain SELECT.
         """
         queries = list(self.stage.scans(lock))
         if not lock:
@@ -217,9 +236,9 @@ class TableWork:
         self._session.run(*(f"{self.stage.insert('m')} {query}" for query in queries))
 
     def check(self, *, is_proven_undone: bool) -> None:
-        """Refuse an undo of this table that no option can make right.
+        """Raise RefusedError if this table cannot be undone correctly with any option.
 
-        `is_proven_undone` says that other tables show the mistake to be undone already.
+        `is_proven_undone` means that other tables prove the mistake to be undone already.
         """
         table = self.shape.table
         if not self.shape.key and self._marked:
@@ -249,9 +268,10 @@ class TableWork:
             self._check_copies()
 
     def _check_copies(self) -> None:
-        """Refuse if triggers copy the table but do not follow a change of its key.
+        """Refuse the undo if triggers copy the table but do not follow changes of its key.
 
-        The triggers of LHM, for one, would leave a row in the copy under its wrong key too.
+        The triggers of the schema change tool LHM, for example, would leave the row in the copy
+        under its wrong key as well.
         """
         table, own = self.shape.table, self.shape.triggers
         for copy in triggers.copies(table, own, ()):
@@ -263,9 +283,9 @@ class TableWork:
                 )
 
     def check_parents(self, *, changed: Collection[str]) -> None:
-        """Refuse if restored rows could get the wrong parent.
+        """Refuse the undo if restored rows could end up with the wrong parent row.
 
-        `changed` are the tables in which some rows would not be undone.
+        `changed` lists the tables in which some rows would be skipped.
         """
         for parent in self.logged.parents:
             if self.planned and parent.needs_parents_undone and str(parent.key.parent) in changed:
@@ -275,7 +295,11 @@ class TableWork:
                 )
 
     def find_tied(self, mark: Mark) -> set[int]:
-        """After `apply`: the numbers of rows that have left children behind, or have no parent."""
+        """Return the numbers of the rows that violate a foreign key after `apply`.
+
+        `mark` selects either deleted rows that still have children, or restored rows that have no
+        parent.
+        """
         if not (self.shape.key and self.planned):
             return set()
         if mark == Mark.NEEDED:
@@ -286,19 +310,20 @@ class TableWork:
         return {number for query in queries for (number,) in self._session.ask(query)}
 
     def read(self, query: str) -> Iterator[tuple[Any, ...]]:
-        """The rows of a dry run's query."""
+        """Run a dry run's query in short parts, and yield its rows."""
         for part in self.stage.in_parts(query):
             yield from self._session.ask(part)
 
     def keep(self, numbers: Collection[int], mark: Mark) -> None:
-        """Between two transactions: take rows out of the plan."""
+        """Mark these rows to be skipped. Call this method between two transactions."""
         rows = (("m", f"{number},{mark}") for number in numbers)
         self._session.load({"m": self.stage.insert("m")}, rows)
 
     def skipped_rows(self) -> Iterator[dict[str, object]]:
-        """The skipped rows, with their former and their mistaken values.
+        """Yield the skipped rows, with their values before and after the mistake.
 
-        They are read from the log again, since the temporary tables have only some of the columns.
+        The rows are read from the log again, because the temporary tables have only some of the
+        columns.
         """
         changes = enumerate(self.logged.changes(lambda _: None))
         names = [column.name for column in self.logged.columns]
@@ -330,15 +355,18 @@ class TableWork:
         return int(found[0][0])
 
     def drop_overtaken(self) -> int:
-        """At the end of a dry run: forget the rows that were written meanwhile, and count them."""
+        """Remove from the plan the rows that were written during the dry run, and return their
+        number.
+        """
         for statement in self.stage.mark_overtaken():
             self._session.run(*self.stage.in_parts(statement))
         return self._session.run(self.stage.drop_marked())
 
     def apply(self, *, is_disturbed: bool) -> None:
-        """Delete, update and then insert, which frees unique values before they are needed.
+        """Delete, update and then insert rows, an order that frees unique values before they are
+        needed.
 
-        If it `is_disturbed`, triggers may have done some of this already.
+        `is_disturbed` means that triggers may already have made some of these changes.
         """
         if DELETE in self.planned:
             count = self._session.run(self.stage.delete_rows(DELETE))
@@ -350,9 +378,9 @@ class TableWork:
             self._insert(is_disturbed=is_disturbed)
 
     def correct(self) -> None:
-        """Give rows the values that triggers have kept from them, as far as SQL can.
+        """Correct the rows whose restored values triggers have overwritten, as far as SQL allows.
 
-        No session can switch triggers off, so this tries one way around them after the other.
+        A session cannot disable triggers, so this method tries several workarounds in order.
         """
         session, stage = self._session, self.stage
         if not (self.planned and self.shape.key):
@@ -364,10 +392,11 @@ class TableWork:
         def replace(among: Sequence[int]) -> Sequence[str]:
             return stage.delete_wrong(among), stage.insert_lacking(among)
 
-        # A trigger that writes would take a replaced row for a deleted one, and clear up after it.
+        # A trigger that writes would treat a replaced row as deleted, and remove its related rows.
         may_replace = not (self._may_write(DELETE) or self._may_write(INSERT))
         for way in (update, replace) if may_replace else (update,):
-            # A row that is missing may be there under a key that a trigger has given it.
+            # A missing row may exist under another key that a trigger assigned, so do not insert it
+            # again.
             if not session.ask(stage.wrong_rows()) or session.ask(f"{stage.lacking()} LIMIT 1"):
                 return
             self._fire(UPDATE)
@@ -377,7 +406,10 @@ class TableWork:
                     session.run_at(moment, *way(numbers))
 
     def _by_time(self, query: str) -> Iterator[tuple[Decimal, list[int]]]:
-        """Groups the numbers of a query by their times; 0 for those that NOW() cannot be."""
+        """Group the row numbers that a query returns by their Unix times.
+
+        Times that SET timestamp does not accept are grouped under 0.
+        """
         for page in self._session.pages(query):
             groups: dict[Decimal, list[int]] = {}
             for number, moment in page:
@@ -386,7 +418,10 @@ class TableWork:
             yield from groups.items()
 
     def _stamped(self) -> int | None:
-        """A time by which rows are found and that a trigger sets, so no update can correct it."""
+        """Return the index of an identifying time column that an INSERT trigger may set, or None.
+
+        Rows are found by this column, so a later UPDATE could not correct it.
+        """
         columns = self.logged.columns
         for at in self.logged.key or range(len(columns)):
             if columns[at].type in TIMES and any(
@@ -427,7 +462,8 @@ class TableWork:
             has_trigger = any(trigger.kind == INSERT for trigger in self.shape.triggers)
             if not (error.code in DUPLICATE and has_key and has_trigger):
                 raise
-            # A trigger may give all rows one value in a unique key, so each is corrected at once.
+            # A trigger may give all rows the same value in a unique key, so insert and correct the
+            # rows one by one.
             self._fire(UPDATE)
             for page in session.pages(stage.lacking()):
                 for row in page:
@@ -449,11 +485,14 @@ class TableWork:
                 trigger.may_write for trigger in self.shape.triggers
             ):
                 raise
-            # The server checks row by row, so no order of updates swaps two unique values.
+            # The server checks uniqueness row by row, so an UPDATE cannot swap two unique values.
+            # Delete and insert the rows instead.
             session.run(stage.delete_rows(UPDATE), stage.insert_rows(UPDATE))
 
     def verify(self, *, is_disturbed: bool) -> None:
-        """Read the result back, and check the foreign keys, which were not in force."""
+        """Read the result back, and check the foreign keys, which were disabled during the
+        changes.
+        """
         if not self.planned:
             return
         stage, shape = self.stage, self.shape

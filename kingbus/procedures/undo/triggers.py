@@ -28,9 +28,10 @@ _OVERWRITES: Final = re.compile(r"(?i)\bON\s+DUPLICATE\b|\bREPLACE\b(?!\s*\()")
 
 
 def writers_first(shapes: Sequence[Shape]) -> list[Shape]:
-    """Sort tables before those that their triggers write, unless they form a circle.
+    """Sort each table before the tables that its triggers write, unless the triggers form a cycle.
 
-    A row that a trigger has made can be corrected, but an existing one makes the trigger fail.
+    A row that a trigger has inserted can be corrected afterwards, whereas a row that exists already
+    would make the trigger fail.
     """
 
     def writers(shape: Shape) -> int:
@@ -43,10 +44,11 @@ def writers_first(shapes: Sequence[Shape]) -> list[Shape]:
 
 
 def journals(shapes: Sequence[Shape], uses: Mapping[Table, Use]) -> set[Table]:
-    """The tables to which triggers have added lines for the mistake, and add the opposite ones.
+    """Return the ledger tables, to which triggers add one row for a change and another for its
+    reversal.
 
-    Removing the first as well would reverse a ledger twice. This does not depend on which rows are
-    undone, so that a repeated undo leaves them too.
+    If the undo also deleted the mistake's ledger rows, the ledger would be reversed twice. The
+    result does not depend on which rows are undone, so a repeated undo keeps these rows too.
     """
 
     def is_journal(table: Table) -> bool:
@@ -63,9 +65,10 @@ def journals(shapes: Sequence[Shape], uses: Mapping[Table, Use]) -> set[Table]:
 
 
 def copies(table: Table, own: Sequence[Trigger], known: Iterable[Table]) -> set[Table]:
-    """The tables in which a table's triggers repeat its changes row by row.
+    """Return the tables into which the triggers of `table` copy its changes row by row.
 
-    A body that does not tell all of its tables is searched for the `known` ones.
+    If the tables of a trigger body cannot all be determined, the body is searched for the `known`
+    tables.
     """
 
     def is_copy(other: Table) -> bool:
@@ -95,7 +98,9 @@ def copies(table: Table, own: Sequence[Trigger], known: Iterable[Table]) -> set[
 
 
 def endangered(keys: Iterable[ForeignKey], fired: Sequence[Trigger]) -> list[ForeignKey]:
-    """The keys that these triggers may break, since none is in force during an undo."""
+    """Return the foreign keys that these triggers may violate while the undo has key checks
+    disabled.
+    """
     return [
         key
         for key in keys

@@ -1,7 +1,8 @@
-"""Refuses an undo that has caught the chunks of a table's copy among other transactions.
+"""Refuses an undo whose selected transactions include the copying of one table into another.
 
-Without triggers or a known name, only the rows tell: the undo would remove them from one table
-while they stay in a similar one. That may also be a job's own doing, so the operator must choose.
+Without triggers or a well-known table name, only the rows reveal such a copy: the undo would remove
+them from one table while they stay in a similar table. The copying may also be part of the mistake,
+so the operator must decide.
 """
 
 from collections import defaultdict
@@ -18,13 +19,16 @@ from kingbus.statements.history import is_shadow_name
 from kingbus.statements.statement import INSERT, Table
 
 _SHARED_MIN: Final = 0.8
-"""Of the columns of the narrower table."""
+"""The share of the narrower table's columns that two tables must have in common to be similar."""
 
 
 def find_originals(
     mistake: Mistake, shapes: Sequence[Shape], catalogue: Catalogue, ask: Ask
 ) -> dict[Table, list[Shape]]:
-    """The tables that resemble those which were filled separately. Raises KingbusError."""
+    """Find the possible originals of each table that separate transactions have filled.
+
+    Raise KingbusError if such a table has since replaced another table.
+    """
     filled = set(_filled_separately(mistake))
     if not filled:
         return {}
@@ -32,7 +36,7 @@ def find_originals(
     for table in filled:
         for point, name in mistake.uses[table].names.items():
             if not name.meets(table) and timeline.tables.name_at(table, point, point):
-                raise _refusal(name, table)  # it was swapped in since
+                raise _refusal(name, table)  # The copy has been swapped in since the mistake.
     columns: dict[Table, set[str]] = defaultdict(set)
     for schema, each, column in ask(
         "SELECT table_schema, table_name, column_name FROM information_schema.columns"
@@ -69,14 +73,17 @@ def check_copies(plan: Plan) -> None:
         copy = works[table]
         for shape in originals:
             other = works.get(shape.table)
-            # Rows that the undo removes from both tables are counted both ways.
+            # Count in both directions, because rows that the undo removes from both tables are
+            # harmless.
             count = _count_shared(copy, shape, other)
             if count and (other is None or count > _count_shared(other, copy.shape, copy)):
                 raise _refusal(table, shape.table)
 
 
 def _filled_separately(mistake: Mistake) -> Iterator[Table]:
-    """Tables with inserts that some transactions change alone, and others not at all."""
+    """Yield the tables with inserts that some transactions change alone, and others do not
+    change.
+    """
     if len(mistake.uses) < 2:
         return
     only: dict[str, Table | None] = {}
@@ -90,7 +97,10 @@ def _filled_separately(mistake: Mistake) -> Iterator[Table]:
 
 
 def _count_shared(work: TableWork, shape: Shape, other: TableWork | None) -> int:
-    """How many of the rows to be removed another table has; a sample, unless it is undone too."""
+    """Count the rows to be deleted that also exist in the table `shape`.
+
+    Only a sample is counted, unless that table is undone too.
+    """
     places = work.logged.places
     if not shape.key or not places.keys() >= set(shape.key):
         return 0
@@ -107,7 +117,7 @@ def _count_shared(work: TableWork, shape: Shape, other: TableWork | None) -> int
             conditions.append(f"{theirs} = {value}")
         elif own[name] == (column.declared, column.charset) and not column.is_generated:
             if other and other.stage.moves([name]):
-                continue  # the mistake may not have reached the copy yet
+                continue  # The mistake's update may not have reached the copy yet.
             conditions.append(is_same(work.logged.columns[places[name]], theirs, value))
     query, count = work.stage.count_removed_in(in_sql(shape.table), " AND ".join(conditions)), 0
     for removed, shared in work.read(query):
