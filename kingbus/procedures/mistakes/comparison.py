@@ -1,8 +1,8 @@
-"""Writes the SQL that decides whether a server's row equals a logged one. Pure.
+"""Builds the SQL that decides whether a row on a server equals a logged row. It does no I/O.
 
-`is_same` compares the stored bytes, which an undo needs. A restored server is compared by
-`is_like`, which differs only in allowing for what a sound dump changes: a dump rounds a FLOAT to
-six digits, may lose the sign of zero, and writes JSON as text.
+`is_same` compares the stored bytes, as an undo requires. `is_like` is for restored servers, and
+tolerates the changes that even a correct logical backup makes: it rounds a FLOAT to six digits, may
+lose the sign of zero, and writes JSON as text.
 """
 
 from hashlib import sha224
@@ -12,10 +12,12 @@ from kingbus.rows.comparisons import ExactColumn
 from kingbus.rows.exact_rows import ABSENT
 
 ROUNDED: Final = frozenset(("float", "double", "json", "vector"))
-"""A sound dump writes these as text that need not give the same bytes again."""
+"""The types that a logical backup writes as text, which may not restore to the same bytes."""
 _HASHED: Final = "/*hashed*/"
 _STRING_BYTES_MAX: Final = 4000
-"""Longer strings are hashed. No index holds so much, so the values of foreign keys never are."""
+"""Strings above this size are hashed. No index is that long, so foreign key values are never
+hashed.
+"""
 _JSON_CHARACTERS_MAX: Final = 500_000
 """Longer JSON is not compared. A few values of this size fit into the smallest usual packet."""
 
@@ -36,15 +38,17 @@ def shortened(literal: str) -> str:
 
 
 def fingerprint(column: ExactColumn, value: str) -> str:
-    """A short text without commas, for the column's name or a `shortened` literal.
+    """Build an SQL expression for a short, comma-free fingerprint of a column or `shortened`
+    literal.
 
-    Values with the same fingerprint are alike. A few others are too, which `is_like` decides.
+    Values with the same fingerprint count as equal. `is_like` also accepts a few values whose
+    fingerprints differ.
     """
     if value.startswith(_HASHED):
         return value
     match column.type:
         case "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal":
-            return f"{value}+0"  # without the zeros of ZEROFILL
+            return f"{value}+0"  # Adding 0 removes the leading zeros of ZEROFILL.
         case "double":
             return f"{value}+0e0"
         case "float":
@@ -56,7 +60,9 @@ def fingerprint(column: ExactColumn, value: str) -> str:
 
 
 def is_like(column: ExactColumn, literal: str) -> str:
-    """The SQL condition that a column has this value, or what a dump makes of it."""
+    """Build the SQL condition that a column has this value, allowing for a logical backup's
+    rounding.
+    """
     name = column.quoted
     same = f"{fingerprint(column, name)} <=> {fingerprint(column, literal)}"
     if column.type == "float":

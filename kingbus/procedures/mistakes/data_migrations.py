@@ -1,9 +1,9 @@
 """Finds the data migrations that ran while a mistake's rows were missing or wrong.
 
-The log has a backfill's results but not its formula, so nothing can give those rows the values
-that the backfill would have given them. An undo and a recovery therefore follow one rule: if a
-table's columns changed around or after the mistake, the transactions that filled or rewrote them
-depend on the mistake. Other bulk updates of the table are only named.
+The log has a backfill's results but not its formula, so kingbus cannot give restored rows the
+values that the backfill would have computed. An undo and a recovery therefore follow one rule: if a
+table's columns changed shortly before or after the mistake, the transactions that filled or rewrote
+those columns depend on the mistake. Other bulk updates of the table cause only a warning.
 """
 
 import re
@@ -33,8 +33,11 @@ _READ_AT_ONCE: Final = 200
 _COUNTED_MAX: Final = 1000
 
 ColumnsOf: TypeAlias = Callable[[Found, Table, bytes], Sequence[str]]
-"""Takes a transaction, a logged table name and its table map, and returns the final name of each
-logged column, in lower case. The list is empty if the names are unknown."""
+"""A function that returns the current, lower-case name of each column in a table map.
+
+Its arguments are a transaction, the logged table name and the table map. The result is empty if the
+names are unknown.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,11 +49,13 @@ class DataMigration:
     columns: Sequence[str]
     text: str
     is_dependent: bool
-    """Whether it stops the command. Otherwise it causes a warning."""
+    """Whether the migration depends on the mistake, which stops the command instead of only
+    warning.
+    """
 
     @property
     def warning(self) -> str:
-        """The text, with the command that shows the transaction."""
+        """The description of the migration, followed by the command that shows its transaction."""
         return f"{self.text}. See it with: kingbus binlog find --gtid {shell_word(self.gtid)}"
 
 
@@ -81,7 +86,8 @@ class DataMigrations:
     def find(self, course: Course, first: Found) -> list[DataMigration]:
         """Find the data migrations of a table in which the mistake deleted or updated rows.
 
-        `course` and `first` begin at the mistake's first change of the table.
+        `first` is the mistake's first transaction that changed the table, and the schema history
+        `course` starts there.
         """
         drops = {
             column.old: self._drop_of(course, column.displaced_by.point)
@@ -167,7 +173,7 @@ class DataMigrations:
 
     @cached_property
     def _recent(self) -> Timeline:
-        """The DDL of the last day before the mistake."""
+        """The timeline of the DDL in the 24 hours before the mistake."""
         hits = self._history.recent_ddl(self._first, _RECENT_SECONDS)
         logged = self._history.logged_ddl(hits, ())
         return Timeline(logged, ignores_case=self._timeline.ignores_case)
@@ -184,10 +190,11 @@ class DataMigrations:
     def _moves(
         self, course: Course, first: Found, drops: Mapping[str, Found]
     ) -> Iterator[DataMigration]:
-        """Yield the writes that may have copied the table's values, the most telling first.
+        """Yield the writes that may have copied the table's values elsewhere, the most likely
+        first.
 
-        Such a write only stops the command if a column was dropped afterwards, because the
-        operator can otherwise repeat the copy.
+        Such a write stops the command only if a column was dropped afterwards, because the operator
+        can otherwise repeat the copy.
         """
         assert course.table is not None
         table, drop = course.table, [None, *drops.values()][-1]
@@ -225,12 +232,14 @@ class DataMigrations:
                     yield move(hit, is_dependent=False)
 
     def _new_places(self, course: Course, first: Found) -> Iterator[tuple[Found, dict[str, str]]]:
-        """Yield the new tables, and the other tables with new columns, that a migration may fill.
+        """Yield a search for each new table, or other table with new columns, that a migration may
+        fill.
 
-        Each is given as the transaction after which it may have been filled, and the conditions
-        of a search for that. A table is new if it had no rows before the mistake.
+        A search consists of the transaction after which to look and the search conditions. A table
+        is new if it had no rows before the mistake.
         """
-        # Each table costs a search, so an earlier one must still exist, in the same schema.
+        # Each table costs a search, so a table from before the mistake counts only if it still
+        # exists and is in the same schema.
         earlier = [
             ddl
             for point, ddl in enumerate(self._recent.ddl, 1)
@@ -253,12 +262,16 @@ class DataMigrations:
     def _between(
         self, since: Found, until: Found | None, limit: int, **conditions: Any
     ) -> list[Found]:
-        """Find the first transactions that match a search, and lie between two others."""
+        """Find the first `limit` transactions between `since` and `until` that match the
+        conditions.
+        """
         hits = self._history.after(since, self._others, page=limit, **conditions)
         return list(islice(takewhile(lambda hit: not until or is_after(until, hit), hits), limit))
 
     def _drop_of(self, course: Course, point: int) -> Found:
-        """Return the DROP COLUMN at this point, or the swap if it changed an online copy."""
+        """Return the transaction that dropped a column at `point`, or the swap if a shadow table
+        lost it.
+        """
         swaps = (it.swap.point for it in course.copies if it.created < point)
         return self._timeline.ddl[max([point, *swaps])].found
 
@@ -268,7 +281,9 @@ def _dropped_at(column: Lineage) -> int:
 
 
 def _changed_columns(course: Course) -> dict[str, Step]:
-    """Map the final names of added, redefined and renamed columns to a statement that did it."""
+    """Map the current name of each added, redefined or renamed column to the DDL step that changed
+    it.
+    """
     return {
         column.new.lower(): next(
             step
@@ -292,7 +307,7 @@ def _reads(hit: Found, course: Course, column: str) -> bool:
 
 
 def _is_lasting(name: str) -> bool:
-    """Tell whether a table is the application's, and not one of an online schema change."""
+    """Tell whether a table belongs to the application rather than to an online schema change."""
     table = name.partition(".")[2]
     return not (is_working_copy(table) or table.endswith(("_ghc", "_chkpnt")))
 

@@ -1,4 +1,4 @@
-"""The error of an undo that cannot be exact."""
+"""Defines the errors with which an undo is refused because its result would not be exact."""
 
 from collections.abc import Sequence
 
@@ -9,12 +9,12 @@ from kingbus.statements.statement import Table
 class RefusedError(KingbusError):
     """The undo was refused, and nothing was changed.
 
-    Besides what `hint` says, a recovery from a backup helps.
+    The operator can follow `hint`, or recover from a backup instead.
     """
 
 
 class NoRowsError(RefusedError):
-    """A change of the rows of `tables` was logged as a statement."""
+    """The log has no former row values, because a change to `tables` was logged as a statement."""
 
     def __init__(self, message: str, tables: Sequence[Table]) -> None:
         super().__init__(message)

@@ -1,4 +1,6 @@
-"""Asks a node for a search. Imports nothing slow, since `binlog find` needs no more."""
+"""Asks a node to search its log. This module avoids slow imports, so `binlog find` starts
+quickly.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -7,7 +9,9 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.errors import KingbusError
 
 LINE_SECONDS_MAX: Final = 600.0
-"""Long, because the node may have to read a large file of the archive to find a moment."""
+"""How long to wait for each line of an answer. To find a time, the node may read a large archive
+file.
+"""
 
 
 def search(
@@ -18,9 +22,10 @@ def search(
     *,
     limit: int | None = None,
 ) -> dict[str, Any]:
-    """Pass on the lines of a node's answer, and return the last one. Raises KingbusError.
+    """Run a search on a node, pass each line of the answer to `take`, and return the last line.
 
-    What `take` got only counts if this returns: an earlier version ignores conditions.
+    Raises KingbusError. The lines are valid only if this function returns, because a node of an
+    earlier version ignores conditions that it does not know.
     """
     connection = int(given.get("connection", 0)) or None
     too_old = KingbusError(

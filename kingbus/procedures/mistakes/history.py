@@ -1,4 +1,4 @@
-"""What the relay knows of the transactions to undo, and of what came after them."""
+"""Asks the relay for the transactions to undo, and for the transactions that followed them."""
 
 import base64
 import time
@@ -35,21 +35,25 @@ _PAGE_MAX: Final = 5000
 
 
 class History:
-    """One channel's log and archive."""
+    """A client that searches and reads the log and the archive of one channel."""
 
     def __init__(self, api: AdminClient, channel: str) -> None:
         self._api = api
         self._channel = channel
         self.created: dict[str, int] = {}
-        """When the source began the files that were read."""
+        """The Unix time at which the source created each binlog file that was read, by file
+        name.
+        """
 
     def received(self) -> GtidSet:
         status = self._api.get_binlog_server_status(channel=self._channel)
         return GtidSet.parse(status["executed_gtid_set"])
 
     def lacking(self, executed: GtidSet, *, is_mariadb: bool) -> GtidSet:
-        """Return those of these GTIDs that the relay lacks, after a moment to receive them."""
-        if is_mariadb:  # it tells each server's last number, and earlier ones may be another's
+        """Return the GTIDs of `executed` that the relay still lacks after a short wait."""
+        # MariaDB reports only each server's last sequence number, and earlier numbers may belong to
+        # other servers.
+        if is_mariadb:
             runs, executed = executed.runs(), GtidSet()
             for uuid, tag, _, last in runs:
                 executed.add(uuid, tag, last, last)
@@ -61,11 +65,11 @@ class History:
             time.sleep(0.05)
 
     def find(self, texts: Sequence[str]) -> list[Found]:
-        """Find all of these transactions, oldest first. Raises KingbusError."""
+        """Find all transactions with these GTIDs, oldest first. Raises KingbusError."""
         return self.select(Selection(gtids=transactions(",".join(texts))), Summary(), GtidSet())
 
     def select(self, selection: Selection, summary: Summary, lacking: GtidSet) -> list[Found]:
-        """Find the selected transactions. `lacking` is what the server has and the relay lacks."""
+        """Find the selected transactions. `lacking` has the server's GTIDs that the relay lacks."""
         if lacking and selection.gtids is None:
             raise KingbusError(
                 f"the selection is not certain: the relay lacks {plain(str(lacking), 200)}",
@@ -74,9 +78,10 @@ class History:
         return select(self._api, self._channel, selection, summary)
 
     def among(self, gtids: GtidSet, *, limit: int) -> tuple[list[Found], bool]:
-        """Find the oldest of these transactions, and whether some of the set are in a gap.
+        """Find the oldest `limit` transactions of a GTID set, and tell whether any lie in a gap of
+        the log.
 
-        Nothing is found for a set that is too long to ask for.
+        The result is empty if the set is too long to fit into a request.
         """
         text = text_for_search(gtids)
         if not 0 < len(text) < _SET_CHARS_MAX:
@@ -90,7 +95,9 @@ class History:
         into: TransactionReader,
         advance: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """Give these transactions to a reader. `advance` is told the bytes that were read."""
+        """Feed the bytes of these transactions to a reader, and call `advance` with each count of
+        bytes.
+        """
         for _, group in groupby(found, lambda hit: hit["file"]):
             of_file = list(group)
             for at in range(0, len(of_file), _RANGES_AT_ONCE):
@@ -127,7 +134,7 @@ class History:
             raise KingbusError(f"the node has not sent all of the transactions in {file}")
 
     def read_later(self, first: Found, into: LaterLog, bar: Update) -> None:
-        """Read all that may have changed the log's tables after a transaction."""
+        """Feed `into` with all transactions after `first` that may have changed its tables."""
 
         def take(line: Mapping[str, Any]) -> None:
             if "data" in line:
@@ -150,9 +157,11 @@ class History:
     def after(
         self, first: Found, gtids: GtidSet, *, page: int = _PAGE_MAX, **conditions: Any
     ) -> Iterator[Found]:
-        """Yield those of the `gtids` that follow a transaction and match, oldest first.
+        """Yield the transactions of `gtids` that follow `first` and match the conditions, oldest
+        first.
 
-        The conditions are those of a search. About `page` transactions are asked for at once.
+        The conditions are those of `GET /binlog/find`. Each request asks for about `page`
+        transactions.
         """
         later = self._later(first, gtids)
         while later:
@@ -172,14 +181,14 @@ class History:
             later, page = self._later(found[-1], later), 2 * page
 
     def recent_ddl(self, first: Found, seconds: int) -> list[Found]:
-        """Find the DDL that began in these seconds before a transaction."""
+        """Find the DDL that began at most `seconds` before the transaction `first`."""
         end = time_of(first) + timedelta(seconds=1)
         since = (end - timedelta(seconds=seconds)).isoformat()
         found, _ = self._search(kind=DDL, from_=since, to=end.isoformat())
         return [hit for hit in found if is_after(first, hit)]
 
     def _later(self, first: Found, executed: GtidSet) -> GtidSet:
-        """The GTIDs of `executed` that may have come after the transaction `first`."""
+        """Return the GTIDs of `executed` that may have come after the transaction `first`."""
         earlier = GtidSet()
         uuid, tag, number, _ = next(transactions(first["gtid"]).runs())
         earlier.add(uuid, tag, 1, number)
@@ -190,9 +199,11 @@ class History:
         return executed.subtract(earlier)
 
     def later_ddl(self, first: Found, executed: GtidSet) -> tuple[list[Found], str]:
-        """Find the DDL among `executed` after a transaction, and why some may be missing.
+        """Find the DDL in `executed` after the transaction `first`, with a reason if some may be
+        missing.
 
-        Not searched by time: an ALTER TABLE bears that of its start, which may be days earlier.
+        The search does not go by time, because an ALTER TABLE is logged with its start time, which
+        may be days earlier.
         """
         later = self._later(first, executed)
         if not later:
@@ -225,10 +236,11 @@ class History:
         return [hit for hit in found if is_among(hit, gtids)]
 
     def logged_ddl(self, found: Sequence[Found], schemas: Collection[str]) -> list[LoggedDdl]:
-        """Read the whole statements of those transactions that may concern these schemas.
+        """Read the full statements of the DDL transactions that may concern these schemas.
 
-        A search does not list all tables of an unreadable statement. So only a CREATE TABLE ...
-        SELECT is passed over: it may be huge, and its rows show the one table that it changes.
+        A search result does not list all tables of a statement that cannot be parsed. So only a
+        CREATE TABLE ... SELECT in another schema is skipped: it may be huge, and its rows show the
+        one table that it changes.
         """
         prefixes = tuple(f"{schema}.".casefold() for schema in schemas)
         near = [
@@ -259,7 +271,9 @@ def patterns_for(tables: Iterable[Table]) -> str:
 
 
 def _without_holes(gtids: GtidSet) -> GtidSet:
-    """Fill the holes that a job leaves in a set, which would not fit into a request."""
+    """Fill the gaps between a GTID set's ranges, because a set with many ranges exceeds a
+    request.
+    """
     filled, firsts = GtidSet(), dict[tuple[bytes, str], int]()
     for uuid, tag, first, last in gtids.runs():
         filled.add(uuid, tag, firsts.setdefault((uuid, tag), first), last)

@@ -1,6 +1,6 @@
 """Looks up logged rows on a restored server.
 
-Many rows are compared at once by their digests. Only those that differ are asked for one by one.
+Many rows are compared at once by their digests. Only the rows that differ are queried individually.
 """
 # ruff: noqa: S608 - names are quoted, and values are the decoder's literals
 
@@ -26,11 +26,13 @@ class TouchedRow(NamedTuple):
     former: Image
     left: Image
     copies: int
-    """How many such rows the server must have."""
+    """The number of equal rows that the server must have."""
 
 
 def key_places(shape: Shape) -> list[int]:
-    """The places of the columns by which rows are looked up; none if that takes a scan."""
+    """Return the indexes of the columns by which rows are looked up, or none if a scan is
+    needed.
+    """
     places = places_of(shape, shape.key)
     return [] if any(shape.columns[at].type in ROUNDED for at in places) else places
 
@@ -58,7 +60,7 @@ class Lookup:
         return plain(", ".join(image[at] for at in self._key or self._compared), 100)
 
     def differing(self, rows: Iterable[TouchedRow]) -> Iterator[TouchedRow]:
-        """The rows that are not as they were before the mistake."""
+        """Yield the rows that the server does not have in their state from before the mistake."""
         alike: dict[tuple[int, ...], list[TouchedRow]] = {}
         for row in rows:
             known = (at for at in self._compared if row.former[at]) if row.former else self._key
@@ -72,9 +74,9 @@ class Lookup:
                     yield row
 
     def without_parent(self, rows: Sequence[TouchedRow], key: ForeignKey) -> Iterator[str]:
-        """The values of a foreign key, from or to this table, that lack their parent.
+        """Yield a value of a foreign key, from or to this table, that has no parent row.
 
-        Only those are looked up that the mistake took from a child, or gave to a parent.
+        Only the values that the mistake removed from a child or gave to a parent are looked up.
         """
         pairs = list[tuple[Image, Image]]()
         if key.child == self._shape.table:
@@ -95,7 +97,9 @@ class Lookup:
             yield plain(", ".join(map(str, found)), 100)
 
     def _counts(self, places: Sequence[int], rows: Sequence[TouchedRow]) -> list[int]:
-        """How many rows the server has with each one's values at these places."""
+        """Count, for each row, the server's rows that have the same values in the columns at
+        `places`.
+        """
         images, names = [row.former or row.left for row in rows], [c.quoted for c in self._columns]
         digests, own = list(self._digests(places, images)), self._digest(places, names)
         if self._key and set(places).issuperset(self._key):
@@ -121,7 +125,11 @@ class Lookup:
         return f"LEFT(SHA2(CONCAT_WS(',',{terms or 0}),224),24)"
 
     def _is_right(self, row: TouchedRow) -> str:
-        """SQL that also accepts what cascades have done to a row whose parent the mistake kept."""
+        """Build the SQL condition that a row has its former values, or was changed only by a
+        cascade.
+
+        A cascade is accepted only through a foreign key whose value the mistake did not change.
+        """
         former, left, shape = row.former, row.left, self._shape
         changed = [at for at, value in enumerate(left) if value != former[at]]
         terms = {

@@ -21,16 +21,17 @@ def read_timeline(
     ignores_case: bool,
     known: Sequence[LoggedDdl] = (),
 ) -> Timeline:
-    """Read the DDL for the transactions `own`, oldest first, which change the tables `names`.
+    """Build the timeline of the DDL around the mistake's transactions `own`, given oldest first.
 
-    Earlier DDL is only read if later DDL calls for it, and none is `known`.
+    `names` lists the tables that these transactions change. DDL from before the mistake is read
+    only if it is needed to interpret later DDL and `known` does not supply it.
     """
     schemas = {_schema_of(name) for name in names}
     hits, unseen = history.later_ddl(own[0], executed)
     later = history.logged_ddl(hits, schemas)
     timeline = Timeline(later, ignores_case=ignores_case)
 
-    # The tables' parents are not known yet, so all tables of their schemas count.
+    # The parent tables are not known yet, so every table in the same schemas is considered.
     changed = {table for ddl in later for table in ddl.statement.tables}
     courses = [timeline.course(each, 0) for each in changed if _schema_of(str(each)) in schemas]
     # A dropped table of the mistake may have been the shadow of an abandoned schema change.
@@ -58,8 +59,8 @@ def read_timeline(
 
 
 def _schema_of(name: str) -> str:
-    """The schema of a table's name.
+    """Return the schema part of a qualified table name.
 
-    One that has a dot is cut there, which selects more DDL but never less.
+    A schema name that contains a dot is cut at the dot, which selects more DDL but never less.
     """
     return name.partition(".")[0].casefold()

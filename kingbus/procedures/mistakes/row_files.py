@@ -28,9 +28,10 @@ def write_rows(purpose: str, rows: Iterable[Mapping[str, object]]) -> str:
 def backfill_rows(
     shape: Shape, migrations: Iterable[DataMigration], rows: Iterable[Mapping[str, str]]
 ) -> Iterator[dict[str, object]]:
-    """Describe the rows of a table that data migrations have missed; none without such a migration.
+    """Yield a record for each row of a table that data migrations have missed, if there were any.
 
-    Each of the `rows` maps column names to SQL literals. Without a key, all values name the row.
+    Each of the `rows` maps column names to SQL literals. In a table without a key, all values
+    identify the row.
     """
     own = [each for each in migrations if each.table == shape.table]
     columns = sorted({name for each in own for name in each.columns})

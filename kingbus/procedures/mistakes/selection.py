@@ -1,7 +1,8 @@
-"""Transactions that are chosen by their GTIDs, times, tables and connection.
+"""Selects transactions by their GTIDs, times, tables and connection.
 
-`binlog find` lists them, `recover undo` takes them back, and a recovery leaves them out. A list may
-come with a warning; for the other two, a search that may have missed one is an error.
+`binlog find` lists the selected transactions, `recover undo` reverts them, and a recovery leaves
+them out. A listing may come with a warning, but for an undo or a recovery it is an error if the
+search may have missed a transaction.
 """
 
 import sys
@@ -25,13 +26,15 @@ from kingbus.search.xa_outcomes import COMMITTED, ROLLED_BACK
 
 CATCH_UP: Final = "repeat the command when the relay has caught up, or name the GTIDs alone"
 _SET_CHARS_MAX: Final = 16_000
-"""Of the GTIDs in one request, whose URL a node limits."""
+"""The maximum length of the GTID set in one request, because a node limits the length of URLs."""
 _GROUP_CHARS: Final = 70
 _CONNECTIONS_MAX: Final = 100
 _EVER: Final = "1970-01-01T00:00:00Z"
 _KEPT: Final = ("gtid", "position", "size", "time", "server_id")
 _HARMLESS: Final = frozenset({Code.XA_ROLLED_BACK, Code.XA_PREPARED, Code.NOT_LOGGED})
-"""Each transaction says what became of it, and the last one is only a hint."""
+"""The search warnings that do not make a selection uncertain. Each XA transaction reports its own
+outcome, and `NOT_LOGGED` is only a hint.
+"""
 _LOOK: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
 _HINTS: Final[Mapping[str, str]] = {
     Code.BEHIND: CATCH_UP,
@@ -43,25 +46,31 @@ _HINTS: Final[Mapping[str, str]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Selection:
-    """All that is given must match. `conditions` are by the names of `GET /binlog/find`."""
+    """The criteria that select transactions. A transaction must match all of them.
+
+    The keys of `conditions` are the parameter names of `GET /binlog/find`.
+    """
 
     gtids: GtidSet | None = None
     conditions: Mapping[str, str] = field(default_factory=dict)
     is_received: bool = False
-    """The node is known to have received all that matters, even if it is behind."""
+    """Whether the node is known to have received all relevant transactions, even if it is
+    behind.
+    """
 
 
 def select(api: AdminClient, channel: str, selection: Selection, summary: Summary) -> list[Found]:
-    """All of these transactions, oldest first, each with its file and the fields of `_KEPT`.
+    """Find all selected transactions, oldest first, each with its file and the fields in `_KEPT`.
 
-    Raises KingbusError unless that is certain. `summary` is filled in even then, if the search
-    has come to its end.
+    Raises KingbusError unless the result is certainly complete. `summary` is filled in even then,
+    provided that the search reached its end.
     """
     gtids, given = selection.gtids, dict(selection.conditions)
     assert gtids or given, "nothing would select everything"
     collected = _Collected(selection)
     if gtids is None:
-        given.setdefault("from", _EVER)  # so that the node says if its log begins too late
+        # With a start time, the node warns if its log begins too late.
+        given.setdefault("from", _EVER)
     parts = [given] if gtids is None else [given | {"gtid": text} for text in _texts(gtids)]
     lasts = [search(api, channel, part, collected.take) for part in parts]
     if any(last["is_cut"] for last in lasts):
@@ -85,11 +94,13 @@ def select(api: AdminClient, channel: str, selection: Selection, summary: Summar
 
 
 def _check_whole(last: Mapping[str, Any], selection: Selection) -> None:
-    """A warning of an unknown kind counts."""
+    """Raise KingbusError if a search's warning, even of an unknown kind, makes the selection
+    uncertain.
+    """
     uncoded = [{"code": "", "text": last["warning"]}] if last["warning"] else []
     for warning in last.get("warnings", uncoded):
         code = warning["code"]
-        # If the archive has something that is asked for, there is `BEFORE_LOG` too.
+        # If the search needed the missing archive, there is also a `BEFORE_LOG` warning.
         if code in _HARMLESS or code == Code.NO_ARCHIVE:
             continue
         if code == Code.BEHIND and selection.is_received:
@@ -101,7 +112,12 @@ def _check_whole(last: Mapping[str, Any], selection: Selection) -> None:
 
 
 def _check_seconds(found: Sequence[Found], given: Mapping[str, str]) -> None:
-    """MariaDB and MySQL 5.7 log whole seconds, so a limit within one cannot part its commits."""
+    """Raise KingbusError if a time limit with a fraction falls in a second that has a matching
+    commit.
+
+    MariaDB and MySQL 5.7 log whole seconds, so such a limit cannot separate the commits of that
+    second.
+    """
     for name, whole in ("from", {0}), ("to", {0, 999_999}):
         limit = parse_time(given[name], zone=UTC) if name in given else None
         if limit is None or limit.microsecond in whole:
@@ -123,7 +139,7 @@ def _too_many(most: int) -> KingbusError:
 
 
 def _texts(gtids: GtidSet) -> Iterator[str]:
-    """The set in parts that each fit into a request."""
+    """Split a GTID set into strings that each fit into one request."""
     part, room, group = GtidSet(), _SET_CHARS_MAX, None
     for uuid, tag, first, last in gtids.runs():
         if room <= 0:
@@ -136,7 +152,11 @@ def _texts(gtids: GtidSet) -> Iterator[str]:
 
 
 def _files_in_order(api: AdminClient, channel: str, found: list[Found]) -> dict[str, int]:
-    """Neither names nor GTIDs tell the order of files, but a search for one GTID of each does."""
+    """Map each file of the transactions `found` to its rank in the log.
+
+    Neither file names nor GTIDs show the order of files, but a search for one GTID from each file
+    does.
+    """
     samples = {each["file"]: each["gtid"] for each in found}
     if len(samples) == 1:
         return dict.fromkeys(samples, 0)
@@ -155,7 +175,9 @@ def _files_in_order(api: AdminClient, channel: str, found: list[Found]) -> dict[
 
 
 class _Collected:
-    """Keeps little of each transaction, since there may be very many."""
+    """Collects the results of a search, keeping only a few fields because there may be very
+    many.
+    """
 
     def __init__(self, selection: Selection) -> None:
         self.found: list[Found] = []

@@ -1,4 +1,4 @@
-"""A table as the server has it now: engine, keys, triggers and foreign keys."""
+"""Reads a table's current definition from the server: engine, keys, triggers and foreign keys."""
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -19,26 +19,34 @@ Ask = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
 
 @dataclass(frozen=True, slots=True)
 class Trigger:
-    """`kind` is the change that fires it; `may_write`: to other rows than its own."""
+    """A trigger on a table.
+
+    `kind` is the kind of change that fires the trigger. `may_write` says whether the trigger may
+    change other rows than the row that fired it.
+    """
 
     name: str
     kind: str
     may_write: bool
     body: str
     is_opaque: bool = False
-    """Its dialect calls procedures by their names alone."""
+    """Whether the trigger uses Oracle mode, in which a procedure call needs no CALL and may go
+    unnoticed.
+    """
 
     @property
     def reads_old(self) -> bool:
         return bool(re.search(r'(?i)\bOLD[`"]?\.', self.body))
 
     def may_write_to(self, table: Table) -> bool:
-        """Whether its body may write and names this table. Routines that it calls are missed."""
+        """Tell whether the trigger may write and names this table. Routines that it calls are not
+        examined.
+        """
         name = re.escape(table.name.replace("`", "``"))
         return self.may_write and bool(re.search(rf"(?i)(?<![\w$]){name}(?![\w$])", self.body))
 
     def adds_to(self, table: Table) -> bool:
-        """Whether its body has an INSERT or REPLACE for this table."""
+        """Tell whether the trigger's body has an INSERT or REPLACE into this table."""
         return self._names_after(r"(INSERT|REPLACE)\s+((IGNORE|INTO)\s+)*", table)
 
     def updates(self, table: Table) -> bool:
@@ -52,19 +60,21 @@ class Trigger:
         return bool(re.search(rf'(?i)\b{words}([^\s(]+\.)?[`"]?{name}(?![\w$])', self.body))
 
     def may_set(self, column: str) -> bool:
-        """Whether its body assigns to this column of its own row."""
+        """Tell whether the trigger's body assigns to this column of the NEW row."""
         name = re.escape(column.replace("`", "``"))
         return bool(re.search(rf'(?i)\bNEW[`"]?\.[`"]?{name}[`"]?\s*:?=', self.body))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shape:
-    """The columns of keys are in lower case."""
+    """The current definition of a table. The column names in its keys are in lower case."""
 
     table: Table
     columns: Sequence[Definition] = ()
     key: tuple[str, ...] = ()
-    """The first unique key without NULL, if there is one."""
+    """The columns of the first unique key that does not allow NULL; empty if there is no such
+    key.
+    """
     key_index: str = ""
     unique: tuple[tuple[str, ...], ...] = ()
     computed_unique: tuple[str, ...] = ()
@@ -74,7 +84,7 @@ class Shape:
     parents: tuple[ForeignKey, ...] = ()
     children: tuple[ForeignKey, ...] = ()
     descendants: tuple[ForeignKey, ...] = ()
-    """The keys of children, of their children, and so on."""
+    """The foreign keys of the table's child tables, of their children, and so on."""
 
 
 def quoted(*names: str) -> str:
@@ -86,7 +96,7 @@ def in_sql(table: Table) -> str:
 
 
 class Catalogue:
-    """Asks the server about its tables."""
+    """Reads table definitions, triggers and foreign keys from a server's information_schema."""
 
     def __init__(self, ask: Ask, grants: Grants, *, is_mariadb: bool) -> None:
         self._ask = ask
@@ -95,9 +105,11 @@ class Catalogue:
         self.foreign_keys = keys_of(ask(KEYS, ()), ask(RULES, ()))
 
     def shape(self, table: Table) -> Shape | None:
-        """Read a table's definition. Raises RefusedError if its changes cannot be undone.
+        """Read a table's definition, and raise RefusedError if changes to the table cannot be
+        undone.
 
-        None for a sequence, which like AUTO_INCREMENT is never set back.
+        Return None for a sequence, because an undo never sets back a sequence or an AUTO_INCREMENT
+        counter.
         """
         found = self._engine(table)
         if not found:
@@ -121,7 +133,7 @@ class Catalogue:
             )
 
     def is_readable(self, table: Table) -> bool:
-        """Whether it is an ordinary table that this user may read."""
+        """Tell whether `table` is an ordinary table that this user may read."""
         return self.grants.allow("SELECT", table) and "BASE TABLE" in self._listed(table).values()
 
     def any_shape(self, table: Table) -> Shape:
@@ -137,7 +149,8 @@ class Catalogue:
         unique = {
             index[0][0]: tuple(name.lower() for _, name, *_ in index)
             for index in indexes
-            if all(name for _, name, *_ in index)  # an expression has none
+            # An index part that is an expression has no column name.
+            if all(name for _, name, *_ in index)
         }
         with_null = {index for index, _, null, _ in parts if null}
         key_index = next((index for index in unique if index not in with_null), "")
@@ -163,7 +176,7 @@ class Catalogue:
         return definitions(self._ask, table.schema, table.name, is_mariadb=self._is_mariadb)
 
     def leading_columns(self, table: Table) -> set[str]:
-        """The first column of each index, in lower case."""
+        """Return the lower-case name of the first column of each of the table's indexes."""
         found = self._ask(
             "SELECT column_name FROM information_schema.statistics"
             " WHERE table_schema = %s AND table_name = %s AND seq_in_index = 1",
@@ -172,11 +185,16 @@ class Catalogue:
         return {name.lower() for (name,) in found if name}
 
     def doubt_of_reading(self, name: Table) -> str:
-        """Why a query of this name may change rows; empty if it cannot. It continues "NAME, "."""
+        """Return why reading from `name` may change rows, or an empty string if it cannot.
+
+        The text is a clause that can follow "NAME, " in a message.
+        """
         return self._doubt_of_view(name, self._listed(name))
 
     def doubt_of_writing(self, name: Table) -> str:
-        """Why a change of this table may change others; empty if it cannot."""
+        """Return why writing to this table may change other tables, or an empty string if it
+        cannot.
+        """
         listed = self._listed(name)
         if doubt := self._doubt_of_view(name, listed):
             return doubt
@@ -189,7 +207,11 @@ class Catalogue:
         return ""
 
     def doubt_of_calling(self, name: Table) -> str:
-        """Why calling this function may change rows. One that is not listed may only be hidden."""
+        """Return why calling this function may change rows, or an empty string if it cannot.
+
+        A function that the server does not list is suspect, because it may only be hidden from this
+        user.
+        """
         bodies = self._ask(
             "SELECT routine_definition FROM information_schema.routines"
             " WHERE routine_schema = %s AND routine_name = %s AND routine_type = 'FUNCTION'",
@@ -199,8 +221,11 @@ class Catalogue:
         return "" if is_harmless else "which may be a stored function that changes rows"
 
     def doubt_of_rollback(self, table: Table, kinds: Collection[str]) -> str:
-        """Why a rollback may leave what these changes make triggers write; otherwise empty."""
-        # MySQL then refuses a statement that could change tables with and without transactions.
+        """Return why a rollback may not revert what triggers write for these changes, or an empty
+        string.
+        """
+        # With enforce_gtid_consistency, MySQL refuses a statement that could change both
+        # transactional and non-transactional tables.
         if not self._is_mariadb and self._ask("SELECT @@enforce_gtid_consistency = 'ON'", ())[0][0]:
             return ""
         ahead, seen = [(table, kinds)], {table}
@@ -236,7 +261,7 @@ class Catalogue:
         )
 
     def _engine(self, table: Table) -> Sequence[tuple[Any, ...]]:
-        """Its type, its engine, and whether that has transactions."""
+        """Query the table's type, its engine, and whether the engine supports transactions."""
         return self._ask(
             "SELECT t.table_type, t.engine, e.transactions FROM information_schema.tables t"
             " LEFT JOIN information_schema.engines e ON e.engine = t.engine"
@@ -245,7 +270,9 @@ class Catalogue:
         )
 
     def _listed(self, name: Table) -> dict[Table, str]:
-        """The type of what has this name, by the server's own spelling of it."""
+        """Return the type of the table or view with this name, keyed by the server's spelling of
+        the name.
+        """
         found = self._ask(
             "SELECT table_schema, table_name, table_type FROM information_schema.tables"
             " WHERE table_schema = %s AND table_name = %s",
@@ -256,7 +283,7 @@ class Catalogue:
     def _doubt_of_view(self, name: Table, listed: Mapping[Table, str]) -> str:
         if "VIEW" in listed.values():
             return "which is a view"
-        # What is not listed in a schema that the user sees whole is a temporary table, or an alias.
+        # If the user can see the whole schema, an unlisted name is a temporary table or an alias.
         if listed or self.grants.allow("SELECT", Table(name.schema, "")):
             return ""
         return f"which this user cannot see without SELECT, TRIGGER ON {quoted(name.schema)}.*"

@@ -1,23 +1,28 @@
-"""What a selection of transactions has, to be read before anything is done with it."""
+"""Summarizes the selected transactions, so that the operator can check them before acting."""
 
 from dataclasses import dataclass, field
 
 
 @dataclass(slots=True, kw_only=True)
 class Summary:
-    """The fields are those of `--json`. `first` and `last` are times of commits."""
+    """A summary of selected transactions. The fields are the keys that `--json` prints.
+
+    `first` and `last` are the earliest and the latest commit time.
+    """
 
     transactions: int = 0
     first: str | None = None
     last: str | None = None
     connection_count: int = 0
     connections: list[dict[str, int | None]] = field(default_factory=list)
-    """Those with the most `transactions`, by `server_id` and `connection`."""
+    """The connections with the most transactions, each with `server_id`, `connection` and
+    `transactions`.
+    """
     tables: dict[str, int] = field(default_factory=dict)
-    """How many transactions have changed each."""
+    """For each table, the number of transactions that changed it."""
     rows: dict[str, int] = field(default_factory=dict)
-    """By the kind of change."""
+    """The number of rows for each kind of change."""
     uncounted: int = 0
-    """Transactions whose rows the log does not count."""
+    """The number of transactions whose rows cannot be counted from the log."""
     xa: int = 0
-    """XA transactions."""
+    """The number of XA transactions."""

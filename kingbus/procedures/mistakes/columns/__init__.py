@@ -1,5 +1,6 @@
-"""Matches the columns of earlier row images with today's, across a table's migrations.
+"""Matches the columns of old row images with the current columns, across schema changes.
 
-`matching` decides, with `places` for their order and `former_types` for their types.
-`widening` respells values, and `ambiguous_values` says which of them depend on what the log lacks.
+`matching` makes the decision, using `places` for the column order and `former_types` for the types.
+`widening` rewrites literals for a wider type, and `ambiguous_values` finds the values whose meaning
+depends on details that the log lacks.
 """

@@ -14,13 +14,16 @@ _NOT_ASCII: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "swe7"})
 
 
 def depends_on(unknown: UnknownDefinition, literal: str) -> bool:
-    """Tell whether a value, decoded by today's definition, could also be another value."""
+    """Tell whether a value decoded with the current column definition could have meant another
+    value.
+    """
     then = unknown.then
     if literal in {"", NULL}:
         return False
     if unknown.what is Unknown.MEMBERS:
         return not literal.startswith("0")
-    if unknown.what is Unknown.SIGN:  # an integer column may have become a DECIMAL
+    # An integer column may have become a DECIMAL, so ignore the fraction.
+    if unknown.what is Unknown.SIGN:
         return not 0 <= int(literal.partition(".")[0]) < 1 << INTEGER_BITS[then.type] - 1
     raw = bytes.fromhex(literal[2:-1]) if literal.startswith("X") else literal[1:-1].encode()
     if unknown.what is Unknown.PADDING:

@@ -1,4 +1,6 @@
-"""A column's former types, from a table map or a statement, and whether a type holds another."""
+"""Reconstructs a column's former type, and decides whether a change of type preserved its
+values.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -30,7 +32,7 @@ _WIDER: Final = frozenset({("float", "double"), ("date", "datetime")})
 
 
 def as_logged(column: Column, like: Definition) -> Definition:
-    """The type in a table map. What the map does not say is taken from `like`."""
+    """Build a column definition from a table map's column, taking missing details from `like`."""
     words = [word for word, types in LOGGED_AS.items() if column.type in types]
     high, low = divmod(column.metadata, 256)
     charset, octets, precision, scale = like.charset, 0, like.precision, like.scale
@@ -71,7 +73,9 @@ def as_logged(column: Column, like: Definition) -> Definition:
 
 
 def as_specified(spec: ColumnSpec, now: Definition) -> Definition:
-    """The type in a statement. Unless it names a character set, today's is taken."""
+    """Build a column definition from a DDL statement's column, by default in the current character
+    set.
+    """
     word, charset = spec.type, spec.charset or now.charset
     if word == "json" and not now.mysql_version:
         word, charset = "longtext", "utf8mb4"
@@ -103,15 +107,17 @@ def with_logged_width(specified: Definition, column: Column) -> Definition:
 
 
 def is_wider_integer(old: Definition, new: Definition) -> bool:
-    """Whether both types are integers, and the new one has more bits.
+    """Tell whether both types are integers and the new type has more bits.
 
-    Then only negative values can be lost, if the new type is unsigned.
+    Such a change can lose only negative values, and only if the new type is unsigned.
     """
     return 0 < INTEGER_BITS.get(old.type, 0) < INTEGER_BITS.get(new.type, 0)
 
 
 def loss(old: Definition, new: Definition) -> str:
-    """Why a value may not have come through a change of type unchanged; empty if all did."""
+    """Return why a change of type may have altered values, or an empty string if it preserved
+    all.
+    """
     if new.is_unsigned and not old.is_unsigned:
         return "was made unsigned"
     if old.type in STRINGS and new.type in STRINGS:
@@ -142,7 +148,7 @@ def _loss_of_text(old: Definition, new: Definition) -> str:
     width = 1 if old.type in BLOBS else _CHAR_BYTES.get(old.charset, 1)
     if (old.charset != new.charset and not is_wider) or old.octets % width:
         return "got another character set"
-    # CHAR drops the spaces at the end of a value, and BINARY fills it with zeros.
+    # CHAR strips trailing spaces from a value, and BINARY pads a value with zero bytes.
     if new.type in {"char", "binary"} and old.type != new.type:
         return f"was converted from {old.type} to {new.type}"
     if new.type == "binary" and new.octets > old.octets:

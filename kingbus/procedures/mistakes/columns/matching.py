@@ -1,6 +1,8 @@
-"""Which column of an earlier row image is which column now, and whether its values are the same.
+"""Matches the columns of an old row image with the current columns, and checks that values
+survived.
 
-The evidence is the table map, today's definition, and the statements in the table's history.
+The evidence is the table map, the current table definition, and the DDL in the table's schema
+history.
 """
 
 import re
@@ -43,7 +45,7 @@ _IMPLICIT: Final = {
     "date": "'0000-00-00'",
     "datetime": _ZERO_TIME,
 }
-"""What existing rows get in a new NOT NULL column without a default."""
+"""By type, the value that existing rows get in a new NOT NULL column without a default."""
 _DROPS_INDEX: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
 
 
@@ -53,12 +55,11 @@ def map_columns(
     defined: Sequence[Definition],
     only: Collection[str] = (),
 ) -> ColumnMap:
-    """Match the columns of a table map with those of today's definition.
+    """Match the columns of a table map with the columns of the current table definition.
 
-    `mapped` is from the start of the course, and `defined` from its end.
-
-    With `only`, columns of other present names count as dropped, and leave no doubt. Raises
-    AlteredError, or InexactError for a type that is not supported.
+    `mapped` comes from the start of the schema history `course`, and `defined` from its end. If
+    `only` is given, all other current columns are treated as dropped, so uncertainty about them is
+    ignored. Raises AlteredError, or InexactError for an unsupported type.
     """
     if course.doubts:
         raise AlteredError(f"{mapped.schema}.{mapped.name} {course.doubts[0]}")
@@ -134,7 +135,9 @@ class _Mapper:
         raise self._refusal(steps[-1], "the log does not show which columns it had before")
 
     def _by_names(self) -> Iterator[tuple[list[Lineage], Order]]:
-        """Match columns by the names in the table map or CREATE TABLE, if those lead to today's."""
+        """Match columns by their names in the table map or CREATE TABLE, if DDL maps them to
+        today's names.
+        """
         logged = [each.name for each in self._mapped.columns if each.is_named]
         for names in (logged, [each.name for each in self._course.former or ()]):
             columns = lineages(self._course.steps, names)
@@ -166,9 +169,10 @@ class _Mapper:
                 yield from ((columns, order) for order in orders)
 
     def _is_width(self, count: int) -> bool:
-        """Whether the table may have had `count` visible columns.
+        """Tell whether the table may have had `count` visible columns when the table map was
+        logged.
 
-        Any other logged columns must then be hidden ones, which serve indexes.
+        Any further logged columns must be the hidden columns of indexes.
         """
         extra, steps = len(self._mapped.columns) - count, self._course.steps
         hidden = len(self._defined) - len(self._places)
@@ -181,7 +185,7 @@ class _Mapper:
         if logged.is_named:
             return logged.name.lower() == column.old.lower()
         if column.specs or not column.new:
-            return True  # it may have had any type
+            return True  # A redefined or dropped column may have had any type.
         now = self._unchanged(column, logged)
         if self._is_converted(now):
             return logged.type in LOGGED_AS[now.type]
@@ -191,7 +195,7 @@ class _Mapper:
         return bool(self._conversions) and now.charset != "binary"
 
     def _unchanged(self, column: Lineage, logged: Column) -> Definition:
-        now = self._now(column)  # a new primary key makes its columns NOT NULL
+        now = self._now(column)  # A new primary key makes its columns NOT NULL.
         return replace(now, is_nullable=logged.is_nullable) if self._changes_key else now
 
     # -- values -----------------------------------------------------------------------------
@@ -208,7 +212,8 @@ class _Mapper:
                 if all(step.point < self._conversions[-1].point for step, _ in column.specs):
                     column.specs.append((self._conversions[-1], spec))
             elif not is_redefined:
-                return as_logged(logged, now)  # members keep their numbers
+                # Converting the character set keeps the numbers of ENUM and SET members.
+                return as_logged(logged, now)
         if not column.specs:
             return self._unchanged(column, logged)
         if known := self._course.known.get(column.old.lower()):
@@ -254,9 +259,9 @@ class _Mapper:
     def _lost_values(
         self, column: Lineage, then: Definition, logged: Column
     ) -> Iterator[tuple[Step, str, str]]:
-        """The changes that may have altered only some values of a column.
+        """Yield the DDL steps that may have altered only certain values of a column.
 
-        Each comes with a pattern for the literals of those values, and a reason.
+        Each step comes with a pattern that matches the literals of those values, and with a reason.
         """
         known = self._course.known.get(column.old.lower())
         for step, spec in column.specs:
@@ -272,9 +277,12 @@ class _Mapper:
     def _check_unlogged(
         self, column: Lineage, then: Definition, logged: Column, *, is_redefined: bool
     ) -> None:
-        """Note the parts of the former definition that neither the table map nor DDL shows."""
+        """Record the parts of a column's former definition that neither the table map nor DDL
+        shows.
+        """
         now, known = self._now(column), self._course.known.get(column.old.lower())
-        steps = [column.specs[0][0]]  # later signs and members are compared with this one's
+        # Only the first redefinition matters, because later signs and members are compared with it.
+        steps = [column.specs[0][0]]
         lacking: list[Unknown] = []
         if now.type in LISTS:
             if not has_same_members(logged, now) or (
@@ -310,14 +318,16 @@ class _Mapper:
         return of_table or any(spec.charset for _, spec in column.specs)
 
     def _fill(self, column: Lineage) -> None:
-        """Note what existing rows got in an added column: its default at that time."""
+        """Record the value that existing rows got in an added column, which is its default at the
+        time.
+        """
         now, (step, spec) = self._now(column), column.specs[0]
         value, is_modified = spec.default, len(column.specs) > 1
         if value == "":
             is_required = spec.is_nullable is False or not (is_modified or now.is_nullable)
             value = _IMPLICIT.get(spec.type) if is_required else "NULL"
             if spec.type == "timestamp" and is_modified and not spec.is_nullable:
-                value = None  # it depends on explicit_defaults_for_timestamp
+                value = None  # The value depends on explicit_defaults_for_timestamp.
         reason = ""
         if value is None:
             reason = "was filled with values that are not in the log"
@@ -339,13 +349,17 @@ class _Mapper:
 
 
 def _are_last(columns: Sequence[Lineage]) -> bool:
-    """Whether the columns that were added at the end come after those that have not moved."""
+    """Tell whether the columns added at the end of the table follow all columns that have not
+    moved.
+    """
     are_added = [not each.old for each in columns if not each.displaced_by]
     return are_added == sorted(are_added)
 
 
 def _is_rounded(value: str, then: Definition, now: Definition) -> bool:
-    """Whether a constant may give another value in today's type than it gave in the former."""
+    """Tell whether a constant may have a different value in the current type than in the former
+    type.
+    """
     if then.type in STRINGS | LISTS:
         return then.type != now.type and (then.type == "binary" or value.endswith((" '", "20'")))
     digits = len(value.partition(".")[2].rstrip("0'"))

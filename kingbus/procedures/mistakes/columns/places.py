@@ -1,7 +1,7 @@
-"""Finds the places of columns in a table map that has no names.
+"""Finds the positions of columns in a table map that has no column names.
 
-Columns that no statement moved or dropped are still in their former order. The others may have
-stood anywhere, so every arrangement that the logged types allow is considered.
+Columns that no statement moved or dropped are still in their former order. The other columns may
+have been anywhere, so every arrangement that the logged types allow is considered.
 """
 
 from collections import defaultdict
@@ -11,12 +11,14 @@ from typing import Final, TypeAlias
 from kingbus.statements.course import Lineage
 
 MOVED_MAX: Final = 8
-"""The most moved columns that are tried, since each one doubles the work."""
+"""The maximum number of moved columns to try, because each such column doubles the work."""
 
 Order: TypeAlias = tuple[Lineage | None, ...]
-"""An order of columns. None stands for any that was dropped or does not matter."""
+"""An order of columns, in which None stands for a column that was dropped or is irrelevant."""
 _State: TypeAlias = tuple[int, frozenset[Lineage], int]
-"""The number of fixed columns placed, and the moved and dropped ones that are left."""
+"""A search state: the count of unmoved columns placed, the moved columns left, and the count of
+dropped columns left.
+"""
 
 
 def arrangements(
@@ -24,7 +26,9 @@ def arrangements(
     fits: Callable[[Lineage, int], bool],
     matters: Callable[[Lineage], bool] = bool,
 ) -> list[Order]:
-    """At most two former orders of these columns, which are given in today's."""
+    """Return up to two possible former orders of `columns`, which are given in their current
+    order.
+    """
     fixed = [each for each in columns if not each.displaced_by]
     moved = frozenset(each for each in columns if each.displaced_by and each.new)
     dropped = [each for each in columns if not each.new]

@@ -1,4 +1,4 @@
-"""Spells the values of a column's former type as its present type does.
+"""Rewrites the literals of a column's former type in the notation of its current type.
 
 Rows are followed through the log by comparing literals, so 1.50 must not differ from 1.5000.
 """
@@ -19,7 +19,9 @@ _NUMBER: Final = re.compile(r"'?(-?\d+(?:\.\d+)?)'?")
 
 
 def widener(then: Definition, now: Definition) -> Callable[[str], str] | None:
-    """A function that rewrites a literal other than NULL for the new type; None if not needed."""
+    """Return a function that rewrites a non-NULL literal for the new type, or None if none is
+    needed.
+    """
     if now.type == "decimal" and now.scale and then.scale != now.scale:
         return partial(_with_digits, now.scale)
     if now.type in _CLOCKS and (then.type, then.precision) != (now.type, now.precision):
@@ -29,7 +31,10 @@ def widener(then: Definition, now: Definition) -> Callable[[str], str] | None:
 
 
 def logged_literal(constant: str, column: Definition) -> str:
-    """The literal that a row image has for a constant in SQL; empty if only a server can tell."""
+    """Convert an SQL constant to the literal that a row image would have for it.
+
+    Return an empty string if only a server could do the conversion.
+    """
     number = _NUMBER.fullmatch({"TRUE": "1", "FALSE": "0"}.get(constant, constant))
     is_text = constant.startswith("'")
     if number and column.type in {*_INTEGERS, "decimal"} and not (is_text and column.type == "bit"):

@@ -1,4 +1,7 @@
-"""The times that rows got in added columns. They depend on the ALTER TABLE's clock and zone."""
+"""Computes the time values that existing rows got in added columns.
+
+These values depend on the timestamp and the time zone of the ALTER TABLE.
+"""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -9,7 +12,7 @@ from kingbus.statements.course import Course, lineages
 
 
 def added_times(course: Course, timeline: Timeline) -> Iterator[tuple[str, str]]:
-    """Yield a column's present name, and SQL for its value in a session at UTC."""
+    """Yield the current name of each added time column, with SQL for its value in a UTC session."""
     for column in lineages(course.steps):
         if column.old or len({(it.type, sum(it.sizes)) for _, it in column.specs}) != 1:
             continue
@@ -17,7 +20,7 @@ def added_times(course: Course, timeline: Timeline) -> Iterator[tuple[str, str]]
         query = timeline.ddl[step.point].query
         assert query is not None
         zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
-        # An online schema change stamps each row when it copies it.
+        # An online schema change gives each row the time at which that row was copied.
         is_copied = any(map(step.statement.may_name, course.shadows))
         if spec.is_stamped and spec.type in {"datetime", "timestamp"} and not is_copied:
             moment = datetime.fromtimestamp(EventHeader.decode(query.head).timestamp, UTC)

@@ -1,7 +1,7 @@
-"""The net change of each row of a table, however often the mistake has touched it.
+"""Computes the net change of each row of a table, however often the mistake changed the row.
 
-An image is a list of SQL literals, "" for a value that was not logged. The rows are kept in a
-temporary SQLite database, which moves to disk when it outgrows its cache.
+A row image is a list of SQL literals, with "" for a value that was not logged. The rows are kept in
+a temporary SQLite database, which moves to disk when it outgrows its cache.
 """
 
 import hashlib
@@ -16,61 +16,77 @@ from typing import Final, NamedTuple
 from kingbus.rows.exact_rows import Image, Rows
 
 Step = tuple[Image, Image]
-"""A row before and after one change; empty where it does not exist."""
+"""The images of a row before and after one change. An image is empty if the row does not exist."""
 Turn = tuple[int, list[Step]]
-"""Steps, and how many of the mistake's transactions have begun before them."""
+"""A list of row changes, preceded by the number of the mistake's transactions begun up to then."""
 
 _INDEX_OLD: Final = "CREATE INDEX IF NOT EXISTS o ON r (old)"
 
 
 class LaterStep(NamedTuple):
-    """A `Step` of a transaction that is not undone."""
+    """A row change (`Step`) made by a later transaction, which is not being undone."""
 
     before: Image
     after: Image
 
 
 class UndoStep(LaterStep):
-    """One of an earlier undo. If it leads back to what the mistake left, nobody has meant that."""
+    """A row change made by an earlier undo.
+
+    If the change returns a row to the state that the mistake left, it does not count as a
+    deliberate rewrite.
+    """
 
     __slots__ = ()
 
 
 class Fate(IntEnum):
-    """What later steps have done with a row of the mistake."""
+    """The effect of later transactions on a row that the mistake changed."""
 
     LEFT = 0
-    """Nothing, or only to other columns."""
+    """The row was not changed, or only in columns that the mistake did not change."""
     REWRITTEN = 1
-    """If it now is as the mistake left it, then that is somebody else's work."""
+    """The row was changed again. If it now looks as the mistake left it, a later transaction did
+    that.
+    """
     MOVED = 2
-    """It lives on under a key that the mistake does not know."""
+    """The row still exists, but under a key that does not occur in the mistake."""
     ADOPTED = 3
-    """Its former parent has lost its key, which another row may have now."""
+    """The row's former parent has lost its key, which may now belong to another parent row."""
 
 
 class Change(NamedTuple):
-    """One row without the mistake and with it; empty where it does not exist."""
+    """The net change of one row: `former` is its image before the mistake, and `left` the image
+    after.
+
+    An image is empty if the row does not exist.
+    """
 
     former: Image
     left: Image
     is_broken: bool = False
-    """Somebody else changed the same values between two of the transactions."""
+    """Whether another transaction changed the same values between two of the mistake's
+    transactions.
+    """
     is_replaced: bool = False
-    """Another row has taken the key, so all columns count."""
+    """Whether another row has taken this row's key, so that all columns must be compared."""
     copies: int = 1
-    """In a table without a key: how many equal rows there are, each with a `Change`."""
+    """In a table without a key, the number of equal rows, each of which has its own `Change`."""
     copy: int = 0
-    """How many of them came right before this one."""
+    """The index of this row among the equal rows that `copies` counts."""
     fate: int = Fate.LEFT
     is_tied: bool = False
-    """It may belong to the rows that `KeyedRows.is_entangled` is about."""
+    """Whether the row may be one of the rows that took each other's keys; see
+    `KeyedRows.is_entangled`.
+    """
     is_written: bool = False
-    """Others have updated its other columns since, perhaps because of what the mistake left."""
+    """Whether later transactions updated the row's other columns, perhaps based on the wrong
+    values.
+    """
 
 
 def filled(before: Image, after: Image) -> Image:
-    """An update has not changed the columns that its second image lacks."""
+    """Complete an update's after-image with the unchanged values from its before-image."""
     return [new or old for old, new in zip(before, after, strict=True)]
 
 
@@ -81,21 +97,23 @@ def steps_of(rows: Rows) -> Iterator[Step]:
 
 
 def followed(change: Change, step: Step, clocks: Collection[int]) -> Change:
-    """The change after one more step. `clocks` are columns that every update sets."""
+    """Return the net change after one more step. `clocks` lists the columns that every update
+    sets.
+    """
     before, after = step
     former, is_broken = list(change.former), change.is_broken
     for at, (left, found) in enumerate(zip(change.left, before, strict=True)):
         if found and found != left:
             if former and (former[at] == left or at in clocks):
-                former[at] = found  # somebody else's work, which stays
-            elif left:  # a column that was added since has no value to differ from
+                former[at] = found  # Another transaction wrote this value, so the undo keeps it.
+            elif left:  # A column that was added since has no earlier value to compare with.
                 is_broken = True
     after = [new or old for new, old in zip(after, change.left, strict=False)]
     return Change(former, after, is_broken, fate=change.fate, is_written=change.is_written)
 
 
 def compared(change: Change, clocks: Collection[int]) -> set[int]:
-    """The columns that must be as the mistake left them."""
+    """Return the indexes of the columns that must still have the values that the mistake left."""
     if change.is_replaced or not change.former:
         return set(range(len(change.left)))
     changed = {at for at, left in enumerate(change.left) if left != change.former[at]}
@@ -103,36 +121,41 @@ def compared(change: Change, clocks: Collection[int]) -> set[int]:
 
 
 def _is_like(one: Image, other: Image, columns: Collection[int] = ()) -> bool:
-    """In these columns or else in all, as far as both have the values."""
+    """Tell whether two images agree in `columns`, or in all columns, ignoring values not logged."""
     if not (one and other):
         return one == other
     return all(one[at] == other[at] for at in columns or range(len(one)) if one[at] and other[at])
 
 
 class KeyedRows:
-    """Follows rows by the columns at `key`, also when these change."""
+    """Follows the rows of a table by their key columns, even when the key values change."""
 
     def __init__(self, key: Sequence[int], clocks: Collection[int] = ()) -> None:
         self.is_entangled = False
-        """Rows have moved to each other's keys. Skipping one would lose or double another."""
+        """Whether rows have taken each other's keys, so that skipping one would lose or duplicate
+        another.
+        """
         self.reused = ""
-        """The key of a deleted row that another row has held since, and left again."""
+        """The key of a deleted row that another row has since used and given up, or an empty
+        string.
+        """
         self._key = key
         self._clocks = clocks
         self._has_later = False
 
     def changes(self, steps: Iterable[Step]) -> Iterator[Change]:
-        """Takes the steps oldest first."""
+        """Yield the net change of each row, given the steps in log order."""
         with closing(temporary_database()) as rows:
             self._has_later = False
-            # A row's keys: `old` before the mistake, `new` after it, `now` after later steps.
+            # A row has three keys: `old` before the mistake, `new` after it, and `now` after later
+            # steps.
             rows.execute(
                 "CREATE TABLE r (old, new UNIQUE, now, former, latter, broken, fate, written)"
             )
             for kind, run in groupby(steps, type):
                 is_later = issubclass(kind, LaterStep)
                 if is_later and not self._has_later:
-                    # Building an index is faster than keeping it current.
+                    # Building the indexes only now is faster than maintaining them from the start.
                     self._has_later = True
                     rows.execute(_INDEX_OLD)
                     rows.execute("CREATE INDEX IF NOT EXISTS n ON r (now) WHERE now IS NOT NULL")
@@ -162,7 +185,8 @@ class KeyedRows:
             )
             change = followed(so_far, step, self._clocks)
         if self._has_later or (new and new != old):
-            for key in {old, new}:  # somebody else has taken away the rows that we had there
+            # Another transaction must have removed any row that was tracked under this key.
+            for key in {old, new}:
                 rows.execute(
                     "UPDATE r SET new = NULL, now = NULLIF(now, new), broken = 1"
                     " WHERE new = ? AND rowid IS NOT ?",
@@ -177,9 +201,12 @@ class KeyedRows:
         )
 
     def _take_later(self, rows: sqlite3.Connection, step: Step) -> None:
-        """A different row that has held a deleted row's key for a while is no obstacle."""
+        """Record how a later transaction's step affects the mistake's rows.
+
+        A different row that has used a deleted row's key only temporarily does not block the undo.
+        """
         start, end = map(self._key_of, step)
-        # For each IN, SQLite makes a table, which takes longer than the search.
+        # Avoid IN where possible: SQLite builds a table for it, which takes longer than the search.
         keys = "= ?2" if start in {end, None} else "IN (?1, ?2)"
         for number, old, new, now, former, left in rows.execute(
             "SELECT rowid, old, new, now, former, latter FROM r"  # noqa: S608
@@ -196,9 +223,10 @@ class KeyedRows:
                 self.reused = self.reused or start.replace("\t", ", ")
             if now and now == start:
                 key, is_hit = end, not is_left or end != start
-            elif now and now == end:  # the key was free: a cascade leaves no trace
+            # The key was free, so a cascade must have removed the tracked row without logging it.
+            elif now and now == end:
                 key, is_hit = None, True
-            else:  # it may be back, as after an undo
+            else:  # The row may have been restored, for example by an undo.
                 key, is_hit = now, bool(old) and _is_like(change.former, step[1])
             if is_hit:
                 fate = Fate.REWRITTEN if key in {None, old, new} else Fate.MOVED
@@ -207,9 +235,11 @@ class KeyedRows:
                 rows.execute("UPDATE r SET written = 1 WHERE rowid = ?", (number,))
 
     def _net(self, rows: sqlite3.Connection) -> Iterator[Change]:
-        """Where a key has passed from one row to another, the change is that of the key.
+        """Yield the net changes. If a key passed from one row to another, yield one change for the
+        key.
 
-        Otherwise nothing would show whether two rows that swapped keys are swapped back already.
+        Otherwise nothing would show whether two rows that swapped keys have already been swapped
+        back.
         """
         for former, left, is_broken, fate, written, heir, heirs_fate, is_heir in rows.execute(
             "SELECT r.former, r.latter, r.broken, r.fate, r.written OR IFNULL(h.written, 0),"
@@ -235,7 +265,10 @@ class KeyedRows:
 
 
 def keyless_changes(steps: Iterable[Step]) -> Iterator[Change]:
-    """Without a key a row is its values: the mistake has added some and taken others away."""
+    """Yield the net changes of a table without a key, as rows that were added or removed.
+
+    Such a row is identified by all of its values.
+    """
     with closing(temporary_database()) as rows:
         rows.execute("CREATE TABLE r (digest UNIQUE, added, image, fate)")
         for step in steps:
@@ -249,7 +282,7 @@ def keyless_changes(steps: Iterable[Step]) -> Iterator[Change]:
 
 
 def _count(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
-    """One image of a step, which has added a row without a key (1) or taken it away (-1)."""
+    """Count one row image of a table without a key as added (`added` is 1) or removed (-1)."""
     digest = hashlib.sha256(text.encode()).digest()
     if not isinstance(step, LaterStep):
         rows.execute(
@@ -267,7 +300,7 @@ def _count(rows: sqlite3.Connection, step: Step, added: int, text: str) -> None:
 def temporary_database() -> sqlite3.Connection:
     rows = sqlite3.connect("")
     rows.execute("PRAGMA journal_mode = OFF")
-    rows.execute("PRAGMA cache_size = -16384")  # KiB
+    rows.execute("PRAGMA cache_size = -16384")  # A negative cache size is in KiB.
     return rows
 
 

@@ -1,4 +1,4 @@
-"""Finds added columns that were computed from others, and so perhaps from the mistake's values."""
+"""Finds added columns that were computed from other columns, and so perhaps from wrong values."""
 
 import re
 from collections.abc import Iterator
@@ -11,9 +11,10 @@ _PLACE: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
 
 
 def computed_from(course: Course, present: list[str]) -> Iterator[tuple[str, str]]:
-    """Yield a column that may have been read ("" if it is gone), and the text of the refusal.
+    """Yield each column from which an added column may have been computed, with a refusal message.
 
-    The names are today's, in lower case. `present` lacks generated columns.
+    The names are the current names in lower case, or "" for a dropped column. `present` lists the
+    current columns except generated columns.
     """
     columns = lineages(course.steps)
     names = [(name, name) for name in present]

@@ -1,4 +1,4 @@
-"""The decoders for the table maps that an undo meets."""
+"""Creates and caches a row decoder for each table map that an undo reads."""
 
 from collections.abc import Mapping, Sequence
 
@@ -24,7 +24,9 @@ class Decoders:
         is_mariadb: bool,
     ) -> None:
         self.only: dict[Table, tuple[str, ...]] = {}
-        """For some tables, the columns to decode. The others are absent, as added ones are."""
+        """For some tables, the only columns to decode. Other columns are absent, like columns added
+        later.
+        """
         self.timeline = timeline or Timeline()
         self._columns = columns
         self._is_mariadb = is_mariadb
@@ -33,14 +35,14 @@ class Decoders:
     def of(
         self, table: Table, table_map: bytes, point: int = 0, only: tuple[str, ...] = ()
     ) -> ExactTable:
-        """The cached decoder for a table map.
+        """Return the cached decoder for a table map.
 
-        `table` is the present name; `only` is for `map_columns`.
-
-        Raises InexactError and MalformedEventError.
+        `table` is the table's current name, and `only` is passed to `map_columns`. Raises
+        InexactError and MalformedEventError.
         """
         only = only or self.only.get(table, ())
-        key = table, table_map[BODY_AT:], point, only  # the headers of equal table maps all differ
+        # The key omits the event header, which differs even between equal table maps.
+        key = table, table_map[BODY_AT:], point, only
         if key not in self._known:
             logged = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
             mapping = self.mapping(table, table_map, point, only)

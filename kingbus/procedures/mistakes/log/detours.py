@@ -1,7 +1,9 @@
-"""Keeps the names through which later statements may have changed tables that they do not name.
+"""Finds later statements that may have changed tables indirectly, through views, triggers or
+functions.
 
-Only the server knows which of them are views, have triggers, or write. But it shows the present,
-so whatever was dropped or replaced after its use counts as having led anywhere.
+Only the server knows which names are views, have triggers, or are functions that write. The server
+shows only the present state, so an object that was dropped or replaced after its use is assumed to
+have changed any table.
 """
 
 from collections.abc import Iterable, Iterator
@@ -13,13 +15,18 @@ from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table
 
 
 class Detours:
-    """`take` gets the statements in log order. Each name is kept with the last turn of its use."""
+    """Collects the tables and functions that later statements use. Call `take` in log order.
+
+    Each name is stored with the turn of its last use, which is the number of the mistake's
+    transactions before that use.
+    """
 
     def __init__(self) -> None:
         self._written: dict[Table, int] = {}
         self._read: dict[Table, int] = {}
         self._called: dict[Table, int] = {}
-        self._plain: set[Table] = set()  # created in this log, and without a trigger so far
+        # The tables that were created in this log and have no trigger so far.
+        self._plain: set[Table] = set()
         self._doubts: dict[str, int] = {}
 
     def take(self, statement: Statement, turn: int) -> None:
@@ -36,7 +43,9 @@ class Detours:
             self._define(statement)
 
     def found(self, catalogue: Catalogue) -> Iterator[tuple[int, str]]:
-        """Yield turns in which any table may have been changed, and what a statement did then."""
+        """Yield each turn in which a statement may have changed any table, with what the statement
+        did.
+        """
         yield from ((turn, text) for text, turn in self._doubts.items())
         for verb, uses, ask in (
             ("writes to", self._written, catalogue.doubt_of_writing),
@@ -52,7 +61,7 @@ class Detours:
         replaces = verb == "DROP" or "REPLACE" in statement.options
         if subject is not None and what == "TRIGGER":
             self._forget_plain(statement.tables)
-            if replaces:  # the table of the former trigger is not named
+            if replaces:  # The statement does not name the table of the former trigger.
                 schema = Table(subject.db, ALL_TABLES)
                 self._lose(self._written, [schema], "whose schema has lost a trigger since")
         elif subject is not None and what == "FUNCTION":

@@ -16,7 +16,10 @@ _PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
 
 
 class EventCutter:
-    """`read` gets each event without its checksum. `name` is for a MalformedEventError."""
+    """Splits a byte stream into binlog events, and calls `read` with each event minus its checksum.
+
+    `name` identifies the stream in a MalformedEventError.
+    """
 
     def __init__(self, read: Callable[[bytes], None], name: str = "") -> None:
         self.name = name
@@ -27,7 +30,7 @@ class EventCutter:
         self._payload_left = self._crc = 0
 
     def take(self, data: bytes) -> None:
-        """The next bytes; they may end anywhere."""
+        """Process the next bytes of the stream, which may end in the middle of an event."""
         outer = self._outer
         outer += data
         while len(outer) >= (1 if self._payload_left else HEADER_BYTES):
@@ -41,7 +44,10 @@ class EventCutter:
                 break
 
     def _read_plain(self) -> None:
-        """All whole events up to a compressed one. A job has millions, so this loop is tight."""
+        """Pass on all complete events up to the next compressed transaction.
+
+        This loop is optimized because a batch job can have millions of events.
+        """
         data, at, read = bytes(self._outer), 0, self._read
         view, crc_bytes = memoryview(data), CRC_BYTES * self.has_checksums
         self._outer.clear()

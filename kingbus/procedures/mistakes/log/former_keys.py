@@ -1,4 +1,6 @@
-"""Tells from the logged DDL that no foreign key passed a DELETE on, although keys changed since."""
+"""Proves from the logged DDL that a DELETE did not cascade, although foreign keys have changed
+since.
+"""
 
 import re
 from collections.abc import Collection, Iterator, Sequence
@@ -16,13 +18,17 @@ _REBUILT: Final = re.compile(
     r"DROP FOREIGN KEY `_*([^`]+)`, ADD CONSTRAINT `_*\1` FOREIGN KEY \([^)]+\)"
     r" REFERENCES `([^`]+)`\.`([^`]+)`"
 )
-"""How pt-online-schema-change points a child's key at the new table, with the same rules."""
+"""The clause with which pt-online-schema-change points a foreign key at the new table, keeping its
+rules.
+"""
 
 
 def drops_no_cascade(timeline: Timeline, point: int, parents: Collection[Table]) -> bool:
-    """Whether the statement at this point cannot have dropped a key that cascaded from these.
+    """Tell whether the DDL at `point` certainly dropped no foreign key that cascaded from
+    `parents`.
 
-    That takes the whole definition of its table, from the CREATE TABLE on, unless it is rebuilt.
+    The proof needs the table's whole history since its CREATE TABLE, unless the statement only
+    rebuilds keys.
     """
     statement = timeline.ddl[point].statement
     if statement.has_unknown_tables or not statement.tables:
@@ -36,7 +42,9 @@ def drops_no_cascade(timeline: Timeline, point: int, parents: Collection[Table])
 def had_no_cascade(
     timeline: Timeline, child: Table, point: int, parents: Collection[Table]
 ) -> bool:
-    """Whether the log has the whole definition of a table, and no key that cascades from these."""
+    """Tell whether the log has the whole history of `child`, and it shows no cascade from
+    `parents`.
+    """
     if timeline.course(child, point).former is None:
         return False
     names = {name for parent in parents for name in timeline.tables.names(parent)}
@@ -44,7 +52,9 @@ def had_no_cascade(
 
 
 def replaced_tables(timeline: Timeline) -> Iterator[Table]:
-    """Tables that were dropped since with their keys, and whose names went to possible copies."""
+    """Yield the tables that were dropped since, with their foreign keys, and replaced by a renamed
+    table.
+    """
     renames = (pair for ddl in timeline.ddl[timeline.start :] for pair in ddl.statement.renames)
     for table in dict.fromkeys(Table(new.db, new.table) for _, new in renames):
         if timeline.course(table, timeline.start).table is None and all(
@@ -56,21 +66,26 @@ def replaced_tables(timeline: Timeline) -> Iterator[Table]:
 def may_have_referred(
     timeline: Timeline, catalogue: Catalogue, child: Table, parent: Shape
 ) -> bool:
-    """Whether two present tables have what a dropped key leaves: indexed columns of one type."""
+    """Tell whether `child` may have had a foreign key to `parent`.
+
+    A dropped foreign key leaves indexed columns of the same type in both tables.
+    """
     own, theirs = (_key_types(timeline, catalogue, each) for each in (child, parent.table))
     if own is None or theirs is None:
         return True
     if child == parent.table and len(parent.key) == 1:
-        # Neither a row's own id nor that of another parent refers to the table itself.
+        # Neither the table's own key nor a foreign key to another table can be a self-reference.
         others = [key.columns for key in parent.parents if key.parent != child]
         own = {name: it for name, it in own.items() if (name,) not in (parent.key, *others)}
     return not set(own.values()).isdisjoint(theirs.values())
 
 
 def _key_types(timeline: Timeline, catalogue: Catalogue, table: Table) -> dict[str, str] | None:
-    """The columns with which an index may have begun; None if unknown.
+    """Map each column that may have started an index to its type, or return None if that is
+    unknown.
 
-    Integers must have one size on both sides of a key. All other types count as alike.
+    Integers must have the same size on both sides of a foreign key. All other types are treated as
+    equal.
     """
     former = timeline.former(table, timeline.start)
     steps = timeline.course(former, timeline.start).steps if former else ()
@@ -86,11 +101,12 @@ def _key_types(timeline: Timeline, catalogue: Catalogue, table: Table) -> dict[s
 
 
 def are_added_since(timeline: Timeline, point: int, keys: Sequence[ForeignKey]) -> bool:
-    """Whether each of these present keys is the one that a later ALTER TABLE has added."""
+    """Tell whether each of these foreign keys was added by DDL after `point`."""
 
     def is_added(key: ForeignKey) -> bool:
         child = timeline.former(key.child, point)
-        if child is None:  # a table that took the name of another may be a copy of it
+        # A table that took another table's name may be a copy of that table, including its keys.
+        if child is None:
             return timeline.tables.name_at(key.child, point, point) is None
         parent = re.escape(key.parent.name)
         clause = (
@@ -108,7 +124,9 @@ def are_added_since(timeline: Timeline, point: int, keys: Sequence[ForeignKey]) 
 
 
 def _rebuilds_keys(timeline: Timeline, point: int) -> bool:
-    """Whether the statement only moves keys from a swapped table that still exists to its copy."""
+    """Tell whether the statement only moves foreign keys from a swapped-out table to its
+    replacement.
+    """
     text, history = timeline.ddl[point].statement.text, timeline.tables
     parents = [Table(schema, name) for _, schema, name in _REBUILT.findall(text)]
 
@@ -121,7 +139,9 @@ def _rebuilds_keys(timeline: Timeline, point: int) -> bool:
 
 
 def _may_cascade(statement: Statement, parents: Collection[Table]) -> bool:
-    """Whether a statement may define a key that cascades from these parents. Errs towards True."""
+    """Tell whether a statement may define a foreign key that cascades from `parents`; True if
+    unsure.
+    """
     clauses = re.sub('[`"]', " ", statement.text.lower()).partition("references")[2]
     words = set(re.findall(r"\w+", clauses))
     is_named = any(words.issuperset(re.findall(r"\w+", each.name.lower())) for each in parents)

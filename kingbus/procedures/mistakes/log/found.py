@@ -1,4 +1,4 @@
-"""The transactions that a search has found: their GTIDs, times and order."""
+"""Reads the GTIDs, times and order of the transactions that a search has found."""
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime
@@ -33,9 +33,9 @@ def _parsed(found: Found) -> tuple[bytes, str, int]:
 
 @lru_cache
 def _origin(text: str) -> tuple[bytes, str]:
-    """The uuid and tag of a GTID without its number.
+    """Parse the UUID and the tag from a GTID without its number.
 
-    Parsing every GTID of a large job would take seconds.
+    The result is cached, because parsing every GTID of a large job would take seconds.
     """
     return next(transactions(f"{text}1").runs())[:2]
 
@@ -45,9 +45,9 @@ def time_of(found: Found) -> datetime:
 
 
 def is_after(one: Found, other: Found) -> bool:
-    """Whether `one` came after `other`, by their positions or by one server's GTIDs.
+    """Tell whether `one` was logged after `other`, judging by positions or by one server's GTIDs.
 
-    If neither tells, a later file or a later time suffices.
+    If neither is comparable, a later file name or a later time decides.
     """
     if one["file"] == other["file"]:
         return bool(one["position"] > other["position"])

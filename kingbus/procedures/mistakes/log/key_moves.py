@@ -23,12 +23,14 @@ from kingbus.statements.statement import DELETE
 class Mover(Enum):
     MISTAKE = auto()
     UNDO = auto()
-    """An earlier one, of this mistake or another."""
+    """An earlier undo, of this mistake or of another."""
     OTHERS = auto()
 
 
 class KeyMove(NamedTuple):
-    """A row's key before and after a change; empty where it has none, or that was not logged."""
+    """A change of a parent row's key. `old` or `new` is empty if the key is absent or was not
+    logged.
+    """
 
     old: Key
     new: Key
@@ -41,10 +43,14 @@ class KeyMove(NamedTuple):
 def key_moves(
     key: ForeignKey, mistake: Mistake, later: LaterLog, decoders: Decoders
 ) -> Iterator[KeyMove]:
-    """Oldest first. Raises InexactError."""
+    """Yield the changes of the key values that a foreign key refers to, oldest first.
+
+    Raises InexactError.
+    """
     if why := later.unread.get(key.parent):
         raise InexactError(why)
-    doubtful: set[int] = set()  # points from which other columns than the key cannot be followed
+    # The timeline points from which only the key's columns can be followed.
+    doubtful: set[int] = set()
     for run, mover in _runs(key, mistake, later):
         only = key.referenced if run.point in doubtful else ()
         try:
@@ -65,18 +71,25 @@ def key_moves(
                 old = old if all(old) else ()
                 values = "\t".join(compress(whole if new else before, stored))
                 if new and (only or key.parent in decoders.only):
-                    values = ""  # some columns do not show that the same row has come back
+                    # A subset of the columns cannot prove that the same row has come back.
+                    values = ""
                 yield KeyMove(old, new, run.turn, mover, hashlib.sha256(values.encode()).digest())
 
 
 def key_of(image: Image, places: Sequence[int]) -> Key:
-    """The values of a key in a row image; empty if there is no row, or one of them is NULL."""
+    """Return a key's values in a row image, or an empty tuple if there is no row or a value is
+    NULL.
+    """
     values = [image[at] for at in places] if image else []
     return () if NULL in values else tuple(values)
 
 
 def _runs(key: ForeignKey, mistake: Mistake, later: LaterLog) -> Iterator[tuple[Run, Mover]]:
-    """A mistake that only deletes gives no key to another row, so it is not read again."""
+    """Yield the parent table's row events in log order, each with the kind of transaction that
+    logged it.
+
+    A mistake that only deletes cannot give a key to another row, so its events are not read again.
+    """
     use = mistake.uses.get(key.parent)
     own = mistake.runs(key.parent) if use and use.kinds != {DELETE} else ()
     yield from heapq.merge(

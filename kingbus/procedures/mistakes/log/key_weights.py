@@ -1,4 +1,6 @@
-"""Gives equal keys one spelling. Only the server knows that 'José' and 'JOSE ' are one key."""
+"""Normalizes key values by their collation. Only the server knows that 'José' and 'JOSE ' are
+equal.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
@@ -13,17 +15,20 @@ _STATEMENT_BYTES: Final = 1 << 16
 
 
 class KeyWeights:
-    """For keys of these columns. `ask` is only called if one of them has a collation."""
+    """Computes comparable forms of keys on these columns. It queries the server only for text
+    columns.
+    """
 
     def __init__(self, columns: Sequence[Definition], ask: Ask) -> None:
         self._columns = columns
         self._ask = ask
 
     def of(self, keys: Iterable[Key]) -> dict[Key, str]:
-        """A text for each key, which is the same for those that the server finds equal.
+        """Map each key to a string that is the same for all keys that the server considers equal.
 
-        In a few collations, some that differ share one too. That errs towards a refusal.
-        MariaDB's accent-sensitive and Thai ones may keep a trailing no-break space or NUL apart.
+        In a few collations, different keys also share a string, which can only cause a needless
+        refusal. MariaDB's accent-sensitive and Thai collations may give different strings to keys
+        that differ only in a trailing no-break space or NUL.
         """
         distinct = list(set(keys))
         parts = map(self._weigh, self._columns, zip(*distinct, strict=True))
@@ -53,13 +58,16 @@ class KeyWeights:
 
 
 def _without_trailing_zeros(literal: str) -> str:
-    """Child and parent need not have the same number of fraction digits."""
+    """Strip trailing zeros from a fraction, because child and parent columns may differ in
+    scale.
+    """
     whole, _, fraction = literal.strip("'").partition(".")
     return f"{whole}.{fraction.rstrip('0')}"
 
 
 def _weight(text: str, column: Definition) -> str:
-    # In MariaDB's accent-insensitive but case-sensitive collations, the level for case has accents.
+    # Use only level 1 in MariaDB's accent-insensitive, case-sensitive collations, because their
+    # case level also encodes accents.
     level = " LEVEL 1" if column.collation.endswith("_ai_cs") else ""
     return f"WEIGHT_STRING({text}{level})"
 

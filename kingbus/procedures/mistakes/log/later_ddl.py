@@ -1,4 +1,4 @@
-"""Reads the DDL around a mistake from its events. A search shows only how it begins."""
+"""Reads the full DDL statements around a mistake, of which a search returns only the beginning."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -11,13 +11,15 @@ from kingbus.statements.statement import DDL, QUERIES, Statement, statement_of
 
 
 class LoggedDdl(NamedTuple):
-    """A statement with the first event of its transaction, and its own."""
+    """A DDL statement, with the GTID event of its transaction and its own query event."""
 
     found: Found
     gtid_event: bytes
     statement: Statement
     query: Query | None
-    """None for a definition that a server has shown, and that is not in the log."""
+    """The statement's query event, or None if the definition came from a server instead of the
+    log.
+    """
 
     @property
     def gtid(self) -> str:
@@ -25,13 +27,15 @@ class LoggedDdl(NamedTuple):
 
     @property
     def header(self) -> EventHeader:
-        """The header of the statement's event, which has the time of its start."""
+        """The header of the statement's event, whose timestamp is the statement's start time."""
         assert self.query is not None
         return EventHeader.decode(self.query.head)
 
     @property
     def ended(self) -> int:
-        """The Unix time at which the statement ended. A search may show that of its start."""
+        """The Unix time at which the statement ended. A search result may show the start time
+        instead.
+        """
         assert self.query is not None
         head = self.query.head
         seconds = int.from_bytes(head[HEADER_BYTES + 4 : HEADER_BYTES + 8], "little", signed=True)

@@ -1,6 +1,7 @@
-"""Keeps what other transactions have done to the mistake's tables and their parents since.
+"""Records what later transactions have done to the mistake's tables and their parent tables.
 
-Present values do not show that a row has another key now, or is another row with the same values.
+The current values alone cannot show that a row has another key now, or that it is a different row
+with the same values.
 """
 
 from collections.abc import Iterable, Iterator
@@ -29,34 +30,43 @@ from kingbus.statements.statement import (
 from kingbus.texts import plain
 
 UNDO_MARK: Final = "kingbus_undo"
-"""The savepoint with which an undo ends. Every server logs it, and it takes no privilege."""
+"""The name of the savepoint that marks an undo in the log. Every server logs savepoints, and they
+need no privilege.
+"""
 _FIRST_EVENTS: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
 )
 
 
 class LaterLog:
-    """`cutter` takes the log after the mistake's first transaction.
+    """The changes that other transactions made after the mistake's first transaction.
 
-    Rows that were logged and then rolled back count too, which can only refuse more.
+    Feed the log to `cutter`. Rows that were logged and then rolled back count too, which can only
+    cause additional refusals.
     """
 
     def __init__(self, mistake: Mistake, keys: Iterable[ForeignKey]) -> None:
-        """`keys` lead from the mistake's tables to their parents."""
+        """Choose the tables to watch. `keys` are the foreign keys from the mistake's tables to
+        their parents.
+        """
         self.tables = {table: use.turn for table, use in mistake.uses.items()}
-        """The tables that matter, each with the turn from which it does."""
+        """The watched tables, each with the number of the mistake's transaction from which it is
+        watched.
+        """
         for key in keys:
             if (use := mistake.uses[key.child]).kinds != {INSERT} or key.on_update:
                 self.tables[key.parent] = min(use.turn, self.tables.get(key.parent, use.turn))
         self.cutter = EventCutter(self._read, "the later log")
         self.is_whole = False
-        """Whether it has all that the server has logged since."""
+        """Whether everything that the server has logged since the mistake was read."""
         self.unread: dict[Table, str] = {}
-        """Why some changes of a table are unknown."""
+        """For each table with changes that could not be read, the reason."""
         self._mistake = mistake
         self._spool = mistake.spool
         self._begun = self._spool.size
-        self._borders = [self._begun]  # the start, and then those of each undo's events
+        # Offsets in the spool: where the later log starts, then the start and end of each earlier
+        # undo.
+        self._borders = [self._begun]
         self._ends: dict[Table, int] = {}
         self._detours = Detours()
         self._turn = 1
@@ -66,16 +76,18 @@ class LaterLog:
 
     @property
     def names(self) -> set[Table]:
-        """All names that the tables have had."""
+        """All names that the watched tables have had."""
         return {*self.tables}.union(*map(self._timeline.tables.names, self.tables))
 
     @property
     def excludes_undo(self) -> bool:
-        """Whether it shows that no undo has changed these tables."""
+        """Whether the later log proves that no undo has changed the watched tables."""
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
 
     def check_detours(self, catalogue: Catalogue) -> None:
-        """After reading: add to `unread` what statements may have changed without naming it."""
+        """Add to `unread` the tables that statements may have changed indirectly. Call it after
+        reading.
+        """
         for turn, text in self._detours.found(catalogue):
             for table, since in self.tables.items():
                 if since <= turn:
@@ -111,7 +123,8 @@ class LaterLog:
 
     def _place(self, gtid_event: bytes) -> None:
         self._point = self._timeline.ddl_points.get(gtid_event, self._point)
-        # A search orders the transactions of different servers by their clocks.
+        # A search orders the transactions of different servers by their clocks, which may disagree
+        # with the log's order.
         if self._is_mistake and self._point != self._mistake.points[self._turn]:
             raise RefusedError(
                 "the order of these transactions and the DDL among them is not certain",

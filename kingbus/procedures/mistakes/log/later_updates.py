@@ -1,7 +1,7 @@
-"""Tells the updates of a data migration from those of an application, by the rows alone.
+"""Distinguishes a data migration's updates from an application's updates, using only row events.
 
-The log has no sign for a backfill. But a backfill writes one column in many rows, whereas an
-application usually changes one row at a time, and changes several of its columns.
+The log does not label a backfill. But a backfill writes one column in many rows, whereas an
+application usually changes several columns of one row at a time.
 """
 
 from collections import defaultdict
@@ -19,11 +19,16 @@ from kingbus.rows.time_literals import TIME_TYPES
 from kingbus.statements.statement import UPDATE, Statement, Table
 
 BULK_ROWS: Final = 10
-"""So many rows make a bulk update, and a backfill that goes row by row."""
+"""The number of rows from which an update counts as bulk, or single-row updates count as a
+backfill.
+"""
 
 NamesOf: TypeAlias = Callable[[str, Table, bytes], Sequence[str] | None]
-"""Takes a GTID, a logged table name and its table map, and returns the final name of each logged
-column, in lower case. The list is empty if the names are unknown, and None for another table."""
+"""A function that returns the current, lower-case name of each column in a table map.
+
+Its arguments are a GTID, the logged table name and the table map. The result is empty if the names
+are unknown, and None if the map belongs to another table.
+"""
 _Row: TypeAlias = Mapping[int, bytes | None]
 
 
@@ -38,25 +43,31 @@ class _Transaction:
 
 
 class LaterUpdates(TransactionReader):
-    """Reads the updates of one table. `watched` are the columns that DDL has changed.
+    """Classifies the later updates of one table. `watched` lists the columns that DDL has changed.
 
-    Each result is the GTID of the first such transaction, with the columns that it has changed.
+    Each of `backfill`, `single` and `bulk` is the GTID of the first transaction of its kind, with
+    the columns that the transaction changed.
     """
 
     def __init__(self, watched: Collection[str], names_of: NamesOf, *, is_mariadb: bool) -> None:
         super().__init__()
         self.backfill: tuple[str, list[str]] | None = None
-        """It has changed a watched column in several rows, or has brought that to `BULK_ROWS`."""
+        """The first transaction that changed a watched column in several rows, or raised the total
+        to `BULK_ROWS`.
+        """
         self.single: tuple[str, list[str]] | None = None
-        """It has changed watched columns in one row and nothing else, as a backfill might."""
+        """The first transaction that changed only watched columns of one row, as a row-by-row
+        backfill would.
+        """
         self.bulk: tuple[str, list[str]] | None = None
-        """It has updated at least `BULK_ROWS` rows."""
+        """The first transaction that updated at least `BULK_ROWS` rows."""
         self._watched = set(watched)
         self._names_of = names_of
         self._is_mariadb = is_mariadb
         self._current = _Transaction()
         self._changed_rows: dict[str, set[int]] = defaultdict(set)
-        self._identities: dict[int, int] = {}  # from the hash of a row's values to its first hash
+        # Maps the hash of a row's current values to its first hash, which identifies the row.
+        self._identities: dict[int, int] = {}
 
     @property
     def is_done(self) -> bool:
@@ -64,7 +75,7 @@ class LaterUpdates(TransactionReader):
         return bool(self.backfill if self._watched else self.bulk)
 
     def end(self) -> None:
-        """End the transaction, and judge it unless it was an undo."""
+        """End the transaction, and classify it unless it was an undo."""
         super().end()
         current, self._current = self._current, _Transaction()
         if current.is_undo:
@@ -106,7 +117,8 @@ class LaterUpdates(TransactionReader):
         current.has_other_purpose |= any(
             names.get(at) not in self._watched
             and mapped.columns[at].type not in TIME_TYPES
-            and _number(after[at]) != _number(before.get(at)) + 1  # a version or a flag
+            # An increase by one is probably a version counter or a flag.
+            and _number(after[at]) != _number(before.get(at)) + 1
             for at in places
         )
         # The key is unknown, so a row is recognized by the values that its last update left.

@@ -1,4 +1,4 @@
-"""The mistake's rows of one table, as SQL literals for the columns that the server has now."""
+"""Decodes the mistake's rows of one table into SQL literals for the table's current columns."""
 
 import heapq
 import re
@@ -41,7 +41,7 @@ _NAMED_COLUMNS: Final = 4
 _CLOCK_NAME: Final = re.compile(
     r"(?i)(last|date)?_?(updated?|modified|changed)_?(at|on|date|time|ts)?"
 )
-"""What applications call the time of a row's last change."""
+"""Matches the usual names of a column that stores the time of a row's last change."""
 
 
 class LoggedTable:
@@ -59,7 +59,9 @@ class LoggedTable:
         ask: Ask,
         limit: int,
     ) -> None:
-        """`limit` is the most new rows that a report names."""
+        """Prepare to decode the table's rows. `limit` is the maximum number of new rows in a
+        report.
+        """
         self.shape = shape
         self.use = mistake.uses[shape.table]
         self.is_followed = later.is_whole
@@ -83,9 +85,11 @@ class LoggedTable:
             if not each.is_generated or each.name.lower() in needed
         ]
         self.columns = [every[at] for at in self._kept]
-        """The columns of the images. A generated one is included only if rows are found by it."""
+        """The columns of the row images. A generated column is included only if it is used to find
+        rows.
+        """
         self.added = [at for at, place in enumerate(self._kept) if place in first.added]
-        """The places of columns added since the mistake began. Older images lack them."""
+        """The indexes of the columns added since the mistake began, which older row images lack."""
         self.course = mistake.timeline.course(self.use.names[oldest.point], oldest.point)
         self.is_migrated = self.course.changes_columns
         self.places = {each.name.lower(): at for at, each in enumerate(self.columns)}
@@ -93,23 +97,31 @@ class LoggedTable:
         self._filled = {
             at: self._logged_default(at) for at in self.added if at in self.key or not self.key
         }
-        """Added columns by which rows are found, so every image needs their values."""
+        """The values of added columns that are used to find rows, and that every image therefore
+        needs.
+        """
         self.added = [at for at in self.added if at not in self._filled]
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
         names = [self.columns[at].name.lower() for at in stored]
         self._sources = dict(computed_from(self.course, names))
         self.named = self.key or stored[:_NAMED_COLUMNS]
-        """The columns by which a report names a row."""
+        """The indexes of the columns that identify a row in a report."""
         self.new_rows = NewRows(self.key, self.named, limit)
-        """The rows inserted since. Known after `changes`, or a false `frees_keys_later`."""
+        """The rows inserted since the mistake. Valid after `changes`, or after `frees_keys_later`
+        returned False.
+        """
         self.clocks = {at for at, each in enumerate(self.columns) if _is_clock(each)}
         self.clocks -= set(self.key)
         self.rows = KeyedRows(self.key, self.clocks)
         self.updated: dict[str, bool] = {}
-        """Referenced columns that were updated, and whether to NULL; known after `changes`."""
+        """Maps each updated column that a foreign key refers to, to whether it was set to NULL.
+        Valid after `changes`.
+        """
         self._referenced = {name for key in shape.children for name in key.referenced}
         self.parents: list[ParentKeys] = []
-        """The parent tables that have changed since. They are told every step that is read."""
+        """A tracker for each parent table that has changed since. Each receives all of the
+        mistake's steps.
+        """
         defined = {each.name.lower(): each for each in shape.columns if not each.is_hidden}
         for key in watched:
             places = [self.places[name] for name in key.columns]
@@ -120,13 +132,13 @@ class LoggedTable:
 
     @property
     def unread(self) -> dict[Table, str]:
-        """Why later changes that matter to the rows read so far are unknown."""
+        """For each relevant table whose later changes could not be read, the reason."""
         reasons = [(each.key.parent, each.unread) for each in self.parents]
         reasons.append((self.shape.table, self._later.unread.get(self.shape.table, "")))
         return {table: why for table, why in reasons if why}
 
     def default(self, at: int) -> str:
-        """The value that rows got when this column was added."""
+        """Return the value that existing rows got when the column at index `at` was added."""
         if self.columns[at].is_generated and at not in self.key:
             return NULL
         return self._oldest.default(self._kept[at])
@@ -145,7 +157,7 @@ class LoggedTable:
         return (dict(zip(names, it.former, strict=True)) for it in changes if it.former)
 
     def changes(self, advance: Callable[[int], None]) -> Iterator[Change]:
-        """The net changes. `advance` is told the size of each event."""
+        """Yield the net change of each row, and call `advance` with the number of bytes decoded."""
         steps = self._all_steps(advance)
         if self._later.has_rows_of(self.shape.table):
             steps = self.new_rows.watch(steps)
@@ -168,11 +180,13 @@ class LoggedTable:
                 yield each
 
     def steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
-        """Every change of the mistake, oldest first."""
+        """Iterate over every row change of the mistake, oldest first."""
         return chain.from_iterable(steps for _, steps in self._own_turns(advance))
 
     def frees_keys_later(self, advance: Callable[[int], None]) -> bool:
-        """Whether any row was deleted since, or given another key."""
+        """Tell whether a later transaction has deleted a row of the table or changed a row's
+        key.
+        """
         steps = chain.from_iterable(steps for _, steps in self._later_turns(advance))
         return any(
             before and (not after or any(before[at] != after[at] for at in self.key))
@@ -180,9 +194,9 @@ class LoggedTable:
         )
 
     def _all_steps(self, advance: Callable[[int], None]) -> Iterator[Step]:
-        """The mistake's steps and later ones, in log order.
+        """Merge the row changes of the mistake and of later transactions in log order.
 
-        In one turn the mistake's come first.
+        Among changes with the same turn number, the mistake's changes come first.
         """
         turns = heapq.merge(self._own_turns(advance), self._later_turns(advance), key=itemgetter(0))
         return chain.from_iterable(steps for _, steps in turns)
@@ -217,7 +231,9 @@ class LoggedTable:
             advance(sum(run.size for run in runs))
 
     def _later_steps(self, run: Run, *sides: list[Image]) -> Iterator[Step]:
-        """The steps of a later event. They are not undone, so only their keys must be known."""
+        """Yield the row changes of a later event. They are not undone, so only their keys must be
+        known.
+        """
         step = UndoStep if run.is_undo else LaterStep
         for before, after in zip_longest(*sides, fillvalue=Image()):
             known = before or after
@@ -229,7 +245,9 @@ class LoggedTable:
                 yield step(before, after)
 
     def _images(self, runs: Sequence[Run]) -> Iterator[tuple[Run, list[Image], list[Image]]]:
-        """The rows before and after each event, for runs with one table map."""
+        """Yield the before-images and after-images of each event. All runs must share one table
+        map.
+        """
         decoder = self._decoders.of(self.shape.table, runs[0].table_map, runs[0].point)
         lacking = [at for at in self._filled if self._kept[at] in decoder.added]
         decoded = decoder.decode_all([event for run in runs for event in run.events])
@@ -256,9 +274,10 @@ class LoggedTable:
         return before, after
 
     def _check_sources(self, updates: Sequence[Step], *, lost: bool) -> None:
-        """Refuse if these updates changed a column from which a migration may have filled another.
+        """Refuse the undo if these updates changed a column from which DDL may have computed
+        another.
 
-        `lost` says whether they changed a dropped column.
+        `lost` says whether the updates changed a column that has since been dropped.
         """
         for name, doubt in self._sources.items():
             at = self.places.get(name)
@@ -266,9 +285,9 @@ class LoggedTable:
                 raise RefusedError(f"{self.shape.table} {doubt}")
 
     def _check_nulls(self, change: Change) -> None:
-        """Refuse to put NULL back into a column that is now NOT NULL.
+        """Refuse to restore NULL into a column that is now NOT NULL.
 
-        Servers would turn some of these into a time or a number instead of refusing them.
+        A server would silently turn some of these NULLs into a time or a number.
         """
         for at, column in enumerate(self.columns):
             is_put_back = change.former[at] == NULL and change.left[at : at + 1] != [NULL]
@@ -292,6 +311,8 @@ class LoggedTable:
 
 
 def _is_clock(column: ExactColumn) -> bool:
-    """Whether every update sets it, so that a newer value is no conflict."""
+    """Tell whether every update sets this column to the time, so that a newer value is no
+    conflict.
+    """
     is_time = column.type in {"datetime", "timestamp"}
     return column.updates_itself or (is_time and bool(_CLOCK_NAME.fullmatch(column.name)))

@@ -20,24 +20,24 @@ from kingbus.texts import plain
 
 _NO_FOREIGN_KEY_CHECKS: Final = 2
 _CASCADES_ARE_LOGGED: Final = 16
-"""Set by MySQL 9.6 and later, unless it runs with `innodb_native_foreign_keys`."""
+"""A row event flag that MySQL 9.6 and later set, unless `innodb_native_foreign_keys` is on."""
 
 
 @dataclass(slots=True)
 class Use:
-    """How the mistake has changed one table."""
+    """A summary of how the mistake has changed one table."""
 
     gtids: list[str] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
     cascading: set[str] = field(default_factory=set)
-    """The kinds that foreign keys may have passed on without a trace in the log."""
+    """The kinds of changes that may have cascaded through foreign keys without being logged."""
     turn: int = 0
-    """The number of the mistake's first transaction that has changed it."""
+    """The number of the mistake's first transaction that changed the table."""
     names: dict[int, Table] = field(default_factory=dict)
-    """What it was called at the timeline's points at which it was changed."""
+    """The table's name at each timeline point at which the mistake changed it."""
     start: int = 0
     end: int = 0
-    """Its events lie between these places in the file."""
+    """The table's events lie between the offsets `start` and `end` in the spool file."""
 
     @property
     def point(self) -> int:
@@ -45,19 +45,26 @@ class Use:
 
 
 class Mistake(TransactionReader):
-    """Transactions, oldest first. The methods raise RefusedError and MalformedEventError."""
+    """Reads the transactions to undo, oldest first, and stores their row events in a file.
+
+    The methods raise RefusedError and MalformedEventError.
+    """
 
     def __init__(self, file: IO[bytes], timeline: Timeline | None = None) -> None:
         super().__init__()
         self.timeline = timeline or Timeline()
         self.points = [self.timeline.start]
-        """The timeline's point for each turn."""
+        """The timeline point of each of the mistake's transactions, indexed by the transaction's
+        number.
+        """
         self.uses: dict[Table, Use] = {}
         self.turns: dict[bytes, int] = {}
-        """The transactions' numbers from 1, by their GTID events."""
+        """Maps the GTID event of each transaction to its number (its turn), counted from 1."""
         self.spool = Spool(file, self.timeline)
         self.has_xa = False
-        """Whether there is an XA statement; an XA COMMIT changes rows that it does not log."""
+        """Whether the mistake has an XA statement. An XA COMMIT changes rows without logging them
+        itself.
+        """
         self._savepoints: dict[str, int] = {}
         self._turn = 0
 
@@ -69,12 +76,12 @@ class Mistake(TransactionReader):
         self.spool.begin(self.points[-1])
 
     def course(self, table: Table) -> Course:
-        """What has become of a table since the mistake first changed it."""
+        """Return a table's schema history since the mistake first changed the table."""
         use = self.uses[table]
         return self.timeline.course(use.names[use.point], use.point)
 
     def runs(self, table: Table) -> Iterator[Run]:
-        """The row events of a table, oldest first."""
+        """Iterate over the mistake's row events for a table, oldest first."""
         use = self.uses[table]
         return self.spool.runs(table, use.start, use.end)
 

@@ -10,7 +10,9 @@ from kingbus.statements.statement import UPDATE
 
 
 def leave_out_doubts(mistake: Mistake, shape: Shape, decoders: Decoders) -> None:
-    """Restrict a table's decoders to the columns that are certain, if the undo needs no others."""
+    """Restrict a table's decoders to the columns that match with certainty, if the undo needs no
+    others.
+    """
     table, use = shape.table, mistake.uses[shape.table]
     course = mistake.course(table)
     if use.kinds != {UPDATE} or not shape.key or not course.changes_columns:
@@ -31,7 +33,8 @@ def leave_out_doubts(mistake: Mistake, shape: Shape, decoders: Decoders) -> None
     needed.update(name for key in shape.parents for name in key.columns)
     for column in lineages(course.steps):
         if any(spec.is_generated for _, spec in column.specs):
-            needed.add(column.new.lower())  # it may have been computed from the wrong values
+            # The column may have been computed from the mistake's wrong values.
+            needed.add(column.new.lower())
     names = [each.name.lower() for each in shape.columns if not each.is_hidden]
     only = tuple(name for name in names if name in needed or are_certain(name))
     if not are_certain(*only):

@@ -1,6 +1,6 @@
-"""The rows that others have inserted into a table since the mistake, and that are still there.
+"""Tracks the rows that were inserted into a table since the mistake and still exist.
 
-One of them may be a deleted row that the application has made again under a new key.
+Such a row may be a deleted row that the application has recreated under a new key.
 """
 
 import hashlib
@@ -18,18 +18,24 @@ _REMOVE: Final = "DELETE FROM new WHERE rowid = (SELECT rowid FROM new WHERE key
 
 
 class NewRows:
-    """Rows are told apart by the columns at `key`, or by all; those at `named` name them."""
+    """Counts the rows that later transactions have inserted into one table.
+
+    Rows are identified by the columns at the indexes `key`, or by all columns if `key` is empty.
+    The report shows the columns at the indexes `named`.
+    """
 
     def __init__(self, key: Sequence[int], named: Sequence[int], limit: int) -> None:
         self.count = 0
         self.first: list[Image] = []
-        """The named columns of the oldest ones."""
+        """The values of the `named` columns for the oldest new rows."""
         self._key = key
         self._named = named
         self._limit = limit
 
     def watch(self, steps: Iterable[Step]) -> Iterator[Step]:
-        """Pass the steps on. The attributes are set after the last one."""
+        """Yield the steps unchanged while tracking new rows, and set `count` and `first` at the
+        end.
+        """
         with closing(temporary_database()) as rows:
             rows.execute("CREATE TABLE new (key, name)")
             rows.execute("CREATE INDEX k ON new (key)")
@@ -46,7 +52,7 @@ class NewRows:
         if texts[0] == texts[1]:
             return
         old, new = (text and hashlib.sha256(text.encode()).digest() for text in texts)
-        # What an undo inserts is no new row.
+        # A row that an earlier undo inserted does not count as new.
         is_new = rows.execute(_REMOVE, (old,)).rowcount if old else type(step) is LaterStep
         if new and is_new:
             values = (step.after[at] or "NULL" for at in self._named)

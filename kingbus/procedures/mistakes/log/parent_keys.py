@@ -1,7 +1,8 @@
-"""Finds rows that an undo would give to another parent than the one they had.
+"""Finds rows that an undo would attach to a different parent row than they had before.
 
-If customer 7 was deleted after its orders, and there is a new customer 7, no key objects to the
-orders coming back. Only the log shows it: a key that a row referred to has changed hands.
+Suppose that customer 7 was deleted after its orders, and that a new customer 7 exists. No foreign
+key prevents the old orders from being restored. Only the log shows that the key now belongs to
+another row.
 """
 
 import sqlite3
@@ -17,9 +18,10 @@ from kingbus.servers.foreign_keys import ForeignKey
 
 _BATCH_ROWS: Final = 1000
 
-# For each key, the last turn in which others gave it to a row (`taken`), in which they took it from
-# the row that `mark` describes (`freed`), and in which the mistake or an undo gave it (`lent`).
-# `moved` is like `taken`, for a row that had another key before and may have brought its children.
+# For each parent key, this table stores the last turn in which other transactions gave the key to a
+# row (`taken`), in which they removed it from the row that `mark` identifies (`freed`), and in
+# which the mistake or an undo gave it to a row (`lent`). `moved` is like `taken`, but for a row
+# that had another key before and may have brought its children along.
 _HISTORY: Final = (
     "CREATE TABLE history (weight PRIMARY KEY, taken DEFAULT 0, freed DEFAULT 0, mark,"
     " lent DEFAULT 0, moved DEFAULT 0) WITHOUT ROWID"
@@ -33,7 +35,7 @@ _GIVEN: Final = {
         " lent = CASE WHEN freed THEN lent ELSE :turn END, freed = 0"
     ),
 }
-# A key that was only freed has no other holder; the check of foreign keys names that case.
+# A key that was only freed belongs to no other row. The foreign key check reports that case.
 _NOTE: Final = (
     "INSERT OR IGNORE INTO noted SELECT ?1, MAX(taken, freed) >= ?3 FROM history"
     " WHERE weight = ?2 AND (taken OR lent) AND MAX(taken, freed, lent) >= ?3"
@@ -44,7 +46,10 @@ _NOTE_HELD: Final = (
 
 
 class ParentKeys:
-    """For one foreign key, whose columns are at `places` in the child's images."""
+    """Tracks whether the parent keys of one foreign key have passed to other rows.
+
+    `places` lists the indexes of the foreign key's columns in the child's row images.
+    """
 
     def __init__(
         self,
@@ -55,15 +60,23 @@ class ParentKeys:
         *,
         moves_rows: bool,
     ) -> None:
-        """`moves` are only read once they matter. `moves_rows`: a cascade changes a row's key."""
+        """Set up the tracking. `moves` is read only when it is first needed.
+
+        `moves_rows` says whether a cascade through this foreign key changes the child row's own
+        key.
+        """
         self._moves_rows = moves_rows
         self.key = key
         self.is_in_doubt = False
-        """Whether the key of a noted step has changed hands."""
+        """Whether a step given to `note` refers to a parent key that has passed to another row."""
         self.needs_parents_undone = False
-        """Whether a row gets its own parent back only if the parents' rows are undone too."""
+        """Whether a row gets its original parent back only if the parent table's rows are undone
+        too.
+        """
         self.unread = ""
-        """Why changes of the parent are unknown, if a noted step depends on them."""
+        """The reason why the parent table's changes could not be read, if a recorded step depends
+        on them.
+        """
         self._places = places
         self._moves = moves
         self._weights = weights
@@ -74,7 +87,7 @@ class ParentKeys:
             self._keys.close()
 
     def note(self, turns: Sequence[Turn]) -> None:
-        """Take steps of the mistake, oldest first."""
+        """Record the parent keys that the mistake's steps refer to. Pass the steps oldest first."""
         dropped = [
             (key, turn) for turn, steps in turns for key in set(map(self._dropped, steps)) if key
         ]
@@ -90,19 +103,22 @@ class ParentKeys:
             self.is_in_doubt |= self._history().executemany(statement, rows).rowcount > 0
 
     def has_lost_parent(self, step: Step) -> bool:
-        """For a net change whose steps were noted. Also sets `needs_parents_undone`."""
+        """Tell whether a row's former parent has lost its key, and update `needs_parents_undone`.
+
+        `step` is a net change whose individual steps were given to `note`.
+        """
         if not self.is_in_doubt:
             return False
         held = "\t".join(key_of(step[1], self._places))
         if self._history().execute("SELECT 1 FROM held WHERE key = ?", (held,)).fetchone():
-            return True  # the row at its key may be another parent's
+            return True  # The row that now has this key may belong to another parent.
         query, key = "SELECT is_lost FROM noted WHERE key = ?", "\t".join(self._dropped(step))
         found = self._history().execute(query, (key,)).fetchone()
         self.needs_parents_undone |= found is not None and not found[0]
         return bool(found and found[0])
 
     def _dropped(self, step: Step) -> Key:
-        """The key that a row has ceased to refer to; otherwise empty."""
+        """Return the parent key that a row stops referring to in this step, or an empty tuple."""
         before, after = step
         key = key_of(before, self._places)
         return key if all(key) and key != key_of(after, self._places) else ()
@@ -129,9 +145,10 @@ class ParentKeys:
 
         for each in moves:
             old, new = weights.get(each.old), weights.get(each.new)
-            if old == new:  # only spelled anew
+            if old == new:  # Only the spelling changed; the keys are equal under the collation.
                 continue
-            # A row that comes back is known by the key that it had meanwhile, or by its values.
+            # A row that regains its key is recognized by the key that it had in between, or by its
+            # values.
             if old and each.mover is Mover.OTHERS:
                 change(_FREED, weight=old, turn=each.turn, mark=new or each.digest)
             if old and new and each.mover is Mover.OTHERS:

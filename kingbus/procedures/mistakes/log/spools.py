@@ -11,28 +11,33 @@ from kingbus.procedures.mistakes.log.transactions import logged_table
 from kingbus.statements.statement import Table
 
 _HEAD: Final = Struct("III")
-"""The turn, the number of the table map, and the size of the event."""
+"""The header of each stored event: its turn, the number of its table map, and its size."""
 _RUN_BYTES: Final = 16 << 10
 
 
 class Run(NamedTuple):
-    """Row events of one table. `turn` counts the mistake's transactions up to them."""
+    """Consecutive row events of one table. `turn` is the number of the mistake's transactions so
+    far.
+    """
 
     turn: int
     table_map: bytes
     events: list[bytes]
     point: int = 0
-    """Their point in the timeline, which says what the table map means."""
+    """The events' point in the timeline, which determines how their table map is interpreted."""
     is_undo: bool = False
 
     @property
     def size(self) -> int:
-        """Their share of `Spool.size`."""
+        """The number of bytes that these events take in the spool file."""
         return _HEAD.size * len(self.events) + sum(map(len, self.events))
 
 
 class Mapped(NamedTuple):
-    """A table map at one point. A table that is not present keeps the name that was logged."""
+    """A table map event at one timeline point.
+
+    `table` is the table's current name, or its logged name if the table no longer exists.
+    """
 
     table: Table
     logged: Table
@@ -59,7 +64,7 @@ def together(runs: Iterable[Run]) -> Iterator[list[Run]]:
 class Spool:
     """Stores row events in a file, and reads them back by table.
 
-    Everything is added before anything is read. Tables go by their present names.
+    All events must be added before any is read. Tables are identified by their current names.
     """
 
     def __init__(self, file: IO[bytes], timeline: Timeline) -> None:
@@ -72,7 +77,7 @@ class Spool:
         self._mapped: dict[int, int] = {}
 
     def begin(self, point: int) -> None:
-        """A transaction begins, in which table ids may have another meaning."""
+        """Start a new transaction, in which table IDs may refer to different tables."""
         self._mapped = {}
         if point != self._point:
             self._point, self._numbers = point, {}
@@ -97,7 +102,7 @@ class Spool:
         self.size = self._file.seek(size)
 
     def runs(self, table: Table, start: int, end: int) -> Iterator[Run]:
-        """The events of a table that were added between these two sizes, oldest first."""
+        """Yield the events of a table between the file offsets `start` and `end`, oldest first."""
         run, room = Run(0, b"", []), 0
         maps = {number: each for number, each in enumerate(self._maps) if each.table == table}
         while start < end:

@@ -11,23 +11,26 @@ from kingbus.statements.statement import Table
 
 
 class Timeline:
-    """The DDL around a mistake.
+    """The DDL statements around a mistake, in log order.
 
-    The points are those of `tables`. Without DDL, every table is what it was.
+    A point is a position between two statements, numbered as in the `TableHistory` in `tables`. In
+    a timeline without DDL, no table ever changes.
     """
 
     def __init__(self, logged: Iterable[LoggedDdl] = (), *, ignores_case: bool = False) -> None:
         self.tables = TableHistory(ignores_case=ignores_case)
         self.ddl = list(logged)
-        """The statement that follows each point."""
+        """The DDL statements. The statement at index N follows point N."""
         self.start = 0
         """The point of the mistake's first transaction."""
         self.own_points: dict[str, int] = {}
-        """The points of its other transactions by GTID, where they differ from the one before."""
+        """The points of the mistake's other transactions by GTID, listed only where the point
+        changes.
+        """
         self.ddl_points: dict[bytes, int] = {}
         """The point after each DDL transaction, by its GTID event."""
         self.unseen = ""
-        """Why later DDL may be missing."""
+        """The reason why later DDL may be missing, or an empty string if none is missing."""
         self.ignores_case = ignores_case
         self._courses: dict[tuple[Table, int], Course] = {}
         for ddl in self.ddl:
@@ -39,19 +42,21 @@ class Timeline:
         return bisect_left(self.ddl, x=True, lo=since, key=lambda ddl: is_after(ddl.found, found))
 
     def course(self, logged: Table, point: int) -> Course:
-        """What has become of the table that had this name at that point."""
+        """Return the schema history, from `point` on, of the table that was then named `logged`."""
         if (logged, point) not in self._courses:
             self._courses[logged, point] = self.tables.follow(logged, point)
         return self._courses[logged, point]
 
     def former(self, table: Table, point: int) -> Table | None:
-        """What a present table was called at that point; None if it did not exist."""
+        """Return the name that an existing table had at `point`, or None if it did not exist
+        then.
+        """
         return self._translated(table, self.tables.now, point)
 
     def present(self, logged: Table, point: int) -> Table | None:
-        """Today's name of the table that had this name at that point.
+        """Return the current name of the table that was named `logged` at `point`.
 
-        None for a dropped table, and for the copy of an online schema change.
+        Return None for a dropped table, and for the shadow table of an online schema change.
         """
         table = self._translated(logged, point, self.tables.now)
         former = table and self.former(table, point)
@@ -60,6 +65,6 @@ class Timeline:
     def _translated(self, table: Table, at: int, point: int) -> Table | None:
         name = self.tables.name_at(table, at, point)
         if name is None and self.tables.name_at(table, at, at) is None:
-            # It was created without a trace in the log.
+            # The table was created by a statement that is not in the log.
             return table if self.course(table, min(at, point)).table else None
         return table if name and self.ignores_case and name.meets(table) else name
