@@ -1,7 +1,7 @@
 """Finds out what a backup contains: its GTID set, or the source's position at which it was taken.
 
-Pure functions over text, and one that reads the text of a file or directory. Supported are a plain
-GTID set, the files of XtraBackup and mariadb-backup, dumps of mysqldump and mariadb-dump, the
+`read_backup` reads a file or directory, and `said_in` parses the text. The supported formats are a
+plain GTID set, the files of XtraBackup and mariadb-backup, dumps of mysqldump and mariadb-dump, the
 `metadata` of mydumper, and the `@.json` of MySQL Shell.
 """
 
@@ -43,23 +43,24 @@ NAMES: Final = (
     "metadata",
     "@.json",
 )
-"""Files with this information in a backup's directory, the best first."""
+"""The files in a backup directory that state the backup's position, in order of preference."""
 
 HEAD_BYTES: Final = 64 << 20
 """Bytes read from the start; a GTID set of a million intervals has about 40 MB of text."""
 TAIL_BYTES: Final = 4 << 20
-"""Bytes read from the end, where mariadb-dump and some versions of mysqldump have it."""
+"""Bytes read from the end, where mariadb-dump and some versions of mysqldump write the GTID set."""
 
 _FILE: Final = r"[^\s'\"]+\.\d{6,20}"
 _DUMPED_SET: Final = r"(?im)^[ \t]*(?:--|/\*)?[ \t]*SET (?:@@)?GLOBAL[. ]"
 _DUMPED_PURGED: Final = re.compile(
-    # The `+`, which adds to what a server has, is in a comment of its own or in the text.
+    # The `+`, which adds the set to the server's own, is either in a separate comment or inside the
+    # string.
     rf"{_DUMPED_SET}GTID_PURGED[ \t]*=[^'\n]*(?:'\+'\*/[ \t]*)?'\+?([^']*)'"
 )
 _DUMPED_SLAVE_POSITION: Final = re.compile(rf"{_DUMPED_SET}gtid_slave_pos[ \t]*=[^'\n]*'([^']*)'")
 _DUMPED_BY: Final = re.compile(r"(?m)^-- MySQL dump \S+ +Distrib (\d+\.\d+\.\d+)")
 _HEADING_MAX: Final = 4096
-"""Characters in which mysqldump names itself, perhaps after a warning."""
+"""The number of leading characters searched for mysqldump's header, which may follow a warning."""
 _DUMPED_TABLE: Final = re.compile(r"(?m)^(?:CREATE|INSERT|REPLACE) ")
 _DUMPED_POSITION: Final = re.compile(
     r"(?im)^[ \t]*(?:--[ \t]*)?CHANGE (?:MASTER|REPLICATION SOURCE)[^;\n]{0,200} TO[^;]{0,500}?"
@@ -112,13 +113,13 @@ _UNPACKING: Final[dict[bytes, Callable[[IO[bytes]], object]]] = {
 }
 """Decompressors by the first bytes of a file."""
 _ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
-"""A frame, or a skippable one, with which pzstd begins."""
+"""Matches the start of a zstd frame, or of the skippable frame with which pzstd begins a file."""
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _OF_FILES: Final = NAMES[:4]
 _OF_REPLICAS: Final = ("mariadb_backup_slave_info", "xtrabackup_slave_info")
-"""What `--slave-info` adds to a backup of files."""
+"""The files that `--slave-info` adds to a physical backup."""
 _SCHEMA: Final = re.compile(r"[A-Za-z0-9_]+")
-"""Other characters are encoded in the name of a schema's directory."""
+"""Matches directory names that equal their schema's name. MySQL encodes all other characters."""
 
 
 class BackupError(KingbusError):
@@ -127,11 +128,13 @@ class BackupError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupState:
-    """What a backup contains: a GTID set, or else everything before a position of the source.
+    """The contents of a backup: a GTID set, or else everything before a binlog position of the
+    source.
 
-    `claimed` is what a dump tells the server that loads it, if that may be more. `doubt` says why
-    the dump may differ from the set. `tables` are those of a dump with their numbers of rows, if
-    they were counted, and `schemas` those of a backup of files.
+    `claimed` is the GTID set that a dump sets on the server that loads it, if that set may be too
+    large. `doubt` is a warning that says why the dump may differ from its set. `tables` lists a
+    dump's tables with their row counts, if they were counted. `schemas` lists the schemas of a
+    physical backup.
     """
 
     gtids: GtidSet | None = None
@@ -140,7 +143,9 @@ class BackupState:
     claimed: GtidSet | None = None
     doubt: str = ""
     may_be_ahead: bool = field(default=False, compare=False)
-    """A dump that does not show whether its set and its rows are of one moment."""
+    """Whether the dump may contain later changes, because it does not show that it used one
+    snapshot.
+    """
     written_at: float = field(default=0.0, compare=False)
     tables: Mapping[Table, int | None] | None = None
     programs: Mapping[str, int] = field(default_factory=dict)
@@ -148,7 +153,7 @@ class BackupState:
 
 
 def said_in(text: str) -> BackupState | None:
-    """The state described in a text; None if the format is unknown.
+    """Parse a backup's contents from its text, or return None if the format is unknown.
 
     Raises MalformedGtidSetError, and BackupError for a dump that is not a consistent state of its
     source.
@@ -175,17 +180,20 @@ def said_in(text: str) -> BackupState | None:
 
 
 def _said_by_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupState:
-    """`gtids` is the dump's GTID_PURGED, which stands `at` this place.
+    """Interpret a mysqldump whose GTID_PURGED is `gtids` and appears at the offset `at` in the
+    text.
 
-    Versions 5.7.36 to 5.7.40 look it up after the tables, when the source has gone on writing. A
-    position is looked up under the lock with which the dump began, and so is an early set then.
+    Versions 5.7.36 to 5.7.40 read the set after the tables, by which time the source may have
+    written more. A binlog position is read under the dump's initial lock. If the dump has a
+    position, a set at its start was read under that lock too.
     """
     by = _DUMPED_BY.search(text, 0, _HEADING_MAX)
     version = version_of(by[1]).numbers if by is not None else ()
     if not gtids:
         return BackupState(gtids=gtids)
     if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
-        # Looked up at the start, even if it is written later; under a lock only with some options.
+        # These versions read the set at the start, even if they write it later. They hold a lock
+        # only with certain options.
         return BackupState(gtids=gtids, may_be_ahead=not _DUMPED_POSITION.search(text))
     is_late = _DUMPED_TABLE.search(text, 0, at) is not None
     position = _DUMPED_POSITION.search(text) if version or is_late else None
@@ -221,9 +229,10 @@ def _said_by_mydumper(text: str) -> BackupState | None:
 
 
 def _furthest(texts: Iterable[str]) -> GtidSet:
-    """What a server contains that has logged one of these sets, and applied the others.
+    """Combine a server's logged and applied GTID sets into the set that the server contains.
 
-    Either may be stale: a replica need not log what it applies, and a promoted one applies no more.
+    Either may be stale: a replica need not log what it applies, and a promoted replica no longer
+    applies anything.
     """
     found = GtidSet()
     for text in texts:
@@ -232,7 +241,7 @@ def _furthest(texts: Iterable[str]) -> GtidSet:
 
 
 def _with_applied(found: BackupState | None, file: Path) -> BackupState | None:
-    """Add what the server of a backup of files had applied as a replica."""
+    """Add the GTIDs that the server of a physical backup had applied as a replica."""
     for other in map(file.with_name, _OF_REPLICAS if file.name in _OF_FILES else ()):
         applied = said_in(other.read_text("latin-1")) if other.is_file() else None
         if applied is not None and applied.gtids:
@@ -260,7 +269,11 @@ def _said_by_shell(text: str) -> BackupState | None:
 
 
 def _state(gtids: str | None, file: str, position: str) -> BackupState | None:
-    """The state from these fields. Without GTIDs a server writes an empty set, or none."""
+    """Build a backup's state from these fields, or return None if they name neither GTIDs nor a
+    file.
+
+    A server without GTIDs writes an empty set or no set.
+    """
     parsed = _set(gtids) if gtids else GtidSet()
     if not parsed and not file:
         return None
@@ -268,7 +281,7 @@ def _state(gtids: str | None, file: str, position: str) -> BackupState | None:
 
 
 def _set(text: str) -> GtidSet:
-    """Parse a set.
+    """Parse a GTID set as it appears in a backup's text.
 
     Servers break lines after commas, and `mysql --batch` writes each break as a backslash and an n.
     """
@@ -276,10 +289,10 @@ def _set(text: str) -> GtidSet:
 
 
 def read_backup(path: Path, *, counts: bool = False) -> BackupState:
-    """Read the state from a backup's directory, one of its files, or a dump.
+    """Read a backup's contents from its directory, from one of its files, or from a dump.
 
-    Dumps may be compressed; `counts` reads their rows. Blocks. Raises BackupError, also for a
-    backup that is not whole.
+    A dump may be compressed. With `counts`, its rows are counted. This function blocks. It raises
+    BackupError, also for a truncated backup.
     """
     file, counter = _file_of(path), RowCounter() if counts else None
     try:
@@ -307,7 +320,8 @@ def read_backup(path: Path, *, counts: bool = False) -> BackupState:
     if is_dump(head) and not has_end_mark(head):
         doubts.append("the dump is compact and has no end mark, so it may have been cut off")
     if counter is not None and counter.keyless and found.may_be_ahead:
-        # With a key, a row event that is applied again stops the server or changes nothing.
+        # Only tables without a key matter: with a key, a row event that is applied twice stops the
+        # server or changes nothing.
         doubts.append(f"{plain(str(next(iter(counter.keyless))))} {_UNLOCKED}")
     if counter is not None and counter.partial:
         first = plain(str(next(iter(counter.partial))))
@@ -328,7 +342,10 @@ def _check_whole(file: Path, head: str, tail: str) -> None:
 
 
 def _check_done(file: Path) -> None:
-    """MySQL Shell writes `@.json` first, with `@.sql`, and `@.done.json` last."""
+    """Raise BackupError for an unfinished MySQL Shell dump.
+
+    MySQL Shell writes `@.json` and `@.sql` first, and `@.done.json` last.
+    """
     is_shells = file.name == "@.json" and file.with_name("@.sql").exists()
     if is_shells and not file.with_name("@.done.json").exists():
         raise BackupError(
@@ -337,7 +354,7 @@ def _check_done(file: Path) -> None:
 
 
 def _schemas_beside(file: Path) -> tuple[str, ...]:
-    """Those that have tables."""
+    """List the schemas that have tables in the physical backup that contains `file`."""
     folders = (entry for entry in file.parent.iterdir() if _SCHEMA.fullmatch(entry.name))
     return tuple(
         folder.name
@@ -359,7 +376,7 @@ def _file_of(path: Path) -> Path:
 
 
 def _ends(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
-    """The text at the start and, if there is more, at the end of a file, decompressed."""
+    """Return the decompressed text at the start of a file and, for a longer dump, at its end."""
     magic = opened.read(6)
     opened.seek(0)
     stream = _unpacked(opened, magic)
@@ -384,7 +401,7 @@ def _ends(opened: IO[bytes], counter: RowCounter | None) -> tuple[str, str]:
 
 
 def _unpacked(opened: IO[bytes], magic: bytes) -> IO[bytes]:
-    """The stream, through the decompressor for its first bytes."""
+    """Wrap a file in the decompressor that its first bytes call for, if any."""
     if _ZSTD.match(magic):
         stream = zstandard.ZstdDecompressor().stream_reader(opened, read_across_frames=True)
         return cast("IO[bytes]", stream)

@@ -1,8 +1,7 @@
-"""Checks whether a server can be recovered: it must not be in use, or have a state in which
-recovery could fail.
+"""Checks that a server can be recovered: it must not be in use, nor in a state that could fail.
 
-Pure. Each refusal is one sentence, with a solution as its hint. Nothing is changed before the
-checks.
+This module does no I/O. Each refusal is one sentence, with a solution as its hint. A recovery
+changes nothing before these checks have passed.
 """
 
 from collections.abc import Collection, Mapping
@@ -22,7 +21,7 @@ from kingbus.texts import plain
 RECOVERY_USER: Final = "recovery-"
 """The prefix of the users that `POST /recoveries` creates."""
 LEAVES_OUT: Final = "recovery-without-"
-"""The prefix for recoveries that omit transactions."""
+"""The prefix of the users of recoveries that leave out transactions."""
 _TABLE_OF_GTIDS: Final = (5, 7)
 _TABLE_UP_TO_DATE: Final = (8, 0, 17)
 NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
@@ -36,7 +35,7 @@ def is_resumed(status: TargetStatus) -> bool:
 
 
 def leaves_out(replication: ReplicaStatus) -> bool:
-    """Whether it belongs to a recovery that omits transactions."""
+    """Tell whether this replication channel belongs to a recovery that leaves out transactions."""
     return replication.user.startswith(LEAVES_OUT)
 
 
@@ -110,14 +109,14 @@ def check_contents(status: TargetStatus) -> None:
 
 
 def _only_logs_know(status: TargetStatus) -> bool:
-    """Whether only the server's binary logs, which are missing, would show what it contains.
+    """Tell whether only the server's missing binary logs could show which transactions it contains.
 
-    MySQL 5.7 stores what it has executed in a table when it changes its binary log. A copy of its
-    files without those logs lacks what came later, and looks like a server whose set comes from a
-    dump. From 8.0.17 on InnoDB keeps the table up to date.
+    MySQL 5.7 saves its executed GTIDs in a table only when it rotates its binary log. A copy of its
+    files without the logs lacks the later GTIDs, and looks like a server whose set came from a
+    dump. From 8.0.17 on, InnoDB keeps the table up to date.
 
-    MariaDB stores what it has applied as a replica, and not what it has written itself. So a copy
-    of a source that once was a replica is still at the place where it was promoted.
+    MariaDB stores the position that it has applied as a replica, but not its own writes. A copy of
+    a source that once was a replica therefore still shows the position at which it was promoted.
     """
     if status.flavor == MARIADB:
         return bool(status.purged)
@@ -134,7 +133,7 @@ def knows_its_set(status: TargetStatus) -> bool:
 
 
 def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup: bool) -> None:
-    """Check what depends on the sources of the log, which are in the plan. Raises TargetError."""
+    """Check the server against the log's sources, which the plan lists. Raises TargetError."""
     if plan["flavor"] != status.flavor:
         raise TargetError(
             f"the server is {NAMES[status.flavor]}, but the log is from {NAMES[plan['flavor']]}"
@@ -160,10 +159,10 @@ def check_against(status: TargetStatus, plan: RecoveryPlanData, *, names_backup:
 
 
 def check_left_out(status: TargetStatus, earlier: GtidSet | None, requested: GtidSet) -> None:
-    """Raise TargetError if an interrupted run omitted transactions that this one should apply.
+    """Raise TargetError if an interrupted run left out transactions that this run should apply.
 
     The server counts them as executed, so nobody would notice that they are missing. `earlier` is
-    what that run omitted; None if the relay no longer knows it.
+    the set that the interrupted run left out, or None if the relay no longer knows it.
     """
     undo = "or restore the backup again to have everything applied"
     if earlier is None:
@@ -185,9 +184,10 @@ def check_left_out(status: TargetStatus, earlier: GtidSet | None, requested: Gti
 
 
 def is_left_out(applied: Mapping[str, bool | None]) -> bool:
-    """Whether transactions to omit that the server counts as executed were certainly omitted.
+    """Tell whether the unwanted transactions in the server's GTID set were certainly left out.
 
-    Raises TargetError if a transaction was applied.
+    `applied` says for each of them whether it was applied, with None for unknown. Raises
+    TargetError if any was applied.
     """
     if there := [gtid for gtid, was_applied in applied.items() if was_applied]:
         raise TargetError(
@@ -199,9 +199,9 @@ def is_left_out(applied: Mapping[str, bool | None]) -> bool:
 
 
 def check_contained(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
-    """Raise TargetError for a server that contains transactions to omit, and lacks others.
+    """Raise TargetError if a server that has the unwanted transactions `had` has not reached `end`.
 
-    If it lacks nothing, an earlier run has probably brought it to this state.
+    If the server has reached the end, an earlier run has probably brought it there.
     """
     if lacking(start, end):
         raise TargetError(
@@ -211,10 +211,13 @@ def check_contained(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
 
 
 def check_unwritten(status: TargetStatus) -> None:
-    """Raise TargetError if somebody has logged a change at a server whose run was interrupted."""
+    """Raise TargetError if the server has logged its own transactions since a run was
+    interrupted.
+    """
     if own := own_writes(status):
         dialect = Dialect.of(status.flavor, status.version)
-        # MariaDB keeps what it has applied apart from its binary log.
+        # MariaDB stores its applied position separately, so resetting the binary log does not lose
+        # it.
         rest = (
             [] if dialect.is_mariadb else setting_gtids(status, status.executed.subtract(own))[1:]
         )
@@ -236,7 +239,7 @@ def check_end(status: TargetStatus, end: GtidSet) -> None:
 
 
 def uncertain(plan: RecoveryPlanData | NewRecoveryData) -> TargetError | None:
-    """Why the source may have committed more before the end; None if that is impossible."""
+    """Return an error if the relay may lack commits from before the end, and otherwise None."""
     if plan["certain"]:
         return None
     until = plan["received_until"]
@@ -255,7 +258,7 @@ def _source_ids(plan: RecoveryPlanData) -> Collection[int]:
 
 
 def own_writes(status: TargetStatus) -> GtidSet:
-    """The transactions that this server wrote itself, such as those of loading a dump."""
+    """Return the transactions that the server wrote itself, for example while it loaded a dump."""
     if status.flavor == MARIADB:
         uuids = status.executed.uuids()
         own = {uuid for uuid in uuids if is_key(uuid) and split_key(uuid)[1] == status.server_id}
@@ -267,10 +270,12 @@ def own_writes(status: TargetStatus) -> GtidSet:
 def check_named(
     status: TargetStatus, backup: GtidSet, *, end: GtidSet, claimed: GtidSet | None
 ) -> None:
-    """Raise TargetError if the server counts more as executed than its backup contains.
+    """Raise TargetError if the server counts more transactions as executed than its backup
+    contains.
 
-    This happens if the dump `claimed` more, or if the server found binary logs of an earlier server
-    and treats them as its own. After an earlier run it also has more, and is at that run's end.
+    This happens if the dump `claimed` more, or if the server found the binary logs of an earlier
+    server and treats them as its own. A server that an earlier run has brought to `end` also has
+    more, and is accepted.
     """
     if is_resumed(status):
         return
@@ -297,10 +302,10 @@ def check_named(
 
 
 def adopting(status: TargetStatus, backup: GtidSet) -> list[str]:
-    """The statements that set the server's GTID set to the backup's; none if it is right.
+    """Return the statements that set the server's GTID set to the backup's, if the two differ.
 
-    They delete its binary log. Raises TargetError if the server has more, except what it wrote
-    itself when the backup was loaded.
+    The statements delete the server's binary log. Raises TargetError if the server has transactions
+    beyond the backup, other than those that it wrote while loading the backup.
     """
     if is_resumed(status):
         return []
@@ -319,7 +324,7 @@ def adopting(status: TargetStatus, backup: GtidSet) -> list[str]:
 
 
 def _names_nothing(status: TargetStatus) -> TargetError:
-    """The error for an empty backup, as from an unset variable in a script."""
+    """Build the error for an empty backup set, which an unset variable in a script can cause."""
     return TargetError(
         f"the server has {status.tables} tables, but the given backup contains nothing",
         hint="give the GTID set that the backup contains",
@@ -327,7 +332,9 @@ def _names_nothing(status: TargetStatus) -> TargetError:
 
 
 def setting_gtids(status: TargetStatus, backup: GtidSet) -> list[str]:
-    """The statements that give the server this set, and delete its binary log."""
+    """Return the statements that delete the server's binary log and give it the GTID set
+    `backup`.
+    """
     dialect = Dialect.of(status.flavor, status.version)
     variable = "gtid_slave_pos" if dialect.is_mariadb else "gtid_purged"
     setting = f"SET GLOBAL {variable}={quoted(text_of(backup))}"

@@ -1,4 +1,6 @@
-"""The shell commands that copy recovered tables to the source, and what they would spoil there."""
+"""Builds the shell commands that copy recovered tables to the source, and warns of their side
+effects.
+"""
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -19,9 +21,10 @@ _DUMPS_HISTORY: Final = (10, 11)
 def new_names(
     renamed: Mapping[Table, Table], tables: Collection[Table], only: Sequence[str]
 ) -> dict[Table, Table]:
-    """Those of the source's later renames that the commands for these `tables` follow.
+    """Select the source's later renames that the copy commands should apply to these `tables`.
 
-    A table that was asked for by its earlier name keeps it: the rename may be the mistake.
+    A table that the operator asked for by its earlier name keeps that name, because the rename may
+    be the mistake.
     """
     asked = TablePatterns.of(only, ignore_case=True)
     kept = {table for table in tables if table not in renamed or has(asked, table)}
@@ -29,7 +32,9 @@ def new_names(
 
 
 def _steps(renamed: Mapping[Table, Table], tables: Collection[Table]) -> list[tuple[Table, Table]]:
-    """The steps of a RENAME on a server with these tables. Those in the way are moved aside."""
+    """List the name pairs of a RENAME TABLE, first moving aside any of `tables` that has a target
+    name.
+    """
     aside = {
         new: Table(new.schema, f"_kingbus_aside_{number}")
         for number, new in enumerate(renamed.values())
@@ -48,10 +53,14 @@ def _renaming(steps: Sequence[tuple[Table, Table]], schemas: Collection[str]) ->
 def commands(
     tables: Sequence[Table], restored: Target, source: Address, renamed: Mapping[Table, Table]
 ) -> Iterator[str]:
-    """The lines of a command for each schema of these tables; `renamed` are `new_names`."""
+    """Yield the shell lines that copy these tables to the source, one schema at a time.
+
+    `renamed` is the result of `new_names`.
+    """
     is_mariadb = restored.dialect.is_mariadb
     dump, client = ("mariadb-dump", "mariadb") if is_mariadb else ("mysqldump", "mysql")
-    # With its GTID set, a dump is refused by the source, and would be kept from the replicas.
+    # The source would refuse a dump that sets GTID_PURGED, and such a dump would not reach the
+    # replicas.
     options = "--single-transaction" if is_mariadb else "--single-transaction --set-gtid-purged=OFF"
     if restored.versioned().intersection(tables) and restored.dialect.version >= _DUMPS_HISTORY:
         options += " --dump-history"
@@ -66,7 +75,7 @@ def commands(
         return f"{client} {login(restored.address)} -e {sql}"
 
     schemas, steps = restored.schemas(), _steps(renamed, restored.tables_and_sequences())
-    if steps:  # also parents, which the dumped foreign keys name
+    if steps:  # Parent tables are renamed too, because the dumped foreign keys name them.
         yield f"{rename(steps)} &&"
     by_schema: dict[str, list[str]] = {}
     for table in (renamed.get(table, table) for table in tables):
@@ -77,7 +86,7 @@ def commands(
         create = f"CREATE DATABASE IF NOT EXISTS {sql_name(schema)}"
         if schema in schemas:
             create += f" COLLATE {schemas[schema]}"
-        # A dump that broke off still begins with DROP TABLE.
+        # Load the dump only if it succeeded, because even a truncated dump begins with DROP TABLE.
         yield f"{dump} {login(restored.address)} {options} {names} > {file} &&"
         yield f"{client} {login(source)} -e {shell_word(create, keeps_backticks=True)} &&"
         load = f"{client} {login(source)} {shell_word(schema)} < {file}"

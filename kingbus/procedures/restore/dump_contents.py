@@ -1,6 +1,7 @@
-"""What a dump of mysqldump or mariadb-dump contains, and whether it is whole. Pure.
+"""Finds out what a dump of mysqldump or mariadb-dump contains, and whether it is complete.
 
-Both programs write each row or statement on one line, with line breaks in values escaped.
+This module does no I/O. Both programs write each row or statement on one line, and escape line
+breaks in values.
 """
 
 import re
@@ -10,7 +11,7 @@ from typing import Final
 from kingbus.statements.statement import Table
 
 LINE_BYTES_MAX: Final = 64 << 20
-"""The rows of a table with a longer line are not counted."""
+"""The longest line that is parsed. A table with a longer line gets no row count."""
 TABLES_MAX: Final = 1_000_000
 SYSTEM_SCHEMAS: Final = ("mysql", "information_schema", "performance_schema", "sys")
 
@@ -30,24 +31,32 @@ _PRIMARY_KEY: Final = b"  PRIMARY KEY "
 _UNCOUNTED: Final = re.compile(
     rb"(?i)\) ENGINE=(?:MRG_MyISAM|FEDERATED|MEMORY|CONNECT|SPIDER|.* WITH SYSTEM VERSIONING)"
 )
-"""Tables whose rows are elsewhere, do not outlast a restart, or are dumped with their history."""
+"""Matches tables whose rows are stored elsewhere, are lost at a restart, or are dumped with
+history.
+"""
 _PROGRAM: Final = re.compile(
     rb"/\*!50003 CREATE\*/ .{0,600}?/\*!50003 (?P<triggers>TRIGGER) "
     rb"|CREATE DEFINER=\S+ (?P<routines>PROCEDURE|FUNCTION) |/\*!50001 (?P<views>VIEW) "
 )
-"""The groups are named after the tables of information_schema."""
+"""Matches the creation of a trigger, routine or view. The groups are named after the tables of
+information_schema.
+"""
 _INSERT: Final = re.compile(rb"(?:INSERT|REPLACE) +(?:(?:DELAYED|IGNORE) +)*INTO " + _NAME)
 
 
 def is_dump(head: str) -> bool:
-    """Whether a file that begins so is a dump, and not only a note about one."""
+    """Tell whether a file that starts with `head` is an SQL dump rather than a backup's
+    metadata.
+    """
     return bool(_HEADING.search(head, 0, _HEADING_MAX) or _STATEMENT.search(head))
 
 
 def lacking_end(head: str, tail: str) -> str:
-    """What shows that a dump with this beginning and this end was cut off; "" if nothing."""
+    """Return the evidence that a dump with this `head` and `tail` is truncated, or an empty
+    string.
+    """
     if _HEADING.search(head, 0, _HEADING_MAX):
-        # The last one counts if several dumps are in one file.
+        # If one file has several dumps, only the last dump is checked.
         last = max((heading.start() for heading in _HEADING.finditer(tail)), default=0)
         return "" if _COMPLETED in tail[last:] else "it does not end with `-- Dump completed`"
     if _SAVES in head[:_HEADING_MAX] and _RESTORES not in tail:  # --skip-comments
@@ -57,27 +66,32 @@ def lacking_end(head: str, tail: str) -> str:
 
 
 def has_end_mark(head: str) -> bool:
-    """Whether `lacking_end` notices every cut of a dump that begins so."""
+    """Tell whether a dump that starts with `head` has an end mark, so that any truncation is
+    noticed.
+    """
     return bool(_HEADING.search(head, 0, _HEADING_MAX)) or _SAVES in head[:_HEADING_MAX]
 
 
 class RowCounter:
-    """`feed` it all bytes of a dump. `tables` then has the number of rows of each table that is not
-    the system's; None where that is unknown.
+    """Counts the rows of each table in a dump. Pass all bytes of the dump to `feed`.
+
+    `tables` then has the row count of each non-system table, or None where the count is unknown.
     """
 
     def __init__(self) -> None:
         self.tables: dict[Table, int | None] = {}
         self.partial: dict[Table, None] = {}
-        """Those of which the dump says that it has no rows, or only some."""
+        """The tables whose rows, according to the dump's comments, were omitted or only partly
+        dumped.
+        """
         self.keyless: dict[Table, None] = {}
-        """Those without a primary key."""
+        """The tables without a primary key."""
         self.programs: Counter[str] = Counter()
         """The numbers of `triggers`, `routines` and `views`, which come after the rows."""
         self._schema = ""
         self._last: Table | None = None
         self._has_comments = False
-        self._filled: Table | None = None  # by a statement that goes on in the next line
+        self._filled: Table | None = None  # The table whose INSERT may continue on the next line.
         self._is_in_program = False
         self._begun = bytearray()
         self._is_too_long = False
@@ -104,7 +118,7 @@ class RowCounter:
         elif line.startswith(b"DELIMITER "):
             self._is_in_program = line.split()[1:] != [b";"]
         elif self._is_in_program:
-            return  # a trigger or procedure may have any statement
+            return  # The body of a trigger or procedure may contain any statement.
         elif found := _USE.match(line) or _HOST.match(line):
             self._schema = _unquoted(found[1])
         elif (found := _CREATE.match(line)) and (table := self._table(found[1])):

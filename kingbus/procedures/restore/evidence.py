@@ -1,7 +1,7 @@
-"""Decides whether a server is shown to hold a backup, and whether its binary log may go. Pure.
+"""Decides whether a server provably contains a backup, and whether its binary log may be deleted.
 
-A GTID set alone proves nothing: a dump sets it first, even if loading the rest fails, and a server
-at a wrong port has a history of its own.
+This module does no I/O. A GTID set alone proves nothing: a dump sets it first, even if loading the
+rest fails, and a wrong port may lead to a server with a history of its own.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -19,7 +19,9 @@ SET_CHARACTERS_MAX: Final = 500
 
 
 def same_tables(dumped: Collection[Table], found: Collection[Table]) -> dict[Table, Table]:
-    """The server's name for each table of the dump that it has. It may keep them in lower case."""
+    """Map each dumped table that the server has to its name on the server, which may be in lower
+    case.
+    """
     names = ((table, Table(table.schema.lower(), table.name.lower())) for table in dumped)
     return {
         table: table if table in found else lower
@@ -49,7 +51,7 @@ def check_programs(kind: str, dumped: int, found: int, backup: GtidSet) -> None:
 
 
 def check_schemas(kept: Collection[str], found: Collection[str], backup: GtidSet) -> None:
-    """Raise TargetError unless the server has the schemas of a backup of files."""
+    """Raise TargetError unless the server has all schemas of a physical backup."""
     there = {schema.lower() for schema in found}
     if missing := [schema for schema in kept if schema.lower() not in there]:
         raise _not_loaded(f"it lacks the schemas {some(missing)}", backup)
@@ -64,7 +66,9 @@ def _not_loaded(why: str, backup: GtidSet) -> TargetError:
 
 
 def at_stake(status: TargetStatus) -> GtidSet:
-    """The transactions that a reset would delete from the server's binary log or from its set."""
+    """Return the transactions that a reset would delete from the server's binary log or GTID
+    set.
+    """
     return status.executed.subtract(status.purged).union(own_writes(status))
 
 
@@ -77,10 +81,10 @@ def is_older(status: TargetStatus, backup: GtidSet) -> bool:
 def may_reset(
     status: TargetStatus, backup: GtidSet, *, holds_dump: bool, is_untouched: bool
 ) -> bool:
-    """Whether the server's binary log has nothing but the loading of the backup.
+    """Tell whether the server's binary log contains nothing but the loading of the backup.
 
-    `holds_dump`: it has the tables of the dump, each with as many rows, and no others.
-    `is_untouched`: its own transactions have changed no table but the system's.
+    `holds_dump` means that the server has exactly the dump's tables, with the same row counts.
+    `is_untouched` means that the server's own transactions changed only system tables.
     """
     logged, own = at_stake(status), own_writes(status)
     has_set = bool(backup) and not lacking(status.executed.subtract(own), backup)
@@ -88,12 +92,15 @@ def may_reset(
         return holds_dump or is_untouched
     if is_older(status, backup) and knows_its_set(status):
         return False
-    # With some of the source's transactions in its binary log it is a replica that stayed behind.
+    # A server with the source's transactions in its binary log is a lagging replica, and must not
+    # be reset.
     return not logged or (own.contains(logged) and (holds_dump or is_untouched))
 
 
 def check_discarded(status: TargetStatus, discarded: GtidSet | None) -> str:
-    """Raise TargetError unless the operator has named what a reset deletes; returns a warning."""
+    """Raise TargetError unless the operator has named the GTIDs that a reset deletes. Return a
+    warning.
+    """
     logged = at_stake(status) or status.executed
     named = text_of(logged)
     if discarded is None or text_of(discarded) != named:
@@ -124,5 +131,5 @@ def cascading(
 
 
 def some(names: Sequence[str]) -> str:
-    """The first names, and how many more there are."""
+    """Format the first few names for a message, followed by the number of remaining names."""
     return ", ".join(map(plain, names[:NAMED_MAX])) + and_more(len(names) - NAMED_MAX)

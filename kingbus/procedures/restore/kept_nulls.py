@@ -16,10 +16,12 @@ class KeptNulls(TransactionReader):
     """Scans the mistake's transactions for removed NULLs. Raises MalformedEventError."""
 
     def __init__(self, course_of: Callable[[str, Table], Course], *, is_mariadb: bool) -> None:
-        """`course_of` follows a table from the transaction with this GTID."""
+        """Set up the scan. `course_of` returns a table's schema history from a given GTID on."""
         super().__init__()
         self.found: dict[tuple[Table, str], Step] = {}
-        """By table and column, the step that makes it NOT NULL."""
+        """For each table and column with a removed NULL, the DDL step that makes the column NOT
+        NULL.
+        """
         self._course_of = course_of
         self._is_mariadb = is_mariadb
 
@@ -40,7 +42,8 @@ class KeptNulls(TransactionReader):
                         row.get(at, b"") is None for row in stored_values(mapped, event)[0]
                     )
             elif not (column.old or first.is_generated or first.is_nullable is False):
-                # No backfill of an added column has reached the deleted rows.
+                # The deleted rows missed any backfill of the added column, so they would have NULL
+                # there.
                 has_null = kind == DELETE and first.default in {"", NULL}
             if has_null:
                 self.found[key] = required[0][0]

@@ -1,7 +1,8 @@
-"""What the transactions on both sides of a GTID set say of the rows at that set.
+"""Derives the state of rows at a GTID set from the transactions just before and after the set.
 
-A row is as the last change before the set left it, and as the first change after it found it.
-Whatever may change rows without showing them makes the log silent about their tables.
+At the set, a row equals the after-image of its last earlier change and the before-image of its
+first later change. If a statement may have changed rows without row events, nothing is derived for
+the affected tables.
 """
 
 from collections.abc import Callable, Iterator
@@ -26,44 +27,52 @@ TABLES_MAX: Final = 50
 ROWS_MAX: Final = 200
 """The most rows sampled from each table, on each side of the GTID set."""
 KEYLESS_ROWS_MAX: Final = 10
-"""The limit for a table without a unique key, where each row takes a scan."""
+"""The most rows sampled from a table without a unique key, where each lookup is a scan."""
 _STATES_MAX: Final = 8
 _UNPACKED_BYTES_MAX: Final = 8 << 20
-"""Compressed transactions may be much larger than what is read of them."""
+"""The limit on uncompressed bytes, because a compressed transaction may expand far beyond its
+size.
+"""
 
 Key = tuple[str, ...]
 
 
 @dataclass(slots=True, kw_only=True)
 class LoggedRow:
-    """A row at the set, according to the transaction `gtid`. An empty image: it does not exist."""
+    """A row's state at the GTID set, according to the transaction `gtid`.
+
+    An empty image means that the row does not exist.
+    """
 
     shape: Shape
     key: Key
     image: Image
     gtid: str
     is_later: bool
-    """Whether that transaction comes after the set."""
+    """Whether the transaction `gtid` comes after the GTID set."""
     order: int = 0
-    """For an earlier row: the higher, the nearer to the set."""
+    """For a row from before the set, the sequence number of its change. Higher is closer to the
+    set.
+    """
     others: list[Image] = field(default_factory=list)
-    """What the row was further away on that side."""
+    """The row's other states on the same side of the GTID set, nearest first."""
     changed_by: list[str] = field(default_factory=list)
-    """For a later row: the transactions of `others`."""
+    """For a row from after the set, the GTIDs of the transactions that produced `others`."""
 
 
 class LoggedRows(TransactionReader):
-    """Takes the transactions before the set, and once it `is_later` those after it.
+    """Samples rows from the transactions before a GTID set, and from those after it once `is_later`
+    is set.
 
-    `shape_of` gives a table as the server has it, or None if it is not to be compared. Raises
-    MalformedEventError.
+    `shape_of` returns a table's definition on the server, or None if the table is not to be
+    compared. The methods raise MalformedEventError.
     """
 
     def __init__(self, shape_of: Callable[[Table], Shape | None], *, is_mariadb: bool) -> None:
         super().__init__()
         self.is_later = False
         self.unsure: set[str] = set()
-        """Transactions before the set whose changes a server may rightly lack."""
+        """The GTIDs before the set whose changes a server may legitimately lack."""
         self._count = 0
         self._shape_of = shape_of
         self._shapes: dict[Table, Shape | None] = {}
@@ -80,7 +89,9 @@ class LoggedRows(TransactionReader):
             super().take(data)
 
     def end(self) -> None:
-        """The last transaction may be read only in part."""
+        """End a transaction without checking it, because the last transaction may be read only in
+        part.
+        """
 
     def __iter__(self) -> Iterator[LoggedRow]:
         for side in (self._later, self._earlier):
@@ -88,7 +99,9 @@ class LoggedRows(TransactionReader):
                 yield from rows.values()
 
     def is_followed(self, row: LoggedRow) -> bool:
-        """Whether `others` has all that the transactions have done to this later row."""
+        """Tell whether `row.others` has every change that the transactions made to this row after
+        the set.
+        """
         is_hidden = self._is_over or any(map(row.shape.table.meets, self._hidden))
         return not is_hidden and len(row.others) < _STATES_MAX
 
@@ -101,8 +114,8 @@ class LoggedRows(TransactionReader):
             super()._read(event)
 
     def _read_statement(self, statement: Statement) -> None:
-        # A change that is logged as a statement may reach any table. Rows before a ROLLBACK may
-        # not count, and those of an XA transaction count from another transaction on.
+        # A change that is logged as a statement may affect any table. Rows before a ROLLBACK may be
+        # void, and the rows of an XA transaction take effect only at a later XA COMMIT.
         is_blind = statement.effect is Effect.WRITES or statement.has_unknown_tables
         if is_blind or statement.verb in {"XA", "ROLLBACK"}:
             self._lose_all()
@@ -181,9 +194,11 @@ class LoggedRows(TransactionReader):
 
 
 def comparable(shape: Shape) -> Shape | None:
-    """The shape with a `key` that only logged changes set, and that dumps keep; None without one.
+    """Return the table definition with a `key` by which rows can be compared, or None if there is
+    none.
 
-    If it has no such unique key, all such columns stand in, and there is no `key_index`.
+    The key's columns must change only through logged events, and must survive a dump exactly. If no
+    unique key qualifies, all qualifying columns serve as the key, and `key_index` is empty.
     """
     unsure = {each.name.lower() for each in shape.columns if each.type in ROUNDED}
     unsure |= _set_by_keys(shape)
@@ -197,9 +212,10 @@ def comparable(shape: Shape) -> Shape | None:
 
 
 def is_certain(row: LoggedRow) -> bool:
-    """False if a cascade, which no log shows, may have deleted the row in between.
+    """Tell whether the log proves the row's state, which an unlogged cascading delete may prevent.
 
-    Without a unique key the log only shows which rows exist: a deleted one may have a twin.
+    Without a unique key the log can only prove that a row exists, because a deleted row may have a
+    duplicate.
     """
     if not (row.shape.key_index or row.image):
         return False
@@ -219,7 +235,7 @@ def sought(row: LoggedRow, image: Image) -> Image:
 
 
 def _set_by_keys(shape: Shape) -> set[str]:
-    """The columns that foreign keys may set."""
+    """Return the columns that foreign key actions, such as SET NULL, may change."""
     setting = (
         key for key in shape.parents if key.on_update or key.on_delete not in {"", "CASCADE"}
     )

@@ -1,6 +1,8 @@
-"""The migrations that a recovery applies to tables whose changes it leaves out.
+"""Finds the schema and data migrations that a recovery applies to tables whose changes it leaves
+out.
 
-A node knows no definitions. The restored server has them, also for tables older than the log.
+A node does not know table definitions. They are read from the restored server, which also has those
+of tables that are older than the log.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -40,18 +42,20 @@ from kingbus.texts import plain
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Migrations:
     earlier: Sequence[LoggedDdl] = ()
-    """The server's definitions, and the DDL from there to the mistake; empty if it is past that."""
+    """The server's CREATE TABLE statements and the DDL from there to the mistake; empty if the
+    server is past the mistake.
+    """
     doubts: Sequence[tuple[str, str]] = ()
     """A GTID and a text for each column that is narrowed or converted after the mistake."""
     nulls: Sequence[tuple[str, str]] = ()
-    """A GTID and a text for each column that is made NOT NULL, but has a NULL without the
+    """A GTID and a text for each column that is made NOT NULL but would contain NULL without the
     mistake.
     """
     of_data: Sequence[DataMigration] = ()
 
 
 def up_to_end(history: History, plan: RecoveryPlanData) -> GtidSet:
-    """The relay's transactions up to the plan's end, including those to leave out."""
+    """Return the relay's transactions up to the plan's end, including those to leave out."""
     received = history.received().subtract(given_up_in(plan))
     return received.subtract(lacking(GtidSet.parse(plan["end"]), received))
 
@@ -100,7 +104,8 @@ def read_migrations(
         course = timeline.course(table, timeline.point_of(hit))
         columns = decode_table_map(memoryview(table_map), is_mariadb=is_mariadb).columns
         former = [each.name for each in columns if each.is_named]
-        # The server's definition is only that of an older row if it lacks all DDL since then.
+        # The server's definition fits an older row only if the server has applied no DDL since that
+        # row.
         is_unaltered = all(is_among(timeline.ddl[it.point].found, ahead) for it in course.steps)
         specs = course.former or (course_of(hit, table).former if is_unaltered else None)
         return [
@@ -146,7 +151,7 @@ def read_migrations(
 
 
 def _courses(timeline: Timeline, names: set[str]) -> list[Course]:
-    """Follow the tables that had these names from the mistake on, each from its first name."""
+    """Return the schema histories of the tables that have had these names since the mistake."""
     courses: dict[Table, Course] = {}
     tables = [Table(*name.split(".", 1)) for name in sorted(names)]
     for point in range(timeline.start, timeline.tables.now + 1):
@@ -168,14 +173,15 @@ def _forbids_null(ddl: LoggedDdl, tables: set[Table]) -> bool:
 def _definitions(target: Target, tables: set[Table], ahead: Timeline) -> Iterator[LoggedDdl]:
     """Yield the server's CREATE TABLE for these tables by any name, as if it were logged first."""
     for table in target.tables() & {name for each in tables for name in ahead.tables.names(each)}:
-        if target.shape(table):  # opening a MEMORY table would log a transaction
+        # Skip MEMORY tables, because opening such a table would log a transaction.
+        if target.shape(table):
             statement = read_statement(target.definition(table), table.schema)
             if not statement.is_unreadable:
                 yield LoggedDdl({"gtid": ""}, b"", statement, None)
 
 
 def _losses(known: TableHistory, table: Table, point: int, blank: Definition) -> Iterator[str]:
-    """The columns whose values the statement at this point may change, each with the reason."""
+    """Yield a description of each column whose values the DDL statement at `point` may change."""
     course = known.follow(table, point, point + 1)
     after = known.follow(course.table, point + 1, point + 1).known if course.table else {}
     for old in course.known.values():
@@ -184,7 +190,7 @@ def _losses(known: TableHistory, table: Table, point: int, blank: Definition) ->
             continue
         unnamed = replace(blank, charset=old.charset or new.charset or "utf8mb4")
         types = as_specified(old, unnamed), as_specified(new, unnamed)
-        # A negative value stops the server, or is found when the rows are looked up.
+        # A negative value either stops replication or is found when the rows are looked up.
         reason = "" if is_wider_integer(*types) else loss(*types)
         if not (reason or keeps_members(old.members, new.members)):
             reason = "had its members removed, renamed or reordered"

@@ -1,4 +1,4 @@
-"""Compares a recovered server with what the mistake found: its rows, and their parents."""
+"""Checks that a recovered server has the rows, and their parent rows, from before the mistake."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -34,7 +34,7 @@ _RUNS_MAX: Final = 100
 
 
 def first_of(history: History, gtids: GtidSet) -> list[Found]:
-    """The first of these transactions, oldest first."""
+    """Find the first transactions of a GTID set in the log, oldest first."""
     asked = GtidSet()
     for _, run in zip(range(_RUNS_MAX), gtids.runs(), strict=False):
         asked.add(*run)
@@ -56,7 +56,9 @@ class MistakeCheck:
         has_backup: bool,
         precedes: Callable[[Found], bool],
     ) -> None:
-        """`precedes` tells whether the backup is known to be older than a transaction."""
+        """Set up the check. `precedes` tells whether the backup is known to be older than a
+        transaction.
+        """
         self.backfill_file: str | None = None
         """The file with the keys of the rows that later data migrations have missed."""
         self._precedes = precedes
@@ -189,9 +191,11 @@ class MistakeCheck:
             )
 
     def _parents_of_unlogged(self, touched: TouchedRows, present: set[Table]) -> dict[Table, Table]:
-        """The tables whose deletes cascade to rows that cannot be looked up, with such a child.
+        """Map each table whose deletes cascade to rows that cannot be looked up to such a child
+        table.
 
-        A cascade, a TRUNCATE or a DROP of the mistake has removed those rows.
+        These are rows that the mistake removed by a cascade, a TRUNCATE or a DROP, and so without
+        row events.
         """
         children = {key.child for key in touched.orphaned if key.on_delete} - touched.shapes.keys()
         for _, statement in touched.removals:
@@ -233,9 +237,9 @@ class _Tables:
     def decoder_of(
         self, gtid: str, logged: Table, table_map: bytes
     ) -> tuple[Shape, ExactTable] | None:
-        """The server's table for a logged one, and a decoder for its rows.
+        """Return the server's definition of a logged table, and a decoder for its rows.
 
-        None for a table that is not to be compared. Raises InexactError.
+        Return None for a table that is not to be compared. Raises InexactError.
         """
         point = self._timeline.point_of(self._found[gtid], self._timeline.start)
         table = self._timeline.present(logged, point)
@@ -250,7 +254,9 @@ class _Tables:
 
 
 def _was_replaced(timeline: Timeline, table: Table) -> bool:
-    """Whether the table took another's place after the mistake, as in an online schema change."""
+    """Tell whether the table replaced another table after the mistake, as in an online schema
+    change.
+    """
     start = timeline.start
     if former := timeline.former(table, start):
         course = timeline.course(former, start)
@@ -260,7 +266,9 @@ def _was_replaced(timeline: Timeline, table: Table) -> bool:
 
 
 def _gone(target: Target, statement: Statement, wanted: Callable[[Table], bool]) -> list[str]:
-    """The tables of a TRUNCATE or DROP that the server has as it left them."""
+    """List the tables of a TRUNCATE or DROP that are empty or absent on the server, as if it had
+    run.
+    """
     named, present = list(filter(wanted, statement.tables)), target.tables_and_sequences()
     if statement.verb == "TRUNCATE":
         present.difference_update(

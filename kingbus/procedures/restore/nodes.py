@@ -1,6 +1,6 @@
-"""Chooses the node of the relay that the restored server follows, and when to change it.
+"""Chooses the relay node from which the restored server replicates, and when to switch nodes.
 
-Decides from the server's status, and from times in seconds that only rise.
+The decision uses the server's replica status and a monotonic time in seconds.
 """
 
 from collections.abc import Sequence
@@ -30,10 +30,10 @@ class Nodes:
         return self._addresses[self._at]
 
     def why_moved(self, replication: ReplicaStatus, *, now: float) -> str:
-        """Why another node was chosen; "" if the server can use the present one.
+        """Switch to the next node if the current node is unreachable, and return the reason, or "".
 
         A node that hangs accepts connections but sends nothing, so the server reports no error.
-        Raises TargetError if the server never reached any node.
+        Raises TargetError if the server never reached any node, or if all nodes refuse its login.
         """
         if replication.receives == "Yes":
             self._was_reached, self._denied = True, 0

@@ -1,6 +1,6 @@
-"""Reads a MySQL server's own binary log, to see what transactions that it counts have changed.
+"""Reads a MySQL server's own binary log to see what its executed transactions really changed.
 
-One that was left out is an empty transaction; see `steps`.
+A transaction that a recovery left out appears there as an empty transaction; see `steps`.
 """
 
 from collections.abc import Collection
@@ -28,10 +28,10 @@ _OF_FILES: Final = HEARTBEAT_TYPES | {
 
 
 def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None:
-    """Whether the transaction was applied; None if unknown, without a binary log or if it is
-    purged.
+    """Tell whether the server really applied a transaction, or logged it as an empty transaction.
 
-    `gtid` is part of `executed`, and the server skips all others. Of several, one suffices.
+    Return None if the binary log is disabled or purged. `gtid` must be part of `executed`. If it
+    has several GTIDs, one applied transaction is enough.
     """
     found = None
     try:
@@ -48,8 +48,10 @@ def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None
 def leave_tables_alone(
     server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table] = ()
 ) -> bool:
-    """Whether these transactions are shown to have changed only the system's tables, as a new
-    password does, or to have emptied tables `in_memory`.
+    """Tell whether the binary log proves that these transactions changed no application data.
+
+    They may have changed system tables, as a new password does, or emptied the MEMORY tables
+    `in_memory`.
     """
     left = gtids.count()
     try:
@@ -73,7 +75,9 @@ def leave_tables_alone(
 def only_empty(
     server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table]
 ) -> bool:
-    """Whether these transactions are shown to have done nothing but empty tables `in_memory`."""
+    """Tell whether the binary log proves that these transactions only emptied the tables
+    `in_memory`.
+    """
     left = gtids.count()
     try:
         for event in server.own_events(executed.subtract(gtids)):

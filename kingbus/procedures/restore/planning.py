@@ -24,22 +24,24 @@ from kingbus.recovery.plan import lacking, text_of
 from kingbus.state.identity import identity_of
 
 PLAN_SECONDS_MAX: Final = 600.0
-"""Long, because the node may have to read a large file of the archive to find the end."""
+"""How long to wait for a plan. To find the end, the node may have to read a large archive file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryOptions:
-    """What to recover. `end` has the API's `before`, `after` or `until`; `left_out` is not applied.
+    """The options of `kingbus recover run`.
 
-    `backup` is the server's content, if that is named. `addresses` are where the server reaches the
-    relay, by default the members' listeners. With `last_received` the source may have committed
-    more before the end. The server's binary log may be deleted if it has exactly `discarded`.
+    `end` has the API's field `before`, `after` or `until`, and `left_out` has the transactions not
+    to apply. `backup` describes the server's contents, if the operator named a backup. `addresses`
+    are where the server reaches the relay, by default the members' listeners. `last_received`
+    accepts that the source may have committed more before the end than the relay received. The
+    server's binary log may be deleted if it has exactly the GTIDs `discarded`.
     """
 
     end: BeginRecovery
     left_out: GtidSet
     only: Sequence[str] = ()
-    """The patterns of the tables to apply; none for all."""
+    """The patterns of the tables to recover. If there are none, all tables are recovered."""
     backup: BackupState | None = None
     discarded: GtidSet | None = None
     accepts_dependent: bool = False
@@ -49,24 +51,30 @@ class RecoveryOptions:
 
 
 class Planner:
-    """The plans of one run. All methods block."""
+    """Requests recovery plans from the relay for one run. All methods block."""
 
     def __init__(self, api: AdminClient, target: Target, options: RecoveryOptions) -> None:
         self._api = api
         self._target = target
         self._options = options
         self.only = options.only
-        """The patterns of `--only`. The run adds the tables that these need."""
+        """The patterns of `--only`, plus the tables that the run adds because of renames or foreign
+        keys.
+        """
         self.earlier: GtidSet | None = None
-        """What an interrupted run omitted, if that is known."""
+        """The GTIDs that an interrupted run left out, or None if they are unknown."""
         self.is_left_out = True
         """False if it is unknown whether the transactions to omit were applied on the server."""
         self.left_out = options.left_out
-        """Includes what earlier runs left out on this server."""
+        """All transactions to leave out, including those that earlier runs left out on this
+        server.
+        """
 
     def plan(self, fields: PlanRecovery) -> RecoveryPlanData:
         body: PlanRecovery = {**end_fields(self._options.end), "search": False, **fields}
-        if backup := body.get("backup_gtids"):  # an interrupted run has the holes of a whole job
+        # Pack the set, because after an interrupted run it may have a gap for every transaction of
+        # a job.
+        if backup := body.get("backup_gtids"):
             body["backup_gtids"] = packed(backup)
         if self.only:
             body.setdefault("only", list(self.only))
@@ -75,7 +83,9 @@ class Planner:
         )
 
     def plan_from(self, status: TargetStatus, start: GtidSet) -> RecoveryPlanData:
-        """The plan for a server that contains `start`, even if an earlier run was interrupted."""
+        """Request the plan for a server that contains `start`, even if an earlier run was
+        interrupted.
+        """
         requested = self._options.left_out
         missing = lacking(start, requested)
         had = requested.subtract(missing)
@@ -88,7 +98,8 @@ class Planner:
         if not (self.is_left_out or checks.is_resumed(status) or noted.contains(had)):
             checks.check_contained(start, had, GtidSet.parse(plan["end"]))
         for gtid in pieces(noted.subtract(lacking(start, noted)).subtract(requested)):
-            # The server may have been restored again since, from a backup that has it.
+            # The server may have been restored again since, from a backup that contains the
+            # transaction.
             applied = self._target.was_applied(gtid, status.executed)
             if applied is False or (applied is None and self._options.backup is None):
                 had.update(gtid)
@@ -111,7 +122,9 @@ class Planner:
         )
 
     def _was_applied(self, status: TargetStatus, gtid: GtidSet) -> bool | None:
-        """Whether the server, which counts it as executed, applied its changes; None if unknown."""
+        """Tell whether the server really applied a GTID that it counts as executed; None if
+        unknown.
+        """
         if self.earlier is not None and not (gtid := gtid.subtract(self.earlier)):
             return False
         found = self._target.was_applied(gtid, status.executed)
@@ -127,14 +140,15 @@ def check_start(
     *,
     is_named: bool = False,
 ) -> None:
-    """Raise TargetError if holes in its set leave open where a server starts."""
-    if not checks.is_resumed(status):  # otherwise they are what was left out, or is being applied
+    """Raise TargetError if gaps in the server's GTID set make its starting point uncertain."""
+    # After an interrupted run, the gaps are transactions that were left out or are being applied.
+    if not checks.is_resumed(status):
         plan_after = partial(_plan_after, api, start, channel)
         check_holes(target, status, start, History(api, channel), plan_after, is_named=is_named)
 
 
 def holes_of(api: AdminClient, start: GtidSet, channel: str) -> GtidSet:
-    """What a backup's set lacks before its newest transaction."""
+    """Return the transactions that a backup's GTID set lacks before its newest transaction."""
     return holes_in(start, History(api, channel), partial(_plan_after, api, start, channel))[0]
 
 
@@ -144,27 +158,33 @@ def _plan_after(api: AdminClient, start: GtidSet, channel: str, gtid: str) -> Re
 
 
 def end_fields(end: BeginRecovery) -> PlanRecovery:
-    """What a plan takes of the request that begins a recovery."""
+    """Return the fields of a request to begin a recovery that also apply to a request for a
+    plan.
+    """
     return cast("PlanRecovery", {key: value for key, value in end.items() if key != "empties"})
 
 
 def backup_fields(backup: BackupState) -> PlanRecovery:
-    """A backup's content in the API's form."""
+    """Convert a backup's GTID set or position to the fields of a request for a plan."""
     if backup.gtids is not None:
         return {"backup_gtids": str(backup.gtids)}
     return {"backup_file": backup.file, "backup_position": backup.position}
 
 
 def uuid_of(status: TargetStatus) -> str:
-    """What the relay calls the server."""
+    """Return the identity under which the relay records this server."""
     return identity_of(status.server_uuid, status.server_id)
 
 
 def noted_at(status: TargetStatus, plan: RecoveryPlanData) -> GtidSet:
-    """What the relay knows to be left out at this server."""
+    """Return the GTIDs that the relay has recorded as left out on this server."""
     return GtidSet.parse(plan.get("left_out_at", {}).get(uuid_of(status), ""))
 
 
 def given_up_in(plan: RecoveryPlanData) -> GtidSet:
-    """What the log has before the end, and the plan leaves out. Earlier versions have none."""
+    """Return the GTIDs before the end that the plan omits because the next source never applied
+    them.
+
+    The set is empty in plans from nodes of earlier versions.
+    """
     return GtidSet.parse(plan.get("given_up", ""))

@@ -1,7 +1,7 @@
-"""Follows the tables of `--only` through renames. Pure.
+"""Follows the tables of `--only` through renames. This module does no I/O.
 
-The filter goes by names, and drops a table that is renamed out of its list. So the list of a
-recovery gets every name that its tables have on the way.
+The filter matches names, and drops a table that is renamed to a name outside its list. A recovery
+therefore adds to the list every name that its tables have between the backup and the end.
 """
 
 from collections.abc import Collection, Sequence
@@ -53,14 +53,14 @@ def check_schemas(added: Sequence[str], survey: OnlyData, schemas: Collection[st
 
 
 def given_later(survey: OnlyData) -> list[Table]:
-    """The names that tables get only after the end."""
+    """List the names that tables get only after the end of the recovery."""
     return [_table(name) for name in survey.get("later_names", {}).values()]
 
 
 def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again: str) -> None:
-    """Raise TargetError if a table would be renamed out of the list or into it.
+    """Raise TargetError if a rename would move a table out of the list of `--only`, or into it.
 
-    `again` is the advice for a server whose list can no longer change.
+    `again` is the hint for a server whose list can no longer change.
     """
     others = [
         other
@@ -83,7 +83,8 @@ def check(patterns: TablePatterns, survey: OnlyData, left_out: GtidSet, *, again
 def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> list[Table]:
     """Select the `tables` that the operator asked for, under any name that they have had.
 
-    A name means its table at the end, or else that of today, or else the last one that had it.
+    A name refers to the table that had it at the end of the recovery. Failing that, it refers to
+    the table that has it today, or else to the last table that had it.
     """
     absent = _unmatched(asked, tables)
     later = {
@@ -100,7 +101,7 @@ def wanted(asked: TablePatterns, survey: OnlyData, tables: Sequence[Table]) -> l
 
 
 def at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]:
-    """Today's names of those `tables` that the source has renamed after the end."""
+    """Map each of the `tables` that the source renamed after the end to its current name."""
     return {
         table: _table(new)
         for old, new in survey.get("later_names", {}).items()
@@ -109,7 +110,9 @@ def at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]
 
 
 def cautions(asked: TablePatterns, survey: OnlyData, tables: Collection[Table]) -> list[str]:
-    """Why the `wanted` tables may not be those that the operator means."""
+    """List warnings that the tables chosen by `wanted` may not be the tables that the operator
+    means.
+    """
     found = [] if tables else [f"No table matches {option(asked.texts)} at that end."]
     taken = [
         f"{new} was {old}"

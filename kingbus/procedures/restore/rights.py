@@ -9,7 +9,7 @@ INSPECT: Final[Needs] = (
     Need(purpose="see all tables, events and triggers", both=("SELECT", "EVENT", "TRIGGER")),
     *SEE_REPLICATION,
 )
-"""For the checks, which change nothing."""
+"""The privileges for the checks before a recovery, which change nothing."""
 ALWAYS: Final[Needs] = (
     *INSPECT,
     *CONTROL_REPLICATION,

@@ -47,13 +47,18 @@ from kingbus.texts import plain
 
 POLL_SECONDS: Final = 0.5
 STILL_SECONDS: Final = 60.0
-"""A server that applies nothing for this long has a large transaction, or a problem."""
+"""How long a server may apply nothing before that is reported as a large transaction or a
+problem.
+"""
 STARTS_MAX: Final = 5
 """How often replication is started again if it stops immediately."""
 
 
 class Recovery:
-    """One run. All methods block. `report` receives messages, `shown` the progress."""
+    """One run of `kingbus recover run`. All methods block.
+
+    `report` receives messages, and `shown` receives the progress.
+    """
 
     def __init__(
         self,
@@ -73,7 +78,9 @@ class Recovery:
         self._report = report
         self._shown = shown
         self._settings: Mapping[str, int] = {}
-        """The server's settings, to be restored at the end."""
+        """The global variables that the recovery changes on the server, with their temporary
+        values.
+        """
         self._tls = False
         """Whether the nodes require TLS."""
         self._in_memory: Sequence[Table] = ()
@@ -81,21 +88,25 @@ class Recovery:
         """The users created on the relay, which are deleted at the end."""
         self.recovered: list[str] = []
         self.behind: list[str] = []
-        """With `only`: the server's tables that were recovered, and the others."""
+        """With `only`, `recovered` lists the server's recovered tables, and `behind` its other
+        tables.
+        """
         self.wanted: list[Table] = []
-        """Those of the recovered tables that were asked for."""
+        """The recovered tables that the operator asked for, without those that were added
+        automatically.
+        """
         self.renamed: dict[Table, Table] = {}
         """Today's names of the recovered tables that the source has renamed after the end."""
         self.cautions: list[str] = []
-        """Why the wanted tables may not be those that the operator means."""
+        """Warnings that the tables in `wanted` may not be the tables that the operator means."""
         self.unapplied: Sequence[str] = ()
-        """See `Scope`."""
+        """The views, stored programs and foreign keys whose changes were left out."""
 
     def run(self) -> RecoveryPlanData:
-        """Perform the recovery; returns the plan.
+        """Perform the recovery, and return its plan.
 
-        Raises KingbusErrors. Nothing is changed until everything is checked. After that the same
-        command continues where it was interrupted.
+        Raises KingbusError. Nothing is changed until all checks have passed. If the run is
+        interrupted after that, the same command continues where it stopped.
         """
         self._target.claim()
         has_tags = any(tag for _, tag, _, _ in self._options.left_out.runs())
@@ -158,7 +169,8 @@ class Recovery:
             self._follow(stage, plan)
             self._target.perform(steps.passing(self._target.dialect, stage))
             if stage.passed and (replication := self._target.replication()) is not None:
-                self._remove(self._users - {replication.user})  # the relay allows only a few
+                # The relay allows only a few recovery users at a time.
+                self._remove(self._users - {replication.user})
         self._finish(status, GtidSet.parse(plan["end"]))
         self.verification.check_result(plan, scope, start)
         self._list_tables(scope)
@@ -187,9 +199,10 @@ class Recovery:
             self.cautions = renames.cautions(asked, scope.survey, self.wanted)
 
     def _interrupted(self, status: TargetStatus) -> TargetStatus:
-        """The status of a server after an interrupted run, if this run can continue it.
+        """Stop the replication of an interrupted run, and return the server's status afterwards.
 
-        The server still replicates, perhaps to a later end than the one requested now.
+        The server may still be replicating towards a later end than the one requested now. Raises
+        TargetError if this run cannot continue the earlier run.
         """
         assert status.replication is not None, "a run was interrupted"
         checks.check_unwritten(status)
@@ -199,7 +212,8 @@ class Recovery:
                 f"this: {error}"
             )
         plan = self.planner.plan({"backup_gtids": ""})
-        end = GtidSet.parse(plan["end"]).union(given_up_in(plan))  # its backup may have had them
+        # The server's backup may have contained the transactions that the plan omits.
+        end = GtidSet.parse(plan["end"]).union(given_up_in(plan))
         checks.check_end(status, end)
         known = {found["user"]: found for found in self._api.get_recoveries()}
         recovery = known.get(status.replication.user)
@@ -214,7 +228,9 @@ class Recovery:
     # -- the relay --------------------------------------------------------------------------
 
     def _note_scope(self, status: TargetStatus, scope: Scope | None) -> None:
-        """Record at the relay that the server gets only some tables, which it will not show."""
+        """Record at the relay that the server gets only some tables, which its GTID set will not
+        show.
+        """
         if scope is not None:
             self.verification.warn(*scope.warnings)
             body: LeftOut = {
@@ -226,7 +242,9 @@ class Recovery:
             self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
 
     def _note_left_out(self, status: TargetStatus, plan: RecoveryPlanData) -> None:
-        """Record what is left out, so that it stays out if this server becomes the source."""
+        """Record the left-out transactions at the relay, so they stay out if this server becomes
+        the source.
+        """
         if noted_at(status, plan) == self.planner.left_out:
             return
         body: LeftOut = {
@@ -242,12 +260,15 @@ class Recovery:
             )
 
     def _stages(self, plan: RecoveryPlanData, start: GtidSet) -> Iterator[Stage]:
-        """One stage for each end on the server's way; its user is created when it is needed."""
+        """Yield the stages of replication up to the end, creating each stage's user only when
+        needed.
+        """
         end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
         if not lacking(start, end):
             return
         without = for_request(self._options.left_out)
-        # Stops work with members of any version, but each takes a second.
+        # Stopping before each left-out transaction works with members of any version, but each stop
+        # takes a second.
         empties = is_mariadb and is_many(self._options.left_out)
         for stop in plan["stops"] if is_mariadb and not empties else ():
             passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
@@ -255,7 +276,9 @@ class Recovery:
                 body: BeginRecovery = {"before": next(each_gtid(passed)), "without": without}
                 yield self._stage(body, before, given_up_in(plan), passed=passed)
             else:
-                yield Stage(end=before, passed=passed)  # it is the server's next transaction
+                # The left-out transaction is the server's next, so there is nothing to replicate
+                # first.
+                yield Stage(end=before, passed=passed)
         left_out = GtidSet() if is_mariadb else self._options.left_out
         body = {**self._options.end, "without": without}
         if empties:
@@ -298,7 +321,9 @@ class Recovery:
         )
 
     def _addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
-        """The addresses at which the server reaches the relay."""
+        """Return the addresses at which the server reaches the relay. Raises TargetError if there
+        are none.
+        """
         found = self._options.addresses or [Address.parse(text) for text in listeners]
         if not found:
             raise TargetError(
@@ -387,7 +412,7 @@ class Recovery:
 
 
 class _Standstill:
-    """Notices that a server applies nothing, and reports it again after twice the time."""
+    """Detects that a server applies nothing, and repeats the report at doubling intervals."""
 
     def __init__(self) -> None:
         self._executed: GtidSet | None = None
@@ -395,7 +420,9 @@ class _Standstill:
         self._after = Backoff(STILL_SECONDS, float("inf"))
 
     def seconds(self, executed: GtidSet) -> int:
-        """The duration in seconds if it should be reported now; otherwise 0."""
+        """Return for how many seconds the server has applied nothing if a report is due, and
+        otherwise 0.
+        """
         now = time.monotonic()
         if executed != self._executed:
             self._executed, self._since = executed, now

@@ -1,7 +1,7 @@
-"""Compares a sample of a server's rows with the log, to see whether it is where its GTID set says.
+"""Compares a sample of a server's rows with the log, to check that its data matches its GTID set.
 
-A row that differs proves little, since a source may write without logging. Only one that is as the
-log has it at another time shows that the server is elsewhere.
+A row that differs proves little, because a source may write without logging. Only a row that
+matches the log at a different position shows that the GTID set is wrong.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -33,24 +33,28 @@ TRANSACTIONS_MAX: Final = 500
 BYTES_MAX: Final = 1 << 20
 """How much of the log is read on each side of the GTID set."""
 SCANNED_ROWS_MAX: Final = 50_000
-"""A larger table is only compared by a unique key."""
+"""The largest table, in rows, that is compared even though it has no unique key."""
 _EXAMINED_MAX: Final = 50
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """The numbers of `rows` and `tables` that were compared, and of the rows that `differ`."""
+    """The result of a comparison: the numbers of compared `rows` and `tables`, and of rows that
+    `differ`.
+    """
 
     rows: int = 0
     tables: int = 0
     earlier: int = 0
-    """The rows that transactions before the set have shown."""
+    """The number of compared rows that come from transactions before the GTID set."""
     differ: int = 0
     example: str = ""
     is_elsewhere: bool = False
-    """The server lacks the last change before the set, or has one that is still to be applied."""
+    """Whether the server lacks the last change before the set, or has a change from after the
+    set.
+    """
     first_unapplied: Found | None = None
-    """The first transaction after the set whose change a row with a key is shown to lack."""
+    """The first transaction after the set that a row with a unique key proves to be unapplied."""
 
     def __str__(self) -> str:
         return f"{counted(self.rows, 'row')} of {counted(self.tables, 'table')}"
@@ -61,7 +65,9 @@ class Sample:
 
 
 def _last_of(history: History, gtids: GtidSet) -> tuple[list[Found], bool]:
-    """The newest of these transactions in the order of the log, and whether some are in a gap."""
+    """Find the newest of these transactions in log order, and tell whether any lie in a gap of the
+    log.
+    """
     ends = GtidSet()
     for uuid, tag, first, last in gtids.runs():
         ends.add(uuid, tag, max(first, last - TRANSACTIONS_MAX + 1), last)
@@ -72,7 +78,7 @@ def _last_of(history: History, gtids: GtidSet) -> tuple[list[Found], bool]:
 
 
 def _logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
-    """A reader for those of the `wanted` tables that can be compared."""
+    """Create a reader that samples the rows of the `wanted` tables that can be compared."""
 
     def shape_of(table: Table) -> Shape | None:
         found = target.shape(table) if wanted(table) else None
@@ -84,16 +90,19 @@ def _logged_rows(target: Target, wanted: Callable[[Table], bool]) -> LoggedRows:
 
 
 def _is_decisive(target: Target, row: LoggedRow) -> bool:
-    """Whether the row shows where the whole server stands. A backup takes MyISAM tables at another
-    moment than the rest or, like CLONE, not at all.
+    """Tell whether the row's state is evidence for the position of the whole server.
+
+    Non-transactional tables are not: a backup copies MyISAM tables at a different moment than the
+    rest, and CLONE does not copy them at all.
     """
     return row.shape.table not in target.without_transactions
 
 
 def shown_unapplied(history: History, target: Target, holes: GtidSet, upto: GtidSet) -> GtidSet:
-    """Those of the `holes` of a server that is otherwise at `upto` whose changes it lacks.
+    """Return the GTIDs in `holes` whose changes the server provably lacks.
 
-    Each must have changed a row that the server has as it was before, and as it never was again.
+    Apart from `holes`, the server is at `upto`. The proof is a row that the transaction changed,
+    and that the server has in its earlier state, to which the row never returned.
     """
     found, has_gap = _last_of(history, upto)
     found = list(dropwhile(lambda hit: not holes.contains(one_transaction(hit["gtid"])), found))
@@ -120,7 +129,9 @@ def compare(
     at: GtidSet,
     wanted: Callable[[Table], bool],
 ) -> Sample:
-    """Compare the `wanted` tables of a server that should be `at` this set. Changes nothing."""
+    """Compare the `wanted` tables of a server with the log at the GTID set `at`. Changes
+    nothing.
+    """
     logged = _logged_rows(target, wanted)
     for left_out in plan.get("left_out_at", {}).values():
         logged.unsure.update(each_gtid(GtidSet.parse(left_out)))
@@ -130,7 +141,8 @@ def compare(
     earlier, has_gap = _last_of(history, received.subtract(ahead))
     history.read([] if has_gap else _newest_whole(earlier), logged)
     later, has_gap = history.among(ahead, limit=TRANSACTIONS_MAX)
-    if has_gap:  # a complete plan has none up to its end
+    # A complete plan has no gap up to its end, so those transactions can still be used.
+    if has_gap:
         later = [hit for hit in later if not lacking(end, one_transaction(hit["gtid"]))]
     logged.is_later, logged.unsure = True, set()
     history.read(_oldest_bytes(later), logged)
@@ -147,7 +159,7 @@ def _newest_whole(found: Sequence[Found]) -> Sequence[Found]:
 
 
 def _oldest_bytes(found: Sequence[Found]) -> list[Found]:
-    """The first rows of a large transaction say as much as all of them."""
+    """Limit these transactions to their first BYTES_MAX bytes, which are enough for a sample."""
     parts: list[Found] = []
     room = BYTES_MAX
     for hit in found:

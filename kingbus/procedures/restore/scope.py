@@ -1,4 +1,6 @@
-"""The tables of a recovery: asks relay and server what `selection` needs to know."""
+"""Determines the tables of a recovery, by gathering from relay and server what `selection`
+needs.
+"""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -16,13 +18,15 @@ from kingbus.texts import shell_word
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scope:
-    """The server gets only the tables of `patterns`, `since` it had this set."""
+    """The table filter of a recovery: after the GTID set `since`, the server gets only
+    `patterns`.
+    """
 
     patterns: TablePatterns
     since: GtidSet
     survey: OnlyData
     added: Sequence[str] = ()
-    """Those of the patterns that were not asked for, but that renames or foreign keys need."""
+    """The patterns that the operator did not ask for, but that renames or foreign keys require."""
     unapplied: Sequence[str] = ()
     """The views, stored programs and foreign keys whose changes are left out."""
     warnings: list[str] = field(default_factory=list)
@@ -54,7 +58,7 @@ def checked_scope(
         return None
 
     def surveyed() -> OnlyData:
-        # From where the first run began, so that a repeated one ends with the same warnings.
+        # Survey from where the first run began, so that a repeated run ends with the same warnings.
         fields: PlanRecovery = {"backup_gtids": text_of(since), "only": [*only, *added]}
         return selection.survey_of(plan_with({**fields, "search": True}))
 
@@ -62,7 +66,9 @@ def checked_scope(
     patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
     tables = target.tables_and_sequences() if target is not None else None
     keys = target.foreign_keys() if target is not None else []
-    is_first = since == start  # an earlier run may have dropped tables or left them behind
+    # Some checks suit only the first run, because an earlier run may have dropped or skipped
+    # tables.
+    is_first = since == start
     while (
         is_first
         and may_add
@@ -71,7 +77,8 @@ def checked_scope(
             or selection.needed(patterns, keys, tables or ())
             or selection.later_parents(patterns, survey, tables or ())
         )
-    ):  # what is added may get names and keys of its own on the way
+        # An added table may have renames and foreign keys of its own, so repeat until nothing is added.
+    ):
         added = [*added, *new]
         survey = surveyed()
         patterns = TablePatterns.of([*only, *added], survey["ignores_case"])
@@ -116,9 +123,10 @@ def check_for_attaching(
     server_uuid: str,
     channel: str,
 ) -> list[str]:
-    """The same checks for a server that is attached by hand; returns the warnings.
+    """Run the checks of `checked_scope` for a server that is attached by hand, and return the
+    warnings.
 
-    It will ask for what its own GTID set lacks, so no backup is named.
+    No backup is named, because the server will request whatever its own GTID set lacks.
     """
     start = status.executed.subtract(own_writes(status))
     if status.tables and not start:

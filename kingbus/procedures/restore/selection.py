@@ -1,6 +1,7 @@
-"""Decides whether the tables of `--only` can be recovered apart from the others. Pure.
+"""Decides whether the tables of `--only` can be recovered separately. This module does no I/O.
 
-The server's GTID set becomes complete whatever the filter lets through, so it proves nothing here.
+The server's GTID set becomes complete no matter what the filter drops, so the set proves nothing
+here.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -23,17 +24,19 @@ WHOLE: Final = "restore a backup of all tables, and recover it without --only"
 _ABSENT: Final = frozenset((1049, 1146))
 """The errors for an unknown schema and an unknown table."""
 ADD_WITHOUT: Final = "add --without"
-"""How the operator leaves out a transaction, in a command that has this option."""
+"""The words in a hint that tell the operator how to leave out a transaction."""
 
 
 def option(only: Sequence[str]) -> str:
-    """The `--only` option for these patterns, as it is typed in a shell."""
+    """Format the `--only` option for these patterns as it is typed in a shell."""
     text = ",".join(only)
     return f"--only {shell_word(text, keeps_backticks=True)}"
 
 
 def survey_of(plan: RecoveryPlanData) -> OnlyData:
-    """The plan's survey for `--only`. Raises TargetError if the node planned without it."""
+    """Return the plan's survey for `--only`. Raises TargetError if the node does not support
+    `--only`.
+    """
     found = plan.get("only")
     if found is None:
         raise TargetError("the relay does not know --only", hint="upgrade every member first")
@@ -43,12 +46,13 @@ def survey_of(plan: RecoveryPlanData) -> OnlyData:
 def added_earlier(
     record: FilteredServerData | None, only: Sequence[str], start: GtidSet
 ) -> list[str]:
-    """The other patterns with which an earlier run has recovered these."""
+    """Return the additional patterns that an earlier run has recovered together with `only`."""
     if record is None or not only or not set(only) <= set(record["only"]):
         return []
     has_applied = lacking(GtidSet.parse(record["since"]), start)
     others = [text for text in record["only"] if text not in only]
-    # A run never adds an exclusion, so without one the operator now asks for more tables.
+    # A run never adds an exclusion itself, so a missing exclusion means that the operator now asks
+    # for more tables.
     is_wider = any(text.startswith("!") for text in others)
     return others if has_applied and not is_wider else []
 
@@ -60,15 +64,17 @@ def of_added(added: Sequence[str]) -> str:
 def filtered_since(
     record: FilteredServerData | None, only: Sequence[str], start: GtidSet, *, reseeded: str
 ) -> GtidSet:
-    """The set after which the server gets only these tables.
+    """Return the GTID set after which the server gets only the tables of `only`.
 
-    Raises TargetError if it has got others. `reseeded` is the command that removes the record.
+    Raises TargetError if an earlier run used a different filter. `reseeded` is the command that
+    removes the relay's record of that run.
     """
     if record is None:
         return start
     since = GtidSet.parse(record["since"])
     if only and record["only"]:
-        if not lacking(since, start):  # nothing was applied, or it was restored again
+        # The earlier run applied nothing, or the server was restored again.
+        if not lacking(since, start):
             return start
         if set(only) == set(record["only"]):
             return since
@@ -99,7 +105,8 @@ def check_transactions(
         if lacking(start, gtid := one_transaction(transaction["gtid"]))
         and (transaction["is_lasting"] or not left_out.contains(gtid))
     ]
-    if not ahead and len(survey["unfilterable"]) > LEFT_OUT_MAX:  # the survey has ended there
+    # The survey stopped at this limit.
+    if not ahead and len(survey["unfilterable"]) > LEFT_OUT_MAX:
         raise TargetError(
             f"more than {LEFT_OUT_MAX} transactions cannot be filtered, so it is unknown whether "
             "later ones can",
@@ -109,7 +116,7 @@ def check_transactions(
         return
     first = next((transaction for transaction in ahead if transaction["is_lasting"]), ahead[0])
     may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= LEFT_OUT_MAX
-    # One reason at a time, so that nothing is left out for a reason that was not shown.
+    # Suggest one reason's transactions at a time, so that none is left out for a reason not shown.
     skipped = _by_reason(ahead)[first["reason"]] if may_skip else []
     otherwise = WHOLE
     if parents := sorted(survey.get("parents", ())):
@@ -145,7 +152,9 @@ def _unfilterable(
 
 
 def check_replication(replication: ReplicaStatus, *, is_filtered: bool) -> None:
-    """Raise TargetError if the choice of tables has stopped the server."""
+    """Raise TargetError if replication has stopped because of the table filter or a missing
+    table.
+    """
     if refusal := refusal_in(replication.receive_error.text):
         skipped = [refusal.transaction] if refusal.may_skip else []
         otherwise = f"on a new server, {WHOLE}"
@@ -166,10 +175,14 @@ def check_patterns(
     tables: Collection[Table],
     later: Collection[Table] = (),
 ) -> None:
-    """Raise TargetError for a pattern that would recover nothing. `later` are future names."""
+    """Raise TargetError for a pattern that would recover nothing.
+
+    `later` lists the names that tables get after the end of the recovery.
+    """
     for table in tables:
         error = patterns.case_error(table.schema, table.name)
-        if error and patterns.pattern_of(table.schema, table.name):  # the slip is in an exclusion
+        # The wrong letter case is in an exclusion.
+        if error and patterns.pattern_of(table.schema, table.name):
             raise TargetError(reason_for("--only", error))
     absent = patterns.unmatched((table.schema, table.name) for table in (*tables, *later))
     if unknown := [pattern for pattern in absent if pattern in survey["unseen"]]:
@@ -184,11 +197,13 @@ def check_patterns(
 def needed(
     patterns: TablePatterns, keys: Collection[ForeignKey], tables: Collection[Table]
 ) -> list[str]:
-    """The patterns of the server's `tables` that must be recovered along with the listed ones.
+    """Return patterns for the server's `tables` that must be recovered along with the listed
+    tables.
 
-    These are all that foreign keys tie to them. If the server lacks one, keys have to be dropped
-    anyway, and only the tables are needed whose changes cascade to the listed ones. An excluded
-    table is never added, so it counts as one that the server lacks.
+    These are all tables connected to the listed tables by foreign keys. If the server lacks one of
+    them, foreign keys must be dropped anyway, so only the tables whose changes cascade to the
+    listed tables are needed. An excluded table is never added, and counts as missing from the
+    server.
     """
     tables = {table for table in tables if not patterns.cannot_add(table.schema, table.name)}
     upwards = [(key.child, key.parent) for key in keys]
@@ -204,8 +219,10 @@ def needed(
 def later_parents(
     patterns: TablePatterns, survey: OnlyData, tables: Collection[Table]
 ) -> list[str]:
-    """The patterns of the tables to which the listed ones get foreign keys on the way, as far as
-    the server has them, or has the schema in which they are created.
+    """Return patterns for the tables to which the listed tables gain foreign keys during the
+    recovery.
+
+    A table is included only if the server has it, or has the schema in which it will be created.
     """
     names, found = [(table.schema, table.name) for table in tables], []
     for text, is_created in sorted(survey.get("parents", {}).items()):
@@ -219,7 +236,7 @@ def later_parents(
 
 
 def _reached(patterns: TablePatterns, steps: Sequence[tuple[Table, Table]]) -> set[Table]:
-    """The other tables to which these steps lead from the listed ones."""
+    """Return the unlisted tables that can be reached from the listed tables along these edges."""
     outward = [(here, there) for here, there in steps if not has(patterns, there)]
     found = {there for here, there in outward if has(patterns, here)}
     while more := {there for here, there in outward if here in found} - found:
@@ -230,9 +247,9 @@ def _reached(patterns: TablePatterns, steps: Sequence[tuple[Table, Table]]) -> s
 def check_keys(
     patterns: TablePatterns, keys: Collection[ForeignKey], more: Sequence[str] = ()
 ) -> None:
-    """Raise TargetError for foreign keys between the listed tables and others.
+    """Raise TargetError if a foreign key connects a listed table with an unlisted table.
 
-    `more` is what is `needed` besides.
+    `more` is the result of `needed`, which the hint suggests adding.
     """
     crossing = [key for key in keys if has(patterns, key.child) != has(patterns, key.parent)]
     if blind := [key for key in crossing if key.may_change_rows and has(patterns, key.child)]:
@@ -268,7 +285,9 @@ def check_keys(
 
 
 def _adding(key: ForeignKey) -> str:
-    """The ALTER TABLE that adds this foreign key, which must be one that changes no rows."""
+    """Build the ALTER TABLE that adds this foreign key, which must have no action that changes
+    rows.
+    """
     own, other = (", ".join(map(sql_name, names)) for names in (key.columns, key.referenced))
     return (
         f"ALTER TABLE {in_sql(key.child)} ADD CONSTRAINT {sql_name(key.name)} "
@@ -277,7 +296,7 @@ def _adding(key: ForeignKey) -> str:
 
 
 def warnings(survey: OnlyData, start: GtidSet, left_out: GtidSet) -> Iterator[str]:
-    """How the listed tables and their schemas may differ from the source's."""
+    """Yield warnings about how the listed tables and their schemas may differ from the source's."""
     if changed := [f"{what} ({gtid})" for what, gtid in survey["definitions"].items()]:
         rest = ". For all of them: kingbus recover plan --json" if len(changed) > NAMED_MAX else ""
         yield (
@@ -332,5 +351,5 @@ def is_excluded(patterns: TablePatterns, name: str) -> bool:
 
 
 def has(patterns: TablePatterns, table: Table) -> bool:
-    """Whether the table is recovered."""
+    """Tell whether the patterns select this table for recovery."""
     return patterns.matches(table.schema, table.name)

@@ -18,15 +18,16 @@ from kingbus.servers.dialect import quoted
 from kingbus.texts import plain
 
 _SERVERS_AT_ONCE: Final = 80
-"""So many GTIDs fit into one search."""
+"""The number of server UUIDs whose last GTIDs fit into one search."""
 
 
 def holes_in(
     start: GtidSet, history: History, plan_after: Callable[[str], RecoveryPlanData]
 ) -> tuple[GtidSet, str]:
-    """The transactions that a set lacks before its newest one, and the GTID of that.
+    """Return the transactions that a GTID set lacks before its newest transaction, and that GTID.
 
-    The order is the log's, since the members of a group number their transactions in blocks.
+    "Newest" refers to the order of the log, because Group Replication members number their
+    transactions in blocks.
     """
     holes, newest, upto = GtidSet(), "", GtidSet()
     if flavor_of(start) != MYSQL or len(list(islice(start.runs(), 2))) < 2:
@@ -52,11 +53,11 @@ def check_holes(
     *,
     is_named: bool,
 ) -> None:
-    """Raise TargetError unless the server's rows show that it lacks what the holes of its set did.
+    """Raise TargetError unless the server's rows prove that the gaps in its GTID set are unapplied.
 
-    InnoDB stores only the GTIDs of transactions that it took part in. Without the binary logs the
-    others look like those that a parallel replica has not applied yet. That an operator names the
-    set proves nothing: it may have been read from this very server.
+    InnoDB stores only the GTIDs of transactions that it took part in. Without the binary logs, the
+    other transactions look like gaps that a parallel replica has not applied yet. A set that the
+    operator names proves nothing, because it may have been read from this same server.
     """
     holes, newest = holes_in(start, history, plan_after)
     if not holes:
@@ -83,9 +84,9 @@ def check_holes(
 
 
 def check_sample(sample: Sample, status: TargetStatus, start: GtidSet, backup: GtidSet) -> None:
-    """Raise TargetError if the rows are of another moment than `start`.
+    """Raise TargetError if the sampled rows belong to another position than `start`.
 
-    `backup` is the set of the named backup, or else `start`.
+    `backup` is the GTID set of the named backup, or `start` if no backup was named.
     """
     if not sample.is_elsewhere:
         return

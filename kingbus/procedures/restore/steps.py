@@ -1,9 +1,9 @@
-"""Decides the next step of a recovery from the server's present state.
+"""Decides the next step of a recovery from the server's current state.
 
-Pure and stateless, so an interrupted recovery can continue at any point. Omitted transactions
-cannot be applied by mistake: a MySQL server gets an empty transaction with the same GTID before it
-can receive the real one, and a MariaDB server follows a log that ends before it, or in which it is
-empty.
+This module has no state and does no I/O, so an interrupted recovery can continue at any point. A
+left-out transaction cannot be applied by accident. A MySQL server gets an empty transaction with
+the same GTID before it can receive the real transaction. A MariaDB server follows a log that ends
+before the transaction, or in which the transaction is empty.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,11 +25,13 @@ from kingbus.statements.statement import Table
 from kingbus.texts import plain
 
 WORKERS: Final = 16
-"""Transactions that are applied in parallel during a recovery, unless the server has a higher
-setting. They wait for the disk together when they commit, so more than a server has processors."""
+"""The minimum number of parallel replication workers during a recovery. It exceeds the usual number
+of processors because the workers wait for the disk together when they commit.
+"""
 SILENCE_SECONDS_MAX: Final = 20
-"""After this time the server leaves a node that sends nothing, not even heartbeats. It requests a
-heartbeat after half of it."""
+"""The server's network timeout during a recovery, after which it leaves a silent node. The server
+requests a heartbeat after half of this time.
+"""
 _NAMED_MAX: Final = 500
 _NO_SUCH_ROW: Final = 1032
 
@@ -43,12 +45,12 @@ class Step(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stage:
-    """The replication up to one end, with a user of the relay that sees nothing after it, on any
+    """One stretch of replication up to `end`, with a relay user that sees nothing later on any
     node.
 
-    `left_out` is not applied on the way (MySQL), `passed` is skipped at the end (MariaDB). `file`
-    and `position` are the end's. `tls`: the nodes require it. A server that is at the end needs no
-    user.
+    MySQL skips the GTIDs `left_out` on the way, and MariaDB skips the GTIDs `passed` at the end.
+    `file` and `position` locate the end. `tls` says whether the nodes require TLS. A stage needs no
+    user if the server is already at its end.
     """
 
     user: str = ""
@@ -66,7 +68,7 @@ class Stage:
 
 
 def next_step(stage: Stage, replication: ReplicaStatus | None, executed: GtidSet) -> Step:
-    """The next step. `executed` was read after `replication`.
+    """Decide the next step. `executed` must have been read after `replication`.
 
     Raises TargetError if the server cannot continue.
     """
@@ -128,7 +130,7 @@ def wants_tls(stage: Stage, replication: ReplicaStatus) -> bool:
 
 
 def changed_settings(dialect: Dialect, own: Mapping[str, int]) -> dict[str, int]:
-    """The settings that a recovery changes on a server with these values."""
+    """Return the variables that a recovery must change, given the server's `own` values."""
     needed = {
         dialect.workers: max(WORKERS, own[dialect.workers]),
         dialect.net_timeout: min(SILENCE_SECONDS_MAX, own[dialect.net_timeout]),
@@ -145,16 +147,16 @@ def attaching(
     is_set_up: bool,
     settings: Mapping[str, int],
 ) -> list[str]:
-    """The statements that set the server up to follow the log to the stage's end."""
+    """Return the statements that set the server up to replicate up to the end of the stage."""
     # Parallel workers may have left gaps, which prevent a change of the source.
     statements = [dialect.stop, dialect.reset] if is_set_up else []
     statements += _setting(settings)
     if dialect.is_mariadb:
         statements.append(f"SET GLOBAL gtid_slave_pos={quoted(text_of(executed))}")
     elif left_out := lacking(executed, stage.left_out):
-        # First without a password. If the server restarts now, it starts to replicate by itself,
-        # but must not receive anything yet. A repeated command sees that it is set up, and
-        # continues.
+        # Attach without a password first. If the server restarts now, it starts replication by
+        # itself, but must not receive anything yet. A repeated command sees that the server is set
+        # up, and continues.
         statements.append(dialect.attach(node.host, node.port, stage.user, ""))
         for gtid in each_gtid(left_out):
             statements += dialect.leave_out(gtid)
@@ -163,13 +165,15 @@ def attaching(
 
 
 def passing(dialect: Dialect, stage: Stage) -> list[str]:
-    """At the end of a stage, for MariaDB: continue after the omitted transaction."""
+    """Return the statements that move MariaDB past the left-out transaction at the end of a
+    stage.
+    """
     past = text_of(stage.end.union(stage.passed))
     return [dialect.stop, f"SET GLOBAL gtid_slave_pos={quoted(past)}"] if stage.passed else []
 
 
 def detaching(dialect: Dialect, settings: Mapping[str, int]) -> list[str]:
-    """The statements that end replication and restore the server's own settings."""
+    """Return the statements that end replication and restore the server's own settings."""
     return [dialect.stop, dialect.detach, *_setting(settings)]
 
 
@@ -178,7 +182,7 @@ def _setting(settings: Mapping[str, int]) -> list[str]:
 
 
 def bytes_applied(files: Sequence[PlannedFileData], file: str, position: int) -> int:
-    """The bytes before this position, of those that the plan applies."""
+    """Count the bytes of the plan's files that lie before this position."""
     done = 0
     for part in files:
         if part["file"] == file:

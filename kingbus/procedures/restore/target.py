@@ -1,6 +1,6 @@
-"""The restored server: a connection that is reopened when it is lost, and queries.
+"""Queries and controls the restored server, over a connection that is reopened when it is lost.
 
-Decides nothing. The results of MySQL and MariaDB have the same form.
+This module makes no decisions. Its results have the same form for MySQL and MariaDB.
 """
 
 import time
@@ -30,23 +30,25 @@ from kingbus.statements.statement import DELETE, UPDATE, Table
 
 LOGIN_SECONDS_MAX: Final = 30.0
 ANSWER_SECONDS_MAX: Final = 600.0
-"""Long, because STOP REPLICA waits for the transaction that is being applied."""
+"""The timeout of a statement. It is long because STOP REPLICA waits for the current transaction."""
 COUNT_SECONDS_MAX: Final = 6 * 3600.0
 POLL_SECONDS_MAX: Final = 30.0
-"""A server that does not report its progress for this long hangs, or has no network."""
+"""How long to wait for a progress query before the server counts as hung or unreachable."""
 LOCK: Final = "kingbus recover run"
-"""The lock of the command that works on the server; released with its connection."""
+"""The name of the GET_LOCK lock that keeps other recoveries away until the connection closes."""
 LOCK_SECONDS_MAX: Final = 5
-"""A server notices within this time that an earlier command was killed."""
+"""How long to wait for the lock, so that the server can notice that an earlier command was
+killed.
+"""
 AWAY_SECONDS_MAX: Final = 600.0
-"""A server that restarts may recover for minutes before it accepts connections."""
+"""How long to wait for a lost server to return. Crash recovery after a restart may take minutes."""
 
 _NO_FILTERS: Final = frozenset(
     ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
 )
 _SETTING: Final = frozenset(("CASCADE", "SET NULL"))
 _STRICT: Final = frozenset(("", "OFF", "STRICT"))
-"""With these values of its settings, every error stops a replica."""
+"""The values of the skip-errors and exec-mode variables with which every error stops a replica."""
 _SYSTEM: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
 
 _OWN_TABLES: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM})"
@@ -54,7 +56,7 @@ _T = TypeVar("_T")
 
 
 class Target:
-    """The server. All methods block; for one thread."""
+    """The server that is being recovered. All methods block, and only one thread may call them."""
 
     def __init__(
         self, address: Address, *, user: str, password: Secret, policy: LoginPolicy = ANY_SERVER
@@ -73,10 +75,10 @@ class Target:
         self._is_claimed = False
         self._catalogue: Catalogue | None = None
         self.without_transactions: set[Table] = set()
-        """Its MyISAM and Aria tables; known after a `shape` was asked for."""
+        """The server's MyISAM and Aria tables. The first call of `shape` fills this set."""
         self.user = user
         self.dialect = Dialect(flavor=MYSQL, version=(0,))
-        """The server's dialect for replication; known after its status was read."""
+        """The server's dialect of replication statements. `status` sets it."""
 
     def close(self) -> None:
         self._client.close()
@@ -92,9 +94,9 @@ class Target:
         self._is_claimed = True
 
     def poll(self) -> tuple[ReplicaStatus | None, GtidSet]:
-        """The progress: its replica status, and then its executed set.
+        """Read the server's replica status, and then its executed GTID set.
 
-        Raises TargetLostError soon if it does not answer.
+        Raises TargetLostError if the server does not answer within POLL_SECONDS_MAX.
         """
         self._read_seconds = POLL_SECONDS_MAX
         try:
@@ -103,19 +105,25 @@ class Target:
             self._read_seconds = ANSWER_SECONDS_MAX
 
     def was_applied(self, gtid: GtidSet, executed: GtidSet) -> bool | None:
-        """Whether a transaction that it counts as executed was really applied; None if unknown."""
+        """Tell whether the server really applied a GTID that it counts as executed; None if
+        unknown.
+        """
         if self.dialect.is_mariadb:
             return None
         return was_applied(self._client, gtid, executed)
 
     def leave_tables_alone(self, gtids: GtidSet, executed: GtidSet) -> bool:
-        """Whether its binary log shows that these have changed only the system's tables."""
+        """Tell whether the server's binary log proves that these GTIDs changed no application
+        data.
+        """
         if not gtids or self.dialect.is_mariadb:
             return not gtids
         return leave_tables_alone(self._client, gtids, executed, self._of_engines("'MEMORY'"))
 
     def has_only_emptied(self, gtids: GtidSet, status: TargetStatus) -> bool:
-        """Whether its binary log shows that these have only emptied its MEMORY tables."""
+        """Tell whether the server's binary log proves that these GTIDs only emptied its MEMORY
+        tables.
+        """
         if not (gtids and status.in_memory) or self.dialect.is_mariadb:
             return False
         return only_empty(self._client, gtids, status.executed, status.in_memory)
@@ -125,8 +133,9 @@ class Target:
         _mapped(lambda: self._client.require(needs, error=TargetError))
 
     def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
-        """Reconnect after the server was lost; unless that succeeds at once, `report` receives the
-        reason. Raises TargetLostError if the server does not return.
+        """Reconnect after the server was lost, and report the reason if the first attempt fails.
+
+        Raises TargetLostError if the server does not return.
         """
         give_up_at = time.monotonic() + AWAY_SECONDS_MAX
         is_reported = False
@@ -146,11 +155,15 @@ class Target:
     # -- statements -------------------------------------------------------------------------
 
     def ask(self, statement: str) -> list[Row]:
-        """The rows by column name. Raises TargetError and TargetLostError."""
+        """Run a statement, and return its rows as dictionaries. Raises TargetError and
+        TargetLostError.
+        """
         return _mapped(lambda: self._client.ask(statement, seconds=self._read_seconds))
 
     def ask_patiently(self, query: str) -> list[tuple[Any, ...]]:
-        """The rows as tuples, of a query that may scan a table."""
+        """Run a query with a timeout long enough for a table scan, and return its rows as
+        tuples.
+        """
         return _mapped(lambda: self._client.rows(query, seconds=COUNT_SECONDS_MAX))
 
     def perform(self, statements: Iterable[str]) -> None:
@@ -159,7 +172,9 @@ class Target:
             self.ask(statement)
 
     def _lock(self) -> int:
-        """Take the lock; if another connection holds it, return that one's id instead of 0."""
+        """Take the recovery lock and return 0, or return the ID of the connection that holds the
+        lock.
+        """
         while True:
             got = f"GET_LOCK('{LOCK}', {LOCK_SECONDS_MAX})"
             held, owner = self.ask(f"SELECT {got}, IS_USED_LOCK('{LOCK}')")[0].values()
@@ -172,7 +187,9 @@ class Target:
             raise TargetLostError(f"{self.address} has not closed the previous connection yet")
 
     def _value(self, expression: str, unknown: str = "") -> str:
-        """A value as text; `unknown` if the server does not support it."""
+        """Return the value of an SQL expression as text, or `unknown` if the server does not
+        support it.
+        """
         try:
             rows = self.ask(f"SELECT {expression} AS value")
         except _RefusedError as error:
@@ -183,7 +200,9 @@ class Target:
         return "" if value is None else str(value)
 
     def _rows(self, statement: str) -> list[dict[str, Any]]:
-        """The rows; none if the server does not support the statement."""
+        """Run a statement and return its rows, or no rows if the server does not support the
+        statement.
+        """
         try:
             return self.ask(statement)
         except _RefusedError as error:
@@ -197,7 +216,7 @@ class Target:
     # -- state -------------------------------------------------------------------------------
 
     def status(self) -> TargetStatus:
-        """Everything that determines whether the server can be recovered."""
+        """Read everything that determines whether the server can be recovered."""
         self.require(rights.INSPECT)
         version = self._value("VERSION()")
         self.dialect = Dialect.of_server(version)
@@ -237,11 +256,13 @@ class Target:
         return self._value("@@lower_case_table_names") != "0"
 
     def tables(self) -> set[Table]:
-        """The server's tables, without system tables, views and sequences."""
+        """List the server's tables, without system tables, views and sequences."""
         return self._tables("'VIEW', 'SEQUENCE'")
 
     def tables_and_sequences(self) -> set[Table]:
-        """All that a table filter can name."""
+        """List the server's tables and sequences, which are the objects that a table filter can
+        name.
+        """
         return self._tables("'VIEW'")
 
     def _tables(self, without: str) -> set[Table]:
@@ -252,7 +273,7 @@ class Target:
         return sorted(found, key=str)
 
     def versioned(self) -> set[Table]:
-        """MariaDB's tables that keep their history."""
+        """List the system-versioned tables of a MariaDB server."""
         return self._named("tables WHERE table_type = 'SYSTEM VERSIONED'")
 
     def with_floats(self) -> set[Table]:
@@ -263,31 +284,34 @@ class Target:
         return {Table(row["s"], row["t"]) for row in self.ask(query)}
 
     def schemas(self) -> dict[str, str]:
-        """The server's schemas, each with its default collation."""
+        """Map each of the server's schemas to its default collation."""
         rows = self.ask(
             "SELECT schema_name AS s, default_collation_name AS c FROM information_schema.schemata"
         )
         return {str(row["s"]): str(row["c"]) for row in rows}
 
     def _is_clone(self) -> bool:
-        """Whether the server's data came from CLONE.
+        """Tell whether the server's data came from CLONE.
 
-        Only the plugin knows, and only if it has replaced the data of a running server.
+        Only the clone plugin records that, and only if it replaced the data of a running server.
         """
         has_plugin = self._count("information_schema.plugins WHERE plugin_name = 'clone'")
         return bool(has_plugin and self._rows("SELECT 1 FROM performance_schema.clone_status"))
 
     def empty_among(self, tables: Iterable[Table]) -> list[Table]:
-        """Opens them. A server logs that it has emptied a MEMORY table when it first does so."""
+        """List the `tables` that have no rows.
+
+        This opens the tables. When a server first opens a MEMORY table, it logs a transaction that
+        empties the table.
+        """
         query = "SELECT 1 FROM {} LIMIT 1"
         return [table for table in tables if not self.ask(query.format(in_sql(table)))]
 
     def shape(self, table: Table) -> Shape | None:
         """Read a table's definition.
 
-        None unless it is an ordinary table, all of whose changes are logged under its name.
-
-        Foreign keys are remembered until `forget_shapes`.
+        Return None unless the table is an ordinary table whose changes are all logged under its own
+        name. Foreign keys are cached until `forget_shapes` is called.
         """
         if table.schema in SYSTEM_SCHEMAS:
             return None
@@ -313,28 +337,32 @@ class Target:
         self._catalogue = None
 
     def definition(self, table: Table) -> str:
-        """The CREATE TABLE of a table whose `shape` was asked for."""
+        """Return a table's CREATE TABLE statement. Call `shape` first, which sets up the
+        session.
+        """
         return _text(self.ask(f"SHOW CREATE TABLE {in_sql(table)}")[0]["Create Table"])
 
     def has_at_most(self, table: Table, rows: int) -> bool:
-        """Reads no more than that."""
+        """Tell whether a table has at most `rows` rows, reading no more than `rows` + 1."""
         return self._count(f"(SELECT 1 FROM {in_sql(table)} LIMIT {rows + 1}) AS t") <= rows  # noqa: S608
 
     def count_rows(self, table: Table) -> int:
-        """Takes as long as the server needs to read an index of it."""
+        """Count a table's rows, which takes as long as a scan of one of its indexes."""
         return int(self.ask_patiently(f"SELECT COUNT(*) FROM {in_sql(table)}")[0][0])  # noqa: S608
 
     def count_programs(self, kind: str) -> int:
-        """Its `triggers`, `routines` or `views` that are not the system's."""
+        """Count the server's `triggers`, `routines` or `views` outside the system schemas."""
         column = {"triggers": "trigger", "routines": "routine", "views": "table"}[kind]
         return self._count(f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM})")
 
     def foreign_keys(self) -> list[ForeignKey]:
-        """The foreign keys of all tables."""
+        """List the foreign keys of all tables."""
         return keys_of(map(dict.values, self.ask(KEYS)), map(dict.values, self.ask(RULES)))
 
     def setting_keys(self) -> list[tuple[str, Table, Table]]:
-        """Foreign keys that set values: the kind of change, the parent and the child."""
+        """List the foreign key actions that set values, each as the kind of change, parent and
+        child.
+        """
         return [
             (kind, key.parent, key.child)
             for key in self.foreign_keys()
@@ -346,14 +374,16 @@ class Target:
         ]
 
     def indirect(self) -> set[Table]:
-        """Views and tables with triggers: a statement on them changes other tables."""
+        """List the views and the tables with triggers, through which a statement can change other
+        tables.
+        """
         return self._named(
             "views UNION SELECT event_object_schema, event_object_table"
             " FROM information_schema.triggers"
         )
 
     def prepared(self) -> list[str]:
-        """The XA transactions that are prepared, as XA COMMIT names them."""
+        """List the IDs of the prepared XA transactions, in the form that XA COMMIT takes."""
         if self.dialect.is_mariadb:
             return [_text(row["data"]) for row in self._rows("XA RECOVER FORMAT='SQL'")]
         found = []
@@ -363,7 +393,9 @@ class Target:
         return found
 
     def _filters(self) -> list[str]:
-        """The filters for all channels; others are shown with their channel."""
+        """List the global replication filters. A channel's own filters appear in its replica
+        status.
+        """
         if self.dialect.is_mariadb:
             rows = self.ask("SHOW GLOBAL VARIABLES LIKE 'replicate\\_%'")
             return [
@@ -381,8 +413,9 @@ class Target:
         ]
 
     def _passes_over(self) -> list[str]:
-        """See `TargetStatus`."""
-        word, _, _ = self.dialect.workers.partition("_")  # replica or slave
+        """List the settings that make replication continue after an error, each as `name=value`."""
+        # The prefix is `replica` or `slave`, depending on the version.
+        word, _, _ = self.dialect.workers.partition("_")
         names = (f"{word}_skip_errors", f"{word}_exec_mode")
         values = {name: self._value(f"@@GLOBAL.{name}") for name in names}
         return [f"{name}={value}" for name, value in values.items() if value.upper() not in _STRICT]
@@ -406,9 +439,9 @@ class Target:
         return "a Galera cluster" if is_member else ""
 
     def executed(self) -> GtidSet:
-        """`gtid_executed`; for MariaDB the later one of the applied and the logged position.
+        """Read `gtid_executed`, or for MariaDB the later of the applied and the logged position.
 
-        A copy of a source only has the logged one.
+        A copy of a MariaDB source has only the logged position.
         """
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._value("@@GLOBAL.gtid_executed"))
@@ -416,11 +449,11 @@ class Target:
         return GtidSet.parse(str(found))
 
     def _positions(self) -> tuple[str, str]:
-        """What MariaDB has applied, and what it has logged."""
+        """Read MariaDB's applied position and its logged position."""
         return self._value("@@GLOBAL.gtid_slave_pos"), self._value("@@GLOBAL.gtid_binlog_pos")
 
     def _unlogged(self) -> GtidSet:
-        """See `TargetStatus.purged`."""
+        """Read the executed GTIDs that the server's binary logs lack; see `TargetStatus.purged`."""
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._value("@@GLOBAL.gtid_purged"))
         applied, logged = (Position.parse(text).last for text in self._positions())
@@ -428,9 +461,9 @@ class Target:
         return GtidSet.parse(str(Position(rest)))
 
     def replication(self) -> ReplicaStatus | None:
-        """Its status as a replica; None if it is not set up as one."""
+        """Read the server's replica status, or return None if it is not set up as a replica."""
         channels = _mapped(lambda: self._client.replica_status(seconds=self._read_seconds))
-        # A channel that cannot be from a recovery comes first, because it decides.
+        # Prefer a named channel: a recovery never creates one, so it must cause a refusal.
         return min(channels, key=lambda channel: not channel.name, default=None)
 
 

@@ -10,7 +10,7 @@ from kingbus.statements.statement import Table
 
 
 class TargetError(KingbusError):
-    """The server refused something, or is not one that can be recovered."""
+    """The restored server refused a statement, or cannot be recovered."""
 
 
 class TargetLostError(TargetError):
@@ -19,14 +19,14 @@ class TargetLostError(TargetError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TargetStatus:
-    """A server before its recovery.
+    """The state of a server before its recovery.
 
-    `executed` is its GTID set, and `tables` the number of tables that are not the system's;
-    `purged` is the part of the set that its own binary logs do not have, for MariaDB the domains
-    that they do not have. `readers` are the clients that read its binary log, `group` names a
-    cluster that it is a member of, and `events` counts those that its scheduler runs. `settings`
-    are the values of the variables that a recovery changes, `filters` are its replication filters,
-    and with the settings in `passes_over` errors do not stop replication.
+    `executed` is the server's GTID set, and `purged` is the part that its binary logs lack (for
+    MariaDB, the domains that they lack). `tables` counts its non-system tables. `readers` lists the
+    clients that read its binary log, `group` names the cluster of which it is a member, and
+    `events` counts the enabled events that its scheduler runs. `settings` has the values of the
+    variables that a recovery changes. `filters` lists its replication filters, and `passes_over`
+    the settings that make replication ignore errors.
     """
 
     flavor: str
@@ -47,8 +47,10 @@ class TargetStatus:
     passes_over: Sequence[str] = ()
     replication: ReplicaStatus | None = None
     in_memory: Sequence[Table] = ()
-    """Its MEMORY tables, which a start of the server empties."""
+    """The server's MEMORY tables, which are empty after every restart."""
     uncloned: Sequence[Table] = ()
-    """Its tables of other engines than InnoDB, whose rows CLONE does not copy."""
+    """The server's MyISAM, CSV and ARCHIVE tables, whose rows CLONE does not copy."""
     is_clone: bool = False
-    """Whether it says that CLONE has made it. A clone of a directory does not."""
+    """Whether the server reports that CLONE created it. A clone into a directory does not report
+    that.
+    """

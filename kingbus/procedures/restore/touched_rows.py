@@ -1,4 +1,4 @@
-"""The rows that a mistake has touched, as they were before it. They are kept in a file."""
+"""Collects, in a temporary file, the former state of the rows that a mistake has changed."""
 
 import json
 import sqlite3
@@ -18,12 +18,14 @@ from kingbus.statements.statement import DELETE, Statement, Table
 
 _BATCH_CHARACTERS: Final = 150_000
 _SCAN_CHARACTERS: Final = 3_000_000
-"""The batches of a table without a key are larger, because each takes a scan."""
+"""The batch size for a table without a key, which is larger because each batch needs a scan."""
 _ROW_CHARACTERS: Final = 40
-"""What a row counts for in a batch, besides its values."""
+"""The overhead of each row in a batch, in addition to the length of its values."""
 
 DecoderOf = Callable[[str, Table, bytes], tuple[Shape, ExactTable] | None]
-"""From a GTID, a logged name and its map: the server's table, and a decoder for its columns."""
+"""A function from a GTID, a logged table name and its table map to the server's table definition
+and a decoder.
+"""
 
 
 def _shows_former(row: TouchedRow) -> bool:
@@ -42,7 +44,7 @@ class TouchedRows(TransactionReader):
         super().__init__()
         self.shapes: dict[Table, Shape] = {}
         self.unread: dict[Table, str] = {}
-        """Why the former rows of a table are unknown."""
+        """For each table whose former rows are unknown, the reason."""
         self.removals: list[tuple[str, Statement]] = []
         """Each TRUNCATE and each DROP that is the first DDL on its tables, with its GTID."""
         self.repointed: set[ForeignKey] = set()
@@ -76,17 +78,21 @@ class TouchedRows(TransactionReader):
         return not self.shapes[table].key and not any(self._rows(table, "copies <= 0"))
 
     def batches(self, table: Table) -> Iterator[list[TouchedRow]]:
-        """The rows of one of `shapes`, except those that the mistake both made and removed."""
+        """Return a table's changed rows in batches, except rows that the mistake both created and
+        removed.
+        """
         rows = self._rows(table, "copies > 0 OR last <> '[]'")
         return self._batched(
             table, (it._replace(copies=1) if it.former and it.left else it for it in rows)
         )
 
     def results(self, table: Table) -> Iterator[list[TouchedRow]]:
-        """The rows that the table's first transaction wrote, as `former` ones to look up.
+        """Yield batches of the rows that the table's first transaction wrote, as `former` images to
+        look up.
 
-        There are none if `batches` can show whether a server has that transaction. They cannot
-        for an INSERT without a key, or for an UPDATE that did not log the former values.
+        Yield nothing if `batches` can already show whether a server has that transaction. `batches`
+        cannot show that for an INSERT into a table without a key, or for an UPDATE that did not log
+        the former values.
         """
         changed = "is_first AND (last <> '[]' AND last <> former OR copies <> 0 AND former <> '[]')"
         if not any(map(_shows_former, self._rows(table, changed))):
@@ -125,7 +131,8 @@ class TouchedRows(TransactionReader):
             self._altered.update(statement.tables)
 
     def _read_rows(self, table: Table, table_map: bytes, event: bytes) -> None:
-        # Rows after a statement of the mistake do not show what was there before the mistake.
+        # Once the mistake has run an SQL statement, later row events no longer show the state
+        # before the mistake.
         if self._why_blind:
             self.unread.setdefault(table, self._why_blind)
         if table in self.unread or any(map(table.meets, self._altered)):
@@ -157,9 +164,12 @@ class TouchedRows(TransactionReader):
     def _steps(
         self, shape: Shape, pairs: list[tuple[Image, Image]]
     ) -> Iterator[tuple[list[str], TouchedRow]]:
-        """What happens under each key. Without a key, equal rows are counted."""
+        """Yield each affected key with the change of its row. Without a key, equal rows are
+        counted.
+        """
         places, unknown, may_be_freed = key_places(shape), set[int](), False
-        for key in shape.parents:  # the mistake's own cascades may have come first
+        # The mistake's own cascades may already have changed or deleted these rows.
+        for key in shape.parents:
             on_delete = key.on_delete if key in self.orphaned else ""
             may_be_freed |= on_delete not in {"", "SET NULL"}
             if on_delete not in {"", "CASCADE"} or (key.on_update and key in self.repointed):

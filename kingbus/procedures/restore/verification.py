@@ -36,7 +36,10 @@ def wanted_by(scope: Scope | None) -> Callable[[Table], bool]:
 
 
 class Verification:
-    """What is known of the data in one run. All methods block; `report` receives messages."""
+    """Checks the server's data before and after one recovery run, and collects the warnings.
+
+    All methods block. `report` receives the messages.
+    """
 
     def __init__(
         self,
@@ -55,11 +58,15 @@ class Verification:
         self.is_compared = False
         """Whether the server's rows were counted and compared with its dump."""
         self.at_start = self.at_end = self.of_mistake = Sample()
-        """The rows that were compared with the log."""
+        """The results of comparing rows with the log at the start, at the end, and for the
+        mistake.
+        """
         self.backfill_file: str | None = None
         """The file with the keys of the rows that later data migrations have missed."""
         self.warnings: list[str] = []
-        """How the data may differ from that at the end."""
+        """The warnings about how the server's data may differ from the source's data at the chosen
+        end.
+        """
 
     def warn(self, *texts: str) -> None:
         """Warn now, while the operator can still stop the command, and again at the end."""
@@ -70,7 +77,9 @@ class Verification:
     def check_holds(
         self, status: TargetStatus, named: BackupState, backup: GtidSet, *, resets: bool
     ) -> None:
-        """Raise TargetError unless the server holds the backup, as far as that can be seen."""
+        """Raise TargetError unless the server contains the backup, as far as that can be
+        checked.
+        """
         target, holds_dump = self._target, False
         tables = target.tables() if named.tables or named.schemas else set()
         evidence.check_schemas(named.schemas, {table.schema for table in tables}, backup)
@@ -93,7 +102,9 @@ class Verification:
             self.warn(warnings.of_older(status.executed.subtract(own)))
 
     def check_migrations(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
-        """Raise TargetError if a later migration may miss or spoil what the mistake removed."""
+        """Raise TargetError if a later migration may skip or damage the rows that the mistake
+        removed.
+        """
         self._migrations = read_migrations(
             self._history, self._target, plan, self._planner.left_out, wanted_by(scope)
         )
@@ -136,7 +147,7 @@ class Verification:
             return
         sample = self.at_start = self._sample(plan, scope, start)
         is_resumed = checks.is_resumed(status)
-        # After an interruption, rows may have been repaired by hand as a hint has said.
+        # After an interruption, the operator may have repaired rows by hand, following a hint.
         if not (is_resumed or plan.get("left_out_in_backup")):
             check_sample(sample, status, start, backup)
         if sample.differ:
@@ -148,15 +159,17 @@ class Verification:
             )
 
     def open_emptied(self, status: TargetStatus, scope: Scope | None, start: GtidSet) -> bool:
-        """Warn of tables whose rows a backup of files lacks; whether opening them was logged.
+        """Warn of tables whose rows a physical backup lacks, and tell whether opening them logged a
+        GTID.
 
-        Otherwise replication would open a MEMORY table, and the server get a transaction of its
-        own on the way.
+        The MEMORY tables are opened now, because otherwise replication would open them and the
+        server would log a transaction of its own during the recovery.
         """
         in_memory, uncloned = self._target.empty_among(status.in_memory), list[Table]()
-        if checks.knows_its_set(status):  # CLONE came with the same version
+        # CLONE exists only from MySQL 8.0.17 on, which is the version that this tests for.
+        if checks.knows_its_set(status):
             uncloned = self._target.empty_among(status.uncloned)
-        # A copy of files by another tool names its schemas.
+        # Only a physical backup by another tool than CLONE lists its schemas.
         is_other = self._options.backup is not None and bool(self._options.backup.schemas)
         may_be_clone = status.is_clone or (len(uncloned) == len(status.uncloned) and not is_other)
         for empty, why in (
@@ -213,7 +226,7 @@ class Verification:
         if left_out or (following and plan["from"]):
             self._report("looking up the rows that the mistake touched")
         try:
-            # After what is left out, the source's rows differ from the server's on purpose.
+            # If transactions were left out, the server's rows differ from the source's on purpose.
             self.warnings += check.of_following(transactions(following), compares_rows=not left_out)
             if left_out:
                 applied = up_to_end(self._history, plan).subtract(left_out)
@@ -254,9 +267,10 @@ class Verification:
             return Sample()
 
     def _compare_end(self, plan: RecoveryPlanData, scope: Scope | None) -> None:
-        """Warn if the server's rows differ from those that the log shows at the end.
+        """Warn if the server's rows differ from the rows that the log shows at the end.
 
-        The first rows after the end are usually the mistake's, which a backup may have had.
+        The first changes after the end are usually the mistake, which the backup may have
+        contained.
         """
         self.at_end = self._sample(plan, scope, GtidSet.parse(plan["end"]))
         if self.at_end.differ:

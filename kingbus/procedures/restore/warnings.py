@@ -1,7 +1,7 @@
-"""Warnings about the data of a recovered server, one sentence each. Pure.
+"""Builds the warnings about the data of a recovered server. This module does no I/O.
 
-With any of these, a recovery does not claim that the server holds exactly its end. The plans of
-earlier versions lack some fields.
+If there is any warning, a recovery does not claim that the server's data is exactly that of the
+chosen end. Plans from nodes of earlier versions lack some fields.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -21,9 +21,11 @@ from kingbus.statements.statement import DDL, Table
 from kingbus.texts import plain
 
 BEHIND_SECONDS: Final = 5
-"""A receiver that lags less has everything that was committed before somebody typed a command."""
+"""The lag up to which the receiver is assumed to have every commit from before the command was
+typed.
+"""
 CLOCKS_SECONDS: Final = 60
-"""How far the source's clock may be ahead of the one that dated a backup's file."""
+"""How far the source's clock may be ahead of the clock that set the backup file's time."""
 UNCOMPARED: Final = (
     "no row could be compared with the log at the start, so nothing shows that the server held "
     "the backup of that moment, and not another day's"
@@ -31,7 +33,7 @@ UNCOMPARED: Final = (
 
 
 def of_receiver(status: SyncerStatusData) -> str:
-    """Why the newest transaction of the relay may not be the source's; "" if it is."""
+    """Return why the relay may lack the source's newest transactions, or "" if it is up to date."""
     if status["status"] != "running":
         why = f"the receiver's status is {status['status']}"
     elif (behind := status.get("seconds_behind_source") or 0) > BEHIND_SECONDS:
@@ -69,7 +71,10 @@ def of_backup(backup: BackupState | None, plan: RecoveryPlanData) -> Iterator[st
 
 
 def of_unlocked(backup: BackupState, mistaken_after: str | None) -> Iterator[str]:
-    """`mistaken_after` is a time that is not after the first transaction that must not be there."""
+    """Warn if a dump that may not be from one snapshot may have been finished after the mistake.
+
+    `mistaken_after` is a time at or before the first transaction that the server must not have.
+    """
     is_before = mistaken_after and backup.written_at + CLOCKS_SECONDS < parse_time(mistaken_after)
     if backup.may_be_ahead and not is_before:
         yield MAY_HAVE_MISTAKE
@@ -96,7 +101,7 @@ def of_end(plan: RecoveryPlanData) -> Iterator[str]:
 
 
 def dependents_of(plan: RecoveryPlanData) -> GtidSet:
-    """The later transactions that depend on what is left out."""
+    """Return the later transactions that depend on the left-out transactions."""
     if "dependent_gtid_set" in plan:
         return GtidSet.parse(plan["dependent_gtid_set"])
     return transactions(
@@ -105,7 +110,7 @@ def dependents_of(plan: RecoveryPlanData) -> GtidSet:
 
 
 def check_dependents(plan: RecoveryPlanData) -> None:
-    """Raise TargetError if there are any."""
+    """Raise TargetError if later transactions depend on the left-out transactions."""
     found = dependents_of(plan)
     if not found:
         return
@@ -160,7 +165,11 @@ def of_foreign_keys(children: Sequence[str]) -> Iterator[str]:
 
 
 def of_untraced(named: Sequence[str], indirect: Collection[Table]) -> Iterator[str]:
-    """`named` are the tables of the statements that are left out; see `Target.indirect`."""
+    """Warn if left-out statements involve a trigger, a view or a stored program.
+
+    `named` lists the tables that those statements name, and `indirect` is the result of
+    `Target.indirect`.
+    """
     if {name.casefold() for name in named} & {str(table).casefold() for table in (ANY, *indirect)}:
         yield (
             "what is left out concerns a trigger, a view or a stored program. The log does not "
@@ -204,6 +213,6 @@ def _counted(gtids: GtidSet) -> str:
 
 
 def _first(gtids: GtidSet) -> str:
-    """The first one by its GTID, which a set would not show as such."""
+    """Format the first GTID of a set in full, followed by the number of other GTIDs."""
     first, more = next(iter(each_gtid(gtids))), gtids.count() - 1
     return f"{first} and {more:,} more" if more else first
