@@ -24,7 +24,7 @@ _DISPLAY_ONLY: Final = re.compile(r"(?:(?<=int)|(?<=year))\(\d+\)| zerofill| /\*
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Column:
-    """A column. Two columns are equal if they can hold the same values."""
+    """A column's definition. Two columns compare equal if they can store the same values."""
 
     name: str
     kind: str
@@ -71,7 +71,7 @@ class Index:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Definition:
-    """A table at one server."""
+    """The definition of a table on one server."""
 
     table: Table
     engine: str
@@ -96,7 +96,9 @@ class Definition:
         ]
 
     def difference_from(self, other: "Definition") -> str:
-        """Describe how this table's columns differ from the other table's; "" if they do not."""
+        """Describe how this table's columns differ from the other table's, or return "" if they
+        match.
+        """
         if self.kind != other.kind:
             return f"its type is {self.kind} instead of {other.kind}"
         for own, expected in zip_longest(self.columns, other.columns):
@@ -119,8 +121,9 @@ class Listing:
 
 
 def list_tables(server: Server) -> dict[Table, Listing]:
-    """List the tables of users."""
-    # The time of creation has only seconds, but InnoDB's ids take the privilege PROCESS.
+    """List the server's tables, without views and system schemas."""
+    # Use both values: the creation time has only whole seconds, and InnoDB's table IDs require the
+    # PROCESS privilege.
     known = server.first_allowed(_TABLE_IDS.format(""), _TABLE_IDS.format("_sys")) or []
     ids = {row["name"]: row["id"] for row in known}
     found = {}

@@ -11,7 +11,9 @@ from dataclasses import dataclass, field
 from typing import Final, Generic, TypeAlias, TypeVar
 
 SAMPLES_FOR_DIFFERENCE: Final = 24
-"""A value that goes back and forth does not look different this many times, at random moments."""
+"""The number of samples that prove a difference. A value that merely goes back and forth is
+unlikely to differ this often at random moments.
+"""
 _WEIGHT_OF_QUIET_SAMPLE: Final = 8
 _REMEMBERED_MAX: Final = 500
 
@@ -46,24 +48,27 @@ class _Cell:
 
     @property
     def looks_wrong(self) -> bool:
-        """Tell whether the servers have never shown the same value, and lag cannot be the cause.
+        """Whether the servers have never shown the same value, and replication lag cannot be the
+        cause.
 
         Lag is ruled out if one server's value stays the same, or if the values often differ at a
-        common position. The totals of a wrong row and its busy neighbours do the latter.
+        common position. The second case covers the totals of a bucket with one wrong row and other
+        busy rows.
         """
         is_constant = min(map(len, self.seen)) == 1
         return not self.has_matched and (is_constant or self.mismatches >= SAMPLES_FOR_DIFFERENCE)
 
 
 class Evidence(Generic[_K]):
-    """What is known about some rows that looked different.
+    """Collects repeated reads of rows that looked different, and decides whether they really
+    differ.
 
-    Each column is judged by itself, so a counter cannot hide a wrong value in the same row.
+    Each column is judged separately, so a busy counter cannot hide a wrong value in the same row.
 
     If the source logs rows, a value is equal once both servers have shown it, even at different
     times, because each change overwrites the replica's value with the source's. If the source logs
-    statements, a counter that is wrong by one passes through the same values as the right one. So
-    then only a match at a common position counts.
+    statements, a counter that is off by one passes through the same values as a correct counter, so
+    only a match at a common position counts.
     """
 
     def __init__(self, keys: Iterable[_K], width: int, *, logs_rows: bool) -> None:
@@ -71,12 +76,14 @@ class Evidence(Generic[_K]):
         self._weight = 0
         self.undecided = {key: {at: _Cell() for at in range(width)} for key in keys}
         self.different: dict[_K, list[int]] = {}
-        """The numbers of the differing columns of each row; none if one server lacks the row."""
+        """The indexes of the differing columns of each row that is known to differ."""
         self.absent_at: dict[_K, int] = {}
-        """For a differing row that only one server has, the number of the other server."""
+        """For a row that only one server has, the index (0 or 1) of the server that lacks the
+        row.
+        """
 
     def add_sample(self, rows: Sequence[Rows[_K]], *, is_quiet: bool) -> None:
-        """Take in a sample of both servers."""
+        """Record rows that were read from both servers after both had caught up."""
         self._weight += weight(is_quiet=is_quiet)
         self.add_glimpse(rows)
         for key, cells in list(self.undecided.items()):
@@ -93,7 +100,7 @@ class Evidence(Generic[_K]):
                 self._decide(rows, key, wrong)
 
     def add_glimpse(self, rows: Sequence[Rows[_K]]) -> None:
-        """Take in values that were read without waiting for either server to catch up."""
+        """Record values that were read without waiting for either server to catch up."""
         for key, cells in self.undecided.items():
             for at, cell in list(cells.items()):
                 cell.remember(_values(rows, key, at))
@@ -101,7 +108,9 @@ class Evidence(Generic[_K]):
                     del cells[at]
 
     def add_proof(self, rows: Sequence[Rows[_K]], key: _K) -> None:
-        """Decide a row that was read while it was locked at the source."""
+        """Decide whether a row differs, from a read during which the row was locked at the
+        source.
+        """
         pairs = {at: _values(rows, key, at) for at in self.undecided[key]}
         self._decide(rows, key, [at for at, (own, other) in pairs.items() if own != other])
 

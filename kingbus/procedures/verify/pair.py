@@ -25,19 +25,22 @@ STATEMENT_SECONDS_MAX: Final = 3600.0
 _STOPPED_SECONDS_MAX: Final = 3.0
 _SHORT_LAG_SECONDS: Final = 0.05
 _WORK_SECONDS: Final = 1.0
-"""How long chunks are read without a pause, after which a replica that lags may catch up."""
+"""How long chunks are read without a pause before a lagging replica is given time to catch up."""
 _WATCH_SECONDS: Final = 0.2
 _UNWATCHED_SECONDS_MAX: Final = 0.7
 """How long a statement may run if the user cannot see whether another session waits for it."""
 _SESSION: Final = (
     "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 2"
-    " /*!80003 , information_schema_stats_expiry = 0 */"  # otherwise a read stores statistics
+    # Otherwise, reading information_schema would write cached statistics.
+    " /*!80003 , information_schema_stats_expiry = 0 */"
 )
 _LOCKING_SESSION: Final = (
     "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 1,"
     " innodb_lock_wait_timeout = 1, wait_timeout = 1"
 )
-"""With this `wait_timeout`, the source frees the lock even if the command is suspended."""
+"""The settings of the session that locks rows. Its `wait_timeout` makes the source release the lock
+even if the command is suspended.
+"""
 _WAITING: Final = (
     "SELECT id FROM information_schema.processlist WHERE time <= %s AND id <> %s AND state IN"
     " ('Waiting for table metadata lock', 'Waiting for table level lock',"
@@ -62,7 +65,7 @@ class Pair:
         self._bar = bar
         self._caught_up_at = 0.0
         self.run_seconds = 0.0
-        """How long the last queries took."""
+        """How long the last call of `run` took."""
         self.servers = servers
         self.source = source
         self.is_mariadb = servers[0].dialect().is_mariadb
@@ -83,10 +86,10 @@ class Pair:
             watcher.close()
 
     def run(self, queries: Sequence[str]) -> list[Result]:
-        """Run one query at each server, at the same time. An empty query is skipped.
+        """Run one query on each server at the same time, skipping any empty query.
 
-        A query that takes long is cancelled if another session keeps waiting for a table, so that
-        it holds up neither an ALTER nor the writes behind it. That raises ServerRefusedError.
+        A slow query is cancelled if another session keeps waiting for a table, so that it blocks
+        neither an ALTER TABLE nor the writes behind it. The cancellation raises ServerRefusedError.
         """
 
         def read(server: Server, query: str) -> Result:
@@ -116,15 +119,17 @@ class Pair:
     def sample(
         self, read: Callable[[], _T], meanwhile: Callable[[], None] | None = None
     ) -> tuple[_T, bool]:
-        """Let both servers catch up and call `read`. Also return whether the source was quiet."""
+        """Let both servers catch up, then return the result of `read` and whether the source stayed
+        idle.
+        """
         position = self.catch_up(meanwhile)
         found = read()
         return found, self._position() == position
 
     def first_sample(self, read: Callable[[], _T]) -> tuple[_T, bool]:
-        """Like `sample`, but wait for a replica that lags only after each second of work.
+        """Sample like `sample`, but wait for a lagging replica only after each second of work.
 
-        The result can show that rows are equal, but not that they differ.
+        The result can prove that rows are equal, but not that they differ.
         """
         is_due = time.monotonic() > self._caught_up_at + _WORK_SECONDS
         if is_due or not self.logs_rows or self.lag_seconds < _SHORT_LAG_SECONDS:
@@ -178,14 +183,16 @@ class Pair:
             is_source = [server is self.source for server in self.servers]
             found = self.run(["" if is_source[at] else it for at, it in enumerate(queries)])
             try:
-                holder.ask("DO 0")  # the session is alive, so it has held the lock all the time
+                # If the session is still alive, it has held the lock the whole time.
+                holder.ask("DO 0")
             except ServerError:
                 return None
             return [held if is_source[at] else it for at, it in enumerate(found)]
         finally:
             timer.cancel()
             holder.close()
-            time.sleep(min(time.monotonic() - begun, LOCK_SECONDS_MAX))  # the writers' turn
+            # Give the application's writers as much time as they were blocked.
+            time.sleep(min(time.monotonic() - begun, LOCK_SECONDS_MAX))
 
     def has_unconfirmed_commit(self) -> bool:
         """Return whether replicas may show a commit that a MariaDB source does not show yet."""
@@ -193,7 +200,9 @@ class Pair:
         return bool(semi_sync and semi_sync.waiting)
 
     def _waiting_sessions(self, at: int, seconds: float) -> set[int]:
-        """Find the sessions at a server that have begun to wait for a table in these seconds."""
+        """Find the sessions on server `at` that began to wait for a table within the last
+        `seconds`.
+        """
         rows = self._watchers[at].rows(_WAITING, (int(seconds) + 1, self._ids[at]))
         return {session for (session,) in rows}
 

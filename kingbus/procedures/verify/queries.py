@@ -18,7 +18,9 @@ Key: TypeAlias = tuple[str | None, ...]
 
 BUCKETS: Final = 1024
 COLUMN_BYTES_MAX: Final = 280
-"""The most that one column adds to a row's encoding, which must fit in `max_allowed_packet`."""
+"""The most bytes that one column adds to a row's encoding, which must fit in
+`max_allowed_packet`.
+"""
 _INLINE_BYTES_MAX: Final = 255
 _NUMBERS: Final = frozenset(("tinyint", "smallint", "mediumint", "int", "bigint", "decimal"))
 _ORDINALS: Final = frozenset(("enum", "set", "bit", "year"))
@@ -27,7 +29,9 @@ _STRINGS: Final = frozenset(("char", "varchar", "binary", "varbinary")) | {
     size + kind for size in ("tiny", "", "medium", "long") for kind in ("text", "blob")
 }
 _OLD_JSON: Final = "json of 5.7"
-"""Stands for `json` if one server is MySQL 5.7, which prints the number 1.0 as 1."""
+"""The type name that replaces `json` if one server is MySQL 5.7, which prints the number 1.0 as
+1.
+"""
 _KEY_KINDS: Final = (_NUMBERS | _ORDINALS | _PRINTED | _STRINGS) - {"set"}
 """The types whose values can be written as literals that find the same rows again."""
 _PERIOD: Final = tuple(
@@ -50,7 +54,8 @@ class Queries:
         named = {column.name: column for column in own.columns}
         is_mariadb, (older, newer) = dialects[0].is_mariadb, sorted(it.version for it in dialects)
         json = _OLD_JSON if older < (8,) and older != newer else "json"
-        # A virtual column of MariaDB may call NOW(). With the same expression it cannot differ.
+        # Skip MariaDB's virtual columns with the same expression on both servers: they may call
+        # NOW(), and cannot really differ.
         self.columns = [
             replace(column, kind=json) if column.kind == "json" else column
             for column, twin in zip(own.columns, other.columns, strict=True)
@@ -89,7 +94,9 @@ class Queries:
         self._bucket = f"CRC32({_encoding(self.key or self.columns)}) % {BUCKETS}"
 
     def chunk_end(self, after: Key | None, rows: int) -> str:
-        """Select the last key of the chunk of this many rows; nothing for the last chunk."""
+        """Build a query for the last key of the next chunk of `rows` rows. It is empty for the last
+        chunk.
+        """
         names = ", ".join(sql_name(column.name) for column in self.order)
         return (
             f"SELECT {_key_values(self.order)} FROM (SELECT {names} FROM {self._by_order}"  # noqa: S608
@@ -106,10 +113,11 @@ class Queries:
         return " AND ".join(_beyond(self.order, key, sign) for key, sign in ends if key) or "TRUE"
 
     def totals(self, chunk: str) -> str:
-        """Select the number of rows and the sum of their hashes, which counts duplicates too.
+        """Build a query for a chunk's row count and the sum of its row hashes, which counts
+        duplicates too.
 
-        The third value says whether a JSON document cannot be read: MySQL turns a document whose
-        text exceeds `max_allowed_packet` into an empty string, which no valid document is.
+        The third value says whether a JSON document is unreadable. MySQL turns a document whose
+        text exceeds `max_allowed_packet` into an empty string, and no valid document is empty.
         """
         documents = (it.name for it in self.columns if it.kind in {"json", _OLD_JSON})
         empty = " OR ".join(f"LENGTH({sql_name(name)}) = 0" for name in documents)
@@ -117,7 +125,10 @@ class Queries:
         return f"SELECT {self._totals}, {unreadable} FROM {self._by_order} WHERE {chunk}"  # noqa: S608
 
     def bucket_totals(self, chunk: str) -> str:
-        """Select the totals of each bucket. A row's key decides its bucket, or else all values."""
+        """Build a query for the totals of each bucket of a chunk.
+
+        A row's bucket is a hash of its key, or of all its values if the table has no key.
+        """
         return (
             f"SELECT {self._bucket}, {self._totals} FROM {self._by_order}"  # noqa: S608
             f" WHERE {chunk} GROUP BY 1"
@@ -128,14 +139,14 @@ class Queries:
         return f"{chunk} AND {self._bucket} IN ({', '.join(str(it[0]) for it in buckets)})"
 
     def row_hashes(self, chunk: str, limit: int) -> str:
-        """Select the key and the hash of each row."""
+        """Build a query for the key and the hash of each row in a chunk."""
         return (
             f"SELECT {_key_values(self.key)}, {self._hash} FROM {self._by_order}"  # noqa: S608
             f" WHERE {chunk} LIMIT {limit}"
         )
 
     def column_hashes(self, keys: Iterable[Key]) -> str:
-        """Select the key and a hash of each column, for the rows with these keys."""
+        """Build a query for the key and a hash of each column, for the rows with these keys."""
         hashes = ", ".join(_hash([column]) for column in self.columns)
         rows = " OR ".join(" AND ".join(map(_equal, self.key, key)) for key in keys)
         return f"SELECT {_key_values(self.key)}, {hashes} FROM {self._by_key} WHERE {rows}"  # noqa: S608
@@ -166,7 +177,7 @@ def _encoded(column: Column) -> str:
     if kind in _ORDINALS:
         return f"CAST({name} AS UNSIGNED)"
     if kind in {"float", "double"}:
-        # A point holds the bits of its coordinates, whereas a number may be printed rounded.
+        # A POINT stores the exact bits of its coordinates, whereas a number may be printed rounded.
         return f"POINT({name}, 0)"
     if kind == _OLD_JSON:
         return _encoded_old_json(name)
@@ -179,10 +190,11 @@ def _encoded(column: Column) -> str:
 
 
 def _encoded_old_json(name: str) -> str:
-    """Write the arguments for a JSON column without the `.0` at the end of its numbers.
+    """Write the CONCAT_WS arguments for a JSON column, with any trailing `.0` removed from its
+    numbers.
 
-    REPLACE changes the document's strings too, so the strings that it changes are counted. It
-    returns NULL for a text above `max_allowed_packet`, which is then hashed as it is.
+    REPLACE also changes the document's strings, so the affected strings are counted too. REPLACE
+    returns NULL for a text above `max_allowed_packet`, and such a text is hashed unchanged.
     """
     text, counts = name, []
     for end in ",]}":
@@ -239,7 +251,8 @@ def _unequal(column: Column, value: str | None, sign: str) -> str:
     if value is None:
         return f"{name} IS NOT NULL" if sign == ">" else "FALSE"
     condition = f"{name} {sign} {_literal(column, value)}"
-    if column.kind == "enum":  # servers use an index on an ENUM only to find equal values
+    # Servers use an index on an ENUM only for equality, so list the members instead of a range.
+    if column.kind == "enum":
         members = column.full_type.count("','") + 1
         numbers = range(int(value) + 1, members + 1) if sign == ">" else range(int(value))
         condition = f"{name} IN ({', '.join(map(str, numbers))})" if numbers else "FALSE"

@@ -34,7 +34,9 @@ from kingbus.statements.statement import Table
 from kingbus.texts import plain
 
 NEEDS: Final[Needs] = (Need(purpose="read all tables", both=("SELECT",)), *SEE_REPLICATION)
-"""Without SELECT on `*.*`, a server hides tables, and a missing table would go unnoticed."""
+"""The required privileges. Without SELECT on `*.*`, a server hides tables, and a missing table
+would go unnoticed.
+"""
 _LISTINGS_MAX: Final = 5
 """How often the tables are listed, to find those that were created or renamed during the run."""
 _FINDINGS: Final = {
@@ -46,7 +48,9 @@ _FINDINGS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyOptions:
-    """What to compare. Without `against`, the server is compared with the source."""
+    """The options of `kingbus instance verify`. Without `against`, the reference server is the
+    source.
+    """
 
     address: str
     account: Account
@@ -63,7 +67,7 @@ class Report:
     against: str
     tables: list[Verdict] = field(default_factory=list)
     error: str = ""
-    """Why the run could not be finished; "" if it was."""
+    """The reason why the run could not finish, or an empty string if it finished."""
     recorded: str = ""
 
     @property
@@ -72,7 +76,9 @@ class Report:
 
 
 class Verification:
-    """One run. It blocks, and raises a KingbusError only if the comparison cannot begin."""
+    """One run of `kingbus instance verify`. It blocks, and raises KingbusError only if it cannot
+    begin.
+    """
 
     def __init__(self, member: Member, options: VerifyOptions, bar: Update) -> None:
         self._member = member
@@ -95,7 +101,7 @@ class Verification:
             pair = stack.enter_context(closing(Pair(servers, source, self._bar)))
             try:
                 self._compare(pair)
-                pair.catch_up()  # the applier may have stopped at a row that looked equal
+                pair.catch_up()  # The applier may have stopped at a row that looked equal.
                 if [it.started() for it in servers] != [it.started for it in facts]:
                     self._report.error = "a server was restarted during the comparison"
             except (ServerError, LagError) as error:
@@ -125,7 +131,10 @@ class Verification:
                 raise KingbusError(f"{server.address} has no GTIDs", hint=hint)
 
     def _source(self, stack: ExitStack, servers: list[Server], facts: list[Facts]) -> Server | None:
-        """Find or open the connection to the source. Two replicas can be compared without one."""
+        """Find or open the connection to the source, or return None if the source is down.
+
+        Two replicas can be compared without the source.
+        """
         if not self._options.against:
             return servers[1]
         source = stack.enter_context(closing(self._options.account.at(self._source_address)))
@@ -138,9 +147,11 @@ class Verification:
         )
 
     def _report_sightings(self, servers: list[Server]) -> int:
-        """Have the relay judge both servers' last restarts and present filters.
+        """Report both servers' last restarts and current filters, so the relay can mark them as
+        suspect.
 
-        Returns the number of the first server's latest mark, so that a later mark is not cleared.
+        Return the number of the verified server's latest suspect mark, so that this run does not
+        clear a later mark.
         """
         channel, api = self._options.channel, self._member.api
         nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]
@@ -153,7 +164,7 @@ class Verification:
         except AdminApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise
-            return 0  # a role that may only read can compare, but records nothing
+            return 0  # A read-only API role can compare servers, but cannot record anything.
         return own["suspect_number"]
 
     def _compare(self, pair: Pair) -> None:
@@ -200,7 +211,9 @@ class Verification:
         return dict(sorted(found.items(), key=lambda item: str(item[0])))
 
     def _check_source_is_unchanged(self) -> None:
-        """Withdraw the differences after a failover, which lets replicas pass the old source."""
+        """Withdraw the differences found if a failover happened, since replicas may then be ahead
+        of the old source.
+        """
         try:
             if self._current_source() == self._source_address:
                 return

@@ -27,15 +27,17 @@ EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = (
 )
 KEYS_SHOWN_MAX: Final = 5
 _ATTEMPTS_MAX: Final = 8
-"""How often in a row a chunk may fail, as it does while the table is altered."""
+"""How many consecutive times a chunk may fail, as happens while the table is altered."""
 _UNDECIDED_SECONDS_MAX: Final = 30.0
 _FRUITLESS_SAMPLES_MAX: Final = 3 * SAMPLES_FOR_DIFFERENCE
-"""Leaves room for the samples that show nothing, because the rows have just been written."""
+"""The most samples without progress. It allows for samples that prove nothing because the rows were
+just written.
+"""
 _FIRST_CHUNK_ROWS: Final = 1000
 _CHUNK_ROWS_MAX: Final = 200_000
 _CHUNK_SECONDS: Final = 0.15
 _BLOCKING_CHUNK_SECONDS: Final = 0.04
-"""For engines other than InnoDB, in which a read blocks writes."""
+"""The target duration of a chunk for engines other than InnoDB, in which a read blocks writes."""
 _LISTED_ROWS_MAX: Final = 20_000
 _VALUES_AT_ONCE: Final = 2000
 _LOCKED_ROWS_MAX: Final = 2000
@@ -111,7 +113,9 @@ class TableComparison:
         if len(own.columns) * COLUMN_BYTES_MAX > self._pair.packet_bytes:
             raise _UndecidedError("max_allowed_packet is too small for this many columns")
         queries = Queries(own, other, [server.dialect() for server in self._pair.servers])
-        if queries.order != self._order:  # after other DDL, the finished chunks are still valid
+        # Start over only if the chunk order changed. After other DDL, the finished chunks are still
+        # valid.
+        if queries.order != self._order:
             self._order, self._after, verdict.rows = queries.order, None, 0
         verdict.keys = []
         if self._compare_chunks(queries):
@@ -125,7 +129,9 @@ class TableComparison:
         return list(map(read_definition, self._pair.servers, self._names))
 
     def _settled_definitions(self) -> list[Definition | None]:
-        """Read both definitions until they agree, or differ for longer than replicated DDL can."""
+        """Read both table definitions until they agree, or differ for longer than replication lag
+        explains.
+        """
         last, total, deadline = None, 0, time.monotonic() + _UNDECIDED_SECONDS_MAX
         while True:
             sample = self._pair.sample if last else self._pair.first_sample
@@ -155,7 +161,8 @@ class TableComparison:
             if any(is_unreadable for ((_, _, is_unreadable),) in totals):
                 raise _UndecidedError("a JSON document exceeds max_allowed_packet; raise that")
             seconds = max(self._pair.run_seconds, goal / 4)
-            needs_second = not (is_quiet or self._pair.logs_rows)  # see `Evidence`
+            # With statement logging, a busy source needs a second matching sample; see `Evidence`.
+            needs_second = not (is_quiet or self._pair.logs_rows)
             is_equal = totals[0] == totals[1] and (
                 not needs_second or self._pair.sample(read)[0] == totals
             )
@@ -186,7 +193,9 @@ class TableComparison:
         return True
 
     def _settled(self, query: str) -> list[Result]:
-        """Run a query at both servers, as often as it takes for equal results to be evidence."""
+        """Run a query on both servers, and repeat it if one matching result would not prove
+        equality.
+        """
         read = partial(self._pair.run, self._at_both(query))
         first, is_quiet = self._pair.sample(read)
         return first if is_quiet or self._pair.logs_rows else first + self._pair.sample(read)[0]
@@ -215,11 +224,12 @@ class TableComparison:
         return not evidence.different
 
     def _compare_without_key(self, queries: Queries, chunk: str) -> bool:
-        """Judge the buckets of a chunk whose rows have no identity but their values.
+        """Compare the buckets of a chunk in a table without a key, and return whether they are
+        equal.
 
         An update moves such a row to another bucket. If the source logs rows, the update of a wrong
         row stops the replica. If the source logs statements, a wrong row could escape that way, so
-        then the buckets count only if rows have been added, and none has been changed.
+        the buckets count only if rows were added and none was changed.
         """
         latest: _Rows = {}
         has_lost_rows = False
@@ -256,7 +266,9 @@ class TableComparison:
         *,
         glimpses: bool,
     ) -> None:
-        """Take samples until all rows are equal or one differs. Locks are the last resort."""
+        """Take samples until all rows are equal or one differs, and lock rows only as a last
+        resort.
+        """
 
         def glimpse() -> None:
             evidence.add_glimpse(read())
@@ -280,10 +292,11 @@ class TableComparison:
                 _pause()
 
     def _read_locked(self, query: str, *, waits: bool) -> list[Result] | None:
-        """Run a query at both servers while its rows are locked; None if that is not possible.
+        """Run a query on both servers while its rows are locked, or return None if that is
+        impossible.
 
-        A session that waits for one lock while it holds another can be part of a deadlock. So only
-        the lookup of one row by its primary key `waits`.
+        A session that waits for one lock while it holds another can cause a deadlock. So `waits`
+        may be true only for the lookup of one row by its primary key.
         """
         if self._pair.source is None:
             return None
